@@ -196,7 +196,7 @@ async fn a_polling_transport_is_cut_from_inside() {
     node.post(&path, "40").await;
     polled(&node, &path, "42").await;
     let mut waiting = node.ask("GET", &path, "").await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    poll_waits(&node).await;
     node.transports.all()[0].cut();
     let unknown = unknown();
     assert_eq!(
@@ -217,7 +217,7 @@ async fn a_poll_that_waits_when_its_client_leaves_ends_with_a_noop() {
     node.post(&path, "40").await;
     polled(&node, &path, "42").await;
     let mut waiting = node.ask("GET", &path, "").await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    poll_waits(&node).await;
     node.post(&path, "1").await;
     assert_eq!(answer(&mut waiting).await, (200, "6".to_owned()), "as the protocol has it");
     assert_eq!(node.get(&path).await, unknown());
@@ -281,9 +281,7 @@ async fn every_end_of_a_polling_session_is_learnt() {
     node.post(&path, "40").await;
     polled(&node, &path, "42").await;
     let waiting = node.ask("GET", &path, "").await;
-    // A test cannot see when the poll waits. If it ended earlier, its request would never have arrived, and only the
-    // next ping would tell.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    poll_waits(&node).await;
     drop(waiting);
     until("a poll that is given up", || node.transports.is_empty()).await;
 }
@@ -293,7 +291,7 @@ async fn two_polls_at_once_end_the_session() {
     let node = Node::plain().await;
     let path = node.polling().await;
     let mut first = node.ask("GET", &path, "").await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    poll_waits(&node).await;
     assert_eq!(node.get(&path).await, (400, String::new()));
     assert_eq!(answer(&mut first).await, (200, "1".to_owned()));
     assert!(node.transports.is_empty());

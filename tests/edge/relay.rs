@@ -193,8 +193,7 @@ async fn a_client_that_goes_takes_its_relayed_poll_along() {
     let path = session(&b).await;
     let waiting = a.ask("GET", &path, "").await;
     until("passed on", || relay.len() == 1).await;
-    // A test cannot see when the poll waits. If it ended earlier, its request would never have arrived.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    poll_waits(&b).await;
     drop(waiting);
     until("the loss is learnt where the session is", || b.transports.is_empty()).await;
     until("nothing is left", || relay.is_empty()).await;
@@ -247,7 +246,7 @@ async fn a_node_that_is_gone_or_does_not_answer_is_an_unknown_session() {
     a.post(&path, "3").await;
     // The node dies while a poll waits.
     let mut waiting = a.ask("GET", &path, "").await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    poll_waits(&b).await;
     b.token.cancel();
     assert_eq!(answer(&mut waiting).await, unknown());
 }

@@ -221,6 +221,11 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     timeout(PATIENCE, waits).await.expect(what);
 }
 
+/// Waits until a poll has arrived at its session.
+pub async fn poll_waits(node: &Node) {
+    until("a poll waits", || node.transports.all().iter().any(|transport| transport.is_polled())).await;
+}
+
 /// Polls until a packet begins with `start`, and drops those before it.
 pub async fn polled(node: &Node, path: &str, start: &str) -> String {
     loop {

@@ -237,6 +237,18 @@ impl Cluster {
         }
     }
 
+    /// Makes another node lead. One hand-over does not promise that: a successor whose disk is slow declines, and any node may
+    /// win the election that follows.
+    pub async fn replace_leader(&self, old: usize) {
+        let replaced = async {
+            while self.leader().await == old {
+                self.store(old).hand_over().await;
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(PATIENCE, replaced).await.expect("another node leads");
+    }
+
     pub async fn leader(&self) -> usize {
         let found = async {
             loop {

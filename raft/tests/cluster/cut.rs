@@ -78,16 +78,17 @@ async fn a_leader_that_was_cut_off_starts_again_and_what_it_had_queued_does_noth
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_leader_lengthens_the_life_of_a_lost_session() {
-    let c = Cluster::new(3).await;
-    let by = c.node(0).open("lost", "lost").await;
-    c.node(0).call(Command::Lost(vec![by])).await;
-    tokio::time::sleep(TTL * 2 / 3).await;
+    let mut c = Cluster::new(3).await;
     let leader = c.leader().await;
-    let handed_over = Instant::now();
-    c.store(leader).hand_over().await;
-    assert_ne!(c.leader().await, leader);
-    until(|| is_attached(&c.store(0), "lost").is_none()).await;
-    assert!(handed_over.elapsed() >= TTL - SLACK, "expired {:?} after the new leader began", handed_over.elapsed());
+    let other = c.store((leader + 1) % 3);
+    let by = c.node((leader + 1) % 3).open("lost", "lost").await;
+    c.node((leader + 1) % 3).call(Command::Lost(vec![by])).await;
+    // A part of the session's life passes under the first leader.
+    tokio::time::sleep(SLACK * 3).await;
+    let stopped = Instant::now();
+    c.stop(leader).await;
+    until(|| is_attached(&other, "lost").is_none()).await;
+    assert!(stopped.elapsed() >= TTL - SLACK, "expired {:?} after the first leader stopped", stopped.elapsed());
     c.agree().await;
-    assert!(c.store(0).read(|state| state.sids_in_room(&ns(), &lobby())).is_empty());
+    assert!(other.read(|state| state.sids_in_room(&ns(), &lobby())).is_empty());
 }

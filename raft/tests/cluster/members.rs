@@ -95,7 +95,6 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
     let why = promote().await.unwrap_err();
     assert!(why.contains(&format!("n{learner} has not been heard of")), "{why}");
     let back = Instant::now();
-    c.reopen(learner).await;
     let mut refusals = Vec::new();
     let promoted = async {
         while let Err(why) = promote().await {
@@ -103,7 +102,8 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, promoted).await.expect("promoted in the end");
+    // The leader is asked while the learner starts, because a slow start may end after the learner has caught up.
+    tokio::join!(c.reopen(learner), timeout(PATIENCE, promoted)).1.expect("promoted in the end");
     let is_right = |why: &String| why.contains("catching up") || why.contains("kept up");
     assert!(refusals.iter().any(is_right), "{:?}", refusals.last());
     assert!(back.elapsed() >= Duration::from_secs(3), "after {:?}", back.elapsed());

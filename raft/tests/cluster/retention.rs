@@ -108,7 +108,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     let by = c.node(leader).open_in_lobby("client").await;
     c.stop(away).await;
     c.node(leader).write(&by, SNAPSHOT_EVERY * 4).await;
-    c.store(leader).hand_over().await;
+    c.replace_leader(leader).await;
     let leader = c.leader().await;
     let term = c.store(leader).status().term;
     c.reopen(away).await;

@@ -451,8 +451,7 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
         c.node(leader).call(say(&by, n.to_string())).await;
     }
     // A leader keeps the log that a node still needs if it was heard a moment ago. A follower has purged it already.
-    c.store(leader).hand_over().await;
-    assert_ne!(c.leader().await, leader);
+    c.replace_leader(leader).await;
     c.reopen(away).await;
     c.all_started().await;
     c.agree().await;

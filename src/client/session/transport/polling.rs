@@ -63,7 +63,7 @@ impl Transport {
     }
 
     /// True if a poll is waiting for its answer.
-    pub(in crate::client) fn is_polled(&self) -> bool {
+    pub fn is_polled(&self) -> bool {
         self.lock().polled
     }
 
