@@ -112,9 +112,9 @@ impl App for Responder {
         self.answer(from, request).boxed()
     }
 
-    fn bus(&self, _from: NodeId, bytes: Bytes) {
-        // Frames of the bus may be lost, so a full queue drops them.
-        _ = self.bus.try_send(bytes);
+    fn bus(&self, _from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()> {
+        // An error means that the layers above have stopped.
+        self.bus.send(bytes).map(drop).boxed()
     }
 
     fn tunnel(&self, stream: TcpStream) {

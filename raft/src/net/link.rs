@@ -191,9 +191,9 @@ impl Link {
         }
     }
 
-    /// Queues bytes that need no answer; false when there was no room for them.
-    pub fn offer(&self, body: Bytes) -> Result<bool> {
-        self.out.offer(&Frame { id: NOT_AWAITED, what: FrameBody::OneWay(body) })
+    /// Queues bytes that need no answer, and waits for room if there is none.
+    pub async fn send(&self, body: Bytes) -> Result<()> {
+        self.out.send(&Frame { id: NOT_AWAITED, what: FrameBody::OneWay(body) }).await
     }
 
     /// Queues a request that needs no answer; false when there was no room for it.

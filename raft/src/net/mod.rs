@@ -44,12 +44,13 @@
 //! | `heir` | connections between a recovered cluster and nodes of the old one |
 //! | `refusals` | how often a node that refused this one is tried again |
 //! | `originals` | which process is the node, if two claim the same id |
-//! | [`peers`], `tunnel` | requests of the layers above, the bus, and connections that they use as they like |
+//! | [`peers`], [`bus`], `tunnel` | requests of the layers above, their frames without an answer, and connections that they use as they like |
 //! | [`snapshot`], `incoming` | snapshots over the bulk lane, and the file that is being received |
 //! | [`transfers`] | speed limit of snapshots, and the part of the log that is kept for them |
 
 mod acked;
 mod arrival;
+pub mod bus;
 pub mod certificates;
 pub mod consensus;
 mod dial;

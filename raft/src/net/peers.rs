@@ -1,43 +1,21 @@
 //! Requests of the layers above to other nodes, the bus, and tunnels.
 //!
-//! `call` uses one connection for each peer, made when it is first needed and shared by all callers. The bus has a
-//! small queue and a task for each peer: sending never waits, and frames that do not fit or cannot be delivered now are
-//! dropped and counted. A tunnel is a separate connection that the layers above use as they like, so its traffic delays
-//! nothing else.
+//! `call` uses one connection for each peer, made when it is first needed and shared by all callers. A tunnel is a
+//! separate connection that the layers above use as they like, so its traffic delays nothing else.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{
-    net::TcpStream,
-    sync::mpsc,
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::{net::TcpStream, task::JoinSet, time::Instant};
 
-use super::{CallRequest, CallResponse, Lane, Local, Stream, dial::Slot, link::Link, reach, tunnel};
+use super::{CallRequest, CallResponse, Lane, Local, Stream, bus::Bus, dial::Slot, reach, tunnel};
 use crate::{
     codec,
-    error::{Error, Result},
+    error::Result,
     raft::{NodeId, Peer},
 };
 
-/// Frames that may wait for one peer of the bus. More are dropped.
-pub const BUS_QUEUE_MAX: usize = 1024;
-/// Largest frame of the bus. So a full queue has 64 MiB at most.
-pub const BUS_BYTES_MAX: usize = 64 << 10;
-/// Pause before a peer of the bus that was not reached is tried again.
-const BUS_RETRY: Duration = Duration::from_millis(250);
-/// A peer that takes no frame for this long gets a new connection, because the path may be broken.
-const BUS_STUCK_MAX: Duration = Duration::from_secs(2);
 /// Connections for `call`. Closed ones are removed when there are more.
 const LINKS_MAX: usize = 256;
 
@@ -52,27 +30,14 @@ struct CallTarget {
 pub struct Peers {
     local: Arc<Local>,
     links: Mutex<HashMap<CallTarget, Arc<Slot>>>,
-    bus: Mutex<BTreeMap<NodeId, BusPeer>>,
-    dropped: Arc<AtomicU64>,
+    bus: Bus,
     /// Tasks that each carry the bytes of one encrypted tunnel. The layers above limit their number.
     tunnels: Mutex<JoinSet<()>>,
 }
 
-struct BusPeer {
-    peer: Peer,
-    queue: mpsc::Sender<Bytes>,
-    _task: JoinSet<()>,
-}
-
 impl Peers {
     pub fn new(local: Arc<Local>) -> Self {
-        Self {
-            local,
-            links: Mutex::default(),
-            bus: Mutex::default(),
-            dropped: Arc::default(),
-            tunnels: Mutex::default(),
-        }
+        Self { local, links: Mutex::default(), bus: Bus::default(), tunnels: Mutex::default() }
     }
 
     /// Sends a request to a node, which must be the one that answers at `addr`.
@@ -137,73 +102,21 @@ impl Peers {
 
     /// Sets the peers of the bus; this node is left out. Peers that stay keep their queue and connection.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
-        let mut bus = self.bus.lock();
-        let mut before = std::mem::take(&mut *bus);
-        for (node, peer) in peers.into_iter().filter(|(node, _)| *node != self.local.node()) {
-            let kept = before.remove(&node).filter(|old| old.peer == peer);
-            bus.insert(node, kept.unwrap_or_else(|| self.bus_peer(node, peer)));
-        }
+        self.bus.set_peers(&self.local, peers);
     }
 
-    /// Sends a frame to one peer of the bus, or to all. Never waits. A frame arrives once or not at all, in order.
+    /// Sends a volatile frame to one peer of the [bus](super::bus), or to all.
     pub fn bus_send(&self, to: Option<NodeId>, bytes: &Bytes) -> Result<()> {
-        if bytes.len() > BUS_BYTES_MAX {
-            return Err(Error::refused(format!("{} bytes are over the bus's bound of {BUS_BYTES_MAX}", bytes.len())));
-        }
-        for (node, peer) in &*self.bus.lock() {
-            if to.is_none_or(|to| to == *node) && peer.queue.try_send(bytes.clone()).is_err() {
-                self.dropped.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        Ok(())
+        self.bus.send_volatile(to, bytes)
+    }
+
+    /// Sends a frame to one peer of the [bus](super::bus), or to all. No peer gets it if this returns an error.
+    pub fn bus_broadcast(&self, to: Option<NodeId>, bytes: &Bytes) -> Result<()> {
+        self.bus.broadcast(to, bytes)
     }
 
     /// Number of bus frames that were dropped since the start. A frame to several peers counts once for each.
     pub fn bus_dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
-    }
-
-    fn bus_peer(&self, node: NodeId, peer: Peer) -> BusPeer {
-        let (queue, frames) = mpsc::channel(BUS_QUEUE_MAX);
-        let mut task = JoinSet::new();
-        let (local, addr, dropped) = (Arc::clone(&self.local), peer.addr.clone(), Arc::clone(&self.dropped));
-        task.spawn(run_bus(local, node, addr, frames, dropped));
-        BusPeer { peer, queue, _task: task }
-    }
-}
-
-/// Sends the frames of one peer's queue. While the peer is away the queue is emptied, because old frames are useless to
-/// it.
-async fn run_bus(
-    local: Arc<Local>,
-    node: NodeId,
-    addr: String,
-    mut frames: mpsc::Receiver<Bytes>,
-    dropped: Arc<AtomicU64>,
-) {
-    let mut link: Option<Link> = None;
-    let mut full_since: Option<Instant> = None;
-    while let Some(frame) = frames.recv().await {
-        if link.as_ref().is_none_or(Link::is_closed) {
-            let dialed = reach::dial(&local, &addr, Lane::Bus, Some(node)).await;
-            link = dialed.ok().map(|(stream, _)| Link::new(stream));
-        }
-        let Some(open) = &link else {
-            let mut lost = 1;
-            while frames.try_recv().is_ok() {
-                lost += 1;
-            }
-            dropped.fetch_add(lost, Ordering::Relaxed);
-            sleep(BUS_RETRY).await;
-            continue;
-        };
-        if open.offer(frame).unwrap_or(false) {
-            full_since = None;
-            continue;
-        }
-        dropped.fetch_add(1, Ordering::Relaxed);
-        if full_since.get_or_insert_with(Instant::now).elapsed() > BUS_STUCK_MAX {
-            (link, full_since) = (None, None);
-        }
+        self.bus.dropped()
     }
 }

@@ -41,8 +41,8 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 pub trait App: Send + Sync + 'static {
     /// Answers a request. An error is sent back; `Unavailable` tells the peer that trying again can help.
     fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>>;
-    /// Takes a frame of the bus. Must not block, so it drops what it has no room for.
-    fn bus(&self, from: NodeId, bytes: Bytes);
+    /// Takes a frame of the bus. The next one of the same peer is read when this is done.
+    fn bus(&self, from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()>;
     /// Takes over a connection as a plain stream of bytes. Must not block. Dropping the stream closes it.
     fn tunnel(&self, _stream: TcpStream) {}
 }
@@ -138,7 +138,7 @@ impl Server {
         let mut stream = BufReader::new(stream);
         while let Some(frame) = self.next(&mut stream, from).await? {
             let FrameBody::OneWay(bytes) = frame.what else { return Err(unexpected()) };
-            self.app.bus(from, bytes);
+            self.app.bus(from, bytes).await;
         }
         Ok(())
     }

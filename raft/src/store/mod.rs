@@ -282,6 +282,14 @@ impl Store {
         self.0.peers.bus_send(Some(node), bytes)
     }
 
+    /// Sends a frame of up to [`BROADCAST_BYTES_MAX`](crate::net::bus::BROADCAST_BYTES_MAX) to one node, or to all others.
+    ///
+    /// # Errors
+    /// If it is too large, or a node is too far behind. No node gets it then.
+    pub fn bus_broadcast(&self, to: Option<NodeId>, bytes: &Bytes) -> Result<()> {
+        self.0.peers.bus_broadcast(to, bytes)
+    }
+
     /// Asks the layers above the store on another node.
     pub fn ask(&self, node: NodeId, question: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> {
         async move {

@@ -41,8 +41,8 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Bus frames of other nodes that may wait for the layers above. More are dropped.
-const BUS_FRAMES_MAX: usize = 4096;
+/// Bus frames of other nodes that may wait for the layers above. More wait at their senders.
+const BUS_FRAMES_MAX: usize = 64;
 /// Tunnels that may wait for the layers above. More are closed.
 const TUNNELS_MAX: usize = 1024;
 

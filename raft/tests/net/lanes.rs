@@ -522,6 +522,22 @@ async fn the_bus_delivers_in_order() {
     assert_eq!(a.peers.bus_dropped(), 0);
 }
 
+#[tokio::test]
+async fn a_broadcast_arrives_or_is_refused() {
+    let temp = folder::temporary();
+    let (a, mut b) = pair(&temp).await;
+    a.peers.set_peers([(b.id, peer(&b))]);
+    // Nothing is sent before this test waits, so the queue fills.
+    let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![1; 1 << 20]));
+    let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
+    let taken: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
+    assert_eq!(taken.len(), 10_000 + 64);
+    for frame in taken {
+        assert!(timeout(PATIENCE, b.bus.recv()).await.unwrap().unwrap().1 == frame);
+    }
+    assert_eq!(a.peers.bus_dropped(), 0);
+}
+
 /// A peer accepts the connection and never reads. Nobody waits while 200 MB are offered to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_bus_drops_counts_and_does_not_block() {

@@ -29,7 +29,9 @@ impl App for Nothing {
         Box::pin(async { Err(Error::refused("not in this test")) })
     }
 
-    fn bus(&self, _: NodeId, _: Bytes) {}
+    fn bus(&self, _: NodeId, _: Bytes) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 }
 
 struct Node {

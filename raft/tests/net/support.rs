@@ -137,8 +137,9 @@ impl App for TestApp {
         })
     }
 
-    fn bus(&self, from: NodeId, bytes: Bytes) {
+    fn bus(&self, from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()> {
         let _ = self.bus.send((from, bytes));
+        Box::pin(async {})
     }
 
     fn tunnel(&self, stream: TcpStream) {
