@@ -39,8 +39,8 @@
 //! | emit from a game loop or an HTTP route, with `io` | [`Cluster::io`] |
 //! | serve your own [`axum`] routes on the same port | [`Server::serve`] |
 //! | read the settings from the environment, like `moim serve` | [`Config::from_env`] |
-//! | choose free ports in a test, for one node or several | [`Server::addresses`] |
-//! | see moim's log without the lines of its libraries | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
+//! | test your handlers on one node or several, with free ports and a temporary folder | [`TestCluster`] |
+//! | write moim's log with a subscriber of your own | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
 //!
 //! The rest of this page is for developers of moim itself.
 //!
@@ -59,7 +59,7 @@
 //!   playing the log again from that number, on any node.
 //! - No node owns a room or a session, so any node may be restarted.
 //!
-//! Events that may be lost (`typing`, relayed events, a team's own broadcasts) do not enter the log. They go from node to node
+//! Events that may be lost (`typing`, relayed events, a team's own broadcasts unless it keeps them) do not enter the log. They go from node to node
 //! over the peer links.
 //!
 //! This design has a cost: a message waits for one round trip to a quorum and one disk sync before anybody sees it, and every
@@ -176,6 +176,7 @@ pub use self::{
     observe::{events, health, metrics, report},
 };
 pub use axum;
+pub use bytes::Bytes;
 pub use futures_util::StreamExt;
 pub use moim_raft::TRACE_FILTER;
 
@@ -185,16 +186,17 @@ pub use serde;
 pub use serde_json;
 pub use socketioxide::{
     AckError, BroadcastError, EmitWithAckError, ParserError, SendError, SocketError, TransportType,
-    extract::{Data, Extension, MaybeExtension, TryData},
+    extract::{Extension, MaybeExtension},
     socket::{DisconnectReason, Sid},
 };
 
 pub use self::{
     config::{Auth, Config},
     handlers::{
-        CallError, Cluster, Event, Handlers, Handshake, Namespace, Refusal, SessionEnd, SocketIo, SocketRef, State,
+        CallError, Cluster, Data, Event, FetchedSocket, Handlers, Handshake, Namespace, Refusal, SessionEnd, SocketIo,
+        SocketRef, State, TryData,
     },
-    server::{Addresses, Builder, Error, Server},
+    server::{Addresses, Builder, Error, Server, TestCluster},
     socketio::AckSender,
 };
 

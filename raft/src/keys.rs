@@ -7,7 +7,7 @@
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]), last trimmed entry of all deleted rooms |
+//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]), last trimmed entry of all deleted rooms, size of all broadcasts |
 //! | nodes | node | [`crate::state::Node`] |
 //! | sessions | sid | [`crate::state::Session`] |
 //! | pids | pid hash | sid |
@@ -37,6 +37,13 @@
 //! | bans | user | [`crate::state::Ban`] |
 //! | ban ends | stamp, user | finds the bans that are over |
 //! | present | ns, user | position at which one of its sessions was last attached |
+//! | sockets | sid | the socket's data as JSON; every session that has socket rooms has this row |
+//! | socket rooms | sid, digest of the room | the room's name, and the position at which the session joined it |
+//! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
+//! | broadcasts | position | [`crate::state::KeptBroadcast`] |
+//! | broadcasts to | ns, digest of the audience, position | position |
+
+use sha2::{Digest, Sha256};
 
 use crate::{
     command::{Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User},
@@ -80,6 +87,11 @@ pub enum Table {
     Present = 0x50,
     Bans = 0x60,
     BanEnds = 0x61,
+    Sockets = 0x70,
+    SocketRooms = 0x71,
+    Audiences = 0x72,
+    Broadcasts = 0x73,
+    BroadcastsTo = 0x74,
 }
 
 /// A key that is being written.
@@ -100,6 +112,12 @@ impl TableKey {
 
     fn number(mut self, number: u64) -> Self {
         self.0.extend_from_slice(&number.to_be_bytes());
+        self
+    }
+
+    /// Adds 16 bytes that stand for a socket room, whose name may be long and contain any byte. `None` stands for all sockets.
+    fn digest(mut self, room: Option<&str>) -> Self {
+        self.0.extend_from_slice(&room.map(Sha256::digest).unwrap_or_default()[..16]);
         self
     }
 
@@ -277,6 +295,34 @@ pub fn ban_end(until: Stamp, user: &User) -> KeyBytes {
 pub fn read_ban_end(key: &[u8]) -> Option<(Stamp, User)> {
     let (until, user) = key.get(1..)?.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*until), User::new(last_text(&[], user)?)?))
+}
+
+pub fn socket(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::Sockets).text(sid.as_str()).done()
+}
+
+pub fn socket_rooms_prefix(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::SocketRooms).text(sid.as_str()).done()
+}
+
+pub fn socket_room(sid: &Sid, room: &str) -> KeyBytes {
+    TableKey(socket_rooms_prefix(sid)).digest(Some(room)).done()
+}
+
+pub fn audience(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
+    TableKey::new(Table::Audiences).text(ns.as_str()).digest(audience).done()
+}
+
+pub fn broadcast(position: Position) -> KeyBytes {
+    TableKey::new(Table::Broadcasts).number(position.0).done()
+}
+
+pub fn broadcasts_to_prefix(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
+    TableKey::new(Table::BroadcastsTo).text(ns.as_str()).digest(audience).done()
+}
+
+pub fn broadcast_to(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
+    TableKey(broadcasts_to_prefix(ns, audience)).number(position.0).done()
 }
 
 fn in_room(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {

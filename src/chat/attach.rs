@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use moim_raft::{
-    command::{Command, Holder, PidHash, Position, Refusal, Reply, Room, Sid, User},
+    command::{Command, Holder, NodeId, PidHash, Position, Refusal, Reply, Room, Sid, User},
     state::{Applied, Session, State, replay::Replay},
 };
 use sha2::{Digest, Sha256};
@@ -49,6 +49,8 @@ pub struct Attachment {
     /// True if the client has kept its connection through an upgrade of the node, and must not notice it.
     pub is_carried: bool,
     pub former: FormerSession,
+    /// Node that had the session before.
+    pub last_node: Option<NodeId>,
 }
 
 /// Earlier session that a client's new one replaces. It ends once the new one has its client, see [`Chat::end_former`].
@@ -119,7 +121,17 @@ impl Chat {
             Reply::Seated { generation, .. } => {
                 let seat = self.seat(Holder { sid, generation }, client, transport)?;
                 let (has, replay, members, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
-                Ok(Attachment { seat, pid, has, resumed: None, replay, members, is_carried: false, former })
+                Ok(Attachment {
+                    seat,
+                    pid,
+                    has,
+                    resumed: None,
+                    replay,
+                    members,
+                    is_carried: false,
+                    former,
+                    last_node: None,
+                })
             }
             Reply::Refused(Refusal::TooManySessions) => Err(PassingRefusal::TooMany),
             Reply::Refused(Refusal::Banned) => Err(PassingRefusal::Banned(self.reason_of_ban(&client.user))),
@@ -236,13 +248,28 @@ impl Chat {
                 let granted = self.seats.granted(&seat.holder);
                 let may_read = |room: &Room| granted.contains(room) || client.rights.may_read(room.as_str());
                 let readable = missed.entries.iter().filter(|(room, _)| may_read(room));
-                let replay = readable.map(|(room, entry)| self.encoder.played(room, entry)).collect();
+                let entries = readable.map(|(room, entry)| (entry.position, self.encoder.played(room, entry)));
+                let broadcasts = missed.broadcasts.iter().map(|(at, event)| (*at, self.encoder.broadcast(*at, event)));
+                let skipped = missed.skipped.filter(|_| client.recovery).map(|at| (at, self.encoder.skipped(at)));
+                let mut replay: Vec<(Position, Played)> = entries.chain(broadcasts).chain(skipped).collect();
+                replay.sort_by_key(|(position, _)| *position);
+                let replay = replay.into_iter().map(|(_, event)| event).collect();
                 let untold = missed.untold.iter().filter(|room| seat.rooms.contains(room));
                 let members = untold.map(|room| self.members(&seat, room)).collect();
                 let resumed = Some(self.away(&seat, before, client.came));
                 let pid = pid.to_owned();
                 let (is_carried, former) = (false, FormerSession::None);
-                let whole = Attachment { seat, pid, has, replay, members, resumed, is_carried, former };
+                let whole = Attachment {
+                    seat,
+                    pid,
+                    has,
+                    replay,
+                    members,
+                    resumed,
+                    is_carried,
+                    former,
+                    last_node: Some(before.node),
+                };
                 Ok(Resumed::Whole(Box::new(whole)))
             }
             Err(MOVED) => Err(PassingRefusal::Cut("another connection has taken over its session")),

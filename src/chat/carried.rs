@@ -12,6 +12,7 @@ use std::{
 use moim_raft::command::{Command, Holder, Namespace, Position, Reply};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use super::{
     Chat,
@@ -39,6 +40,9 @@ pub struct CarriedSeat {
     /// The key that has signed the token, if it stands in a file.
     #[serde(default)]
     pub key: Option<KeyPrint>,
+    /// The `auth` of the client's handshake, for a team's handlers.
+    #[serde(default)]
+    pub auth: Option<Box<RawValue>>,
 }
 
 /// The seats of one client, in the request that opens its session for socketioxide. Each is taken by the first CONNECT
@@ -74,7 +78,7 @@ impl Chat {
         // The pattern hears of this client, because it removes a namespace without clients when it refuses another one.
         let is_kept = pattern.is_none_or(|pattern| pattern.let_in(socket.ns(), Ok(())).is_ok());
         let attached = match is_kept {
-            true => self.reattach(seat, played, &transport).await,
+            true => self.reattach(&socket, seat, played, &transport).await,
             false => Err("its namespace cannot be kept"),
         };
         match attached {
@@ -92,11 +96,12 @@ impl Chat {
 
     async fn reattach(
         &self,
+        socket: &SocketRef,
         seat: CarriedSeat,
         played: Position,
         transport: &Transport,
     ) -> Result<(IdentifiedClient, Attachment), &'static str> {
-        let CarriedSeat { holder, ns, recovery, rights, expires, key } = seat;
+        let CarriedSeat { holder, ns, recovery, rights, expires, key, auth } = seat;
         if key.is_some_and(|key| !self.auth.has_key(key)) {
             return Err("the key of its token is not in jwt.keys any more");
         }
@@ -115,6 +120,8 @@ impl Chat {
             recovery,
             came: Instant::now(),
         };
+        let admitted = self.admit(socket, client, auth).await.ok().filter(|client| client.user == before.user);
+        let client = admitted.ok_or("the new program does not admit it as the same user")?;
         let _expected = self.seats.expect(&before.sid, &client.rights);
         let keep = Command::Keep(holder.clone());
         let command = match self.store.proposes_level() >= keep.level() {

@@ -17,12 +17,9 @@
 use std::{convert::Infallible, fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use moim_raft::{
-    Ticket,
-    command::{Command, Holder, Sid},
-};
+use moim_raft::command::Sid;
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
+use serde_json::{json, value::RawValue};
 use socketioxide::{
     extract::TryData,
     handler::{ConnectHandler, FromConnectParts, Value},
@@ -38,12 +35,12 @@ use super::{
     pattern::Pattern,
     refused::{self, Refused},
     seat::{Gone, Seat},
-    team::Own,
+    team::{Own, handshake::AdmittedData, own::Connecting},
     who::{IdentifiedClient, random},
 };
 use crate::{
     client::Transport,
-    socketio::{Outlet, PeerAdapter, SocketIo, SocketRef, namespaces::is_pattern, service},
+    socketio::{Outlet, PeerAdapter, SavedSocket, SocketIo, SocketRef, namespaces::is_pattern, service},
 };
 
 /// Longest time that a refused client gets to receive the reason, before its transport is closed.
@@ -56,8 +53,8 @@ pub enum Final {
     Unauthorized(String),
     /// Holds the reason, for the user.
     Banned(String),
-    /// The team's program refuses the client, with this word.
-    NotAdmitted(String),
+    /// The team's program refuses the client, with this word and this data.
+    NotAdmitted(String, Option<serde_json::Value>),
     /// The namespace does not exist. The text is the one that Socket.IO's own server sends.
     InvalidNamespace,
     /// The transport is cut, so the client never sees this refusal and tries again.
@@ -69,7 +66,7 @@ impl fmt::Display for Final {
         f.write_str(match self {
             Self::Unauthorized(_) => "unauthorized",
             Self::Banned(_) => "banned",
-            Self::NotAdmitted(word) => word,
+            Self::NotAdmitted(word, _) => word,
             Self::InvalidNamespace => "Invalid namespace",
             Self::Cut => "unavailable",
         })
@@ -239,6 +236,12 @@ impl Chat {
         attachment: Attachment,
         reply: Vec<u8>,
     ) -> Result<(), Final> {
+        let session = (attachment.seat.holder.clone(), attachment.seat.user.clone());
+        let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
+        let saved = SavedSocket::restore(socket, self.store.clone(), session, transport.clone(), keeps_events);
+        if let Some(AdmittedData(data)) = socket.extensions.remove() {
+            saved.set_data(data.0);
+        }
         if !self.hub.name(socket, &attachment.seat.holder.sid, transport) {
             transport.cut();
             self.give_up(&attachment.seat);
@@ -256,12 +259,16 @@ impl Chat {
     /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.
     fn refuse(&self, socket: &SocketRef, transport: &Transport, refusal: Final) -> Final {
         let (word, ns) = (refusal.to_string(), socket.ns());
-        if let Final::NotAdmitted(_) = refusal {
-            self.metrics.connection_refused("not_admitted");
-        }
-        if let Final::Unauthorized(reason) | Final::Banned(reason) = &refusal {
-            self.metrics.connection_refused(&word);
-            transport.arm(service::refusal(ns, &word), service::our_refusal(ns, &word, reason));
+        let (counted, data) = match &refusal {
+            Final::NotAdmitted(_, data) => ("not_admitted", data.clone()),
+            Final::Unauthorized(reason) | Final::Banned(reason) => (word.as_str(), Some(json!({ "reason": reason }))),
+            Final::InvalidNamespace | Final::Cut => return refusal,
+        };
+        self.metrics.connection_refused(counted);
+        match data.map(|data| service::our_refusal(ns, &word, &data)) {
+            Some(ours) if ours.len() <= u16::MAX.into() => transport.arm(service::refusal(ns, &word), ours),
+            Some(_) => tracing::warn!(ns, "a client is refused without the data of the refusal, which exceeds 64 KiB"),
+            None => {}
         }
         refusal
     }
@@ -269,8 +276,8 @@ impl Chat {
     /// The connect handler: gives the seat its socket.
     async fn connected(&self, Connected(connected): Connected) {
         let (own, socket) = (Own::of(&connected), SocketRef::from(connected.clone()));
-        let connecting = own.clone().map(Own::connecting);
-        let Attachment { seat, resumed, mut replay, members, is_carried, former, .. } =
+        let mut connecting = own.clone().and_then(Own::connecting);
+        let Attachment { seat, resumed, mut replay, members, is_carried, former, last_node, .. } =
             match socket.extensions.get::<WaitingSocket>().and_then(WaitingSocket::take) {
                 Some(Admission::Seat(attachment)) => attachment,
                 Some(Admission::TurnedAway(refused)) => return self.turn_away(socket, &refused).await,
@@ -285,16 +292,16 @@ impl Chat {
             return self.turn_out(&seat, socket);
         }
         self.end_former(&seat, former).await;
-        let turned_out = socket.clone();
-        let handled = async {
-            if let Some(own) = &own {
-                own.connect(&connected).await;
-            }
-            drop(connecting);
-            Outlet::new(&self.hub, socket, transport)
+        // A handler may panic. The client then has to connect again.
+        let handle = async |connecting: Option<Connecting>| {
+            let Some(connecting) = connecting else { return true };
+            // Boxed, because otherwise every task would reserve memory for this future.
+            AssertUnwindSafe(Box::pin(connecting.run(&connected, last_node))).catch_unwind().await.is_ok()
         };
-        // The handler may panic. Then there is no outlet to write to the client, so the client has to connect again.
-        let Ok(Some(outlet)) = AssertUnwindSafe(handled).catch_unwind().await else {
+        // Kept events are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
+        let later = connecting.take_if(|_| own.as_ref().is_some_and(|own| own.of.keeps_events));
+        let outlet = handle(connecting).await.then(|| Outlet::new(&self.hub, socket.clone(), transport));
+        let Some(outlet) = outlet.flatten() else {
             seat.let_go();
             return self.give_up(&seat);
         };
@@ -310,9 +317,13 @@ impl Chat {
         let replayed = replay.len();
         replay.extend(members);
         match (seat.take(outlet, Some(&ready).filter(|_| !is_carried && has_chat), replay).await, resumed) {
-            (Err(Gone), _) => self.turn_out(&seat, turned_out),
+            (Err(Gone), _) => return self.turn_out(&seat, socket),
             (Ok(()), Some(away)) => self.metrics.resumed(away.cause, away.since.elapsed(), replayed),
             (Ok(()), None) => {}
+        }
+        if !handle(later).await {
+            seat.let_go();
+            self.give_up(&seat);
         }
     }
 
@@ -337,46 +348,5 @@ impl Chat {
         }
         // While the transport is open, the client has only left the namespace, and its disconnect handler ends the session. A
         // loss that was reported here could come first, and would cut the transport with the client's other namespaces.
-    }
-
-    /// Ends the sessions of sockets that have left unnoticed by the chat: a handler that is generic over socketioxide's own
-    /// `SocketRef` can replace the chat's disconnect handler by its own.
-    pub fn end_left(&self) {
-        if self.team.is_empty() {
-            return;
-        }
-        for seat in self.seats.all().into_iter().filter(|seat| seat.is_left()) {
-            seat.vacate();
-            match seat.transport().filter(Transport::is_websocket) {
-                Some(transport) => {
-                    transport.left(seat.ns.as_str());
-                    self.end_session(seat.holder.clone());
-                }
-                // The client may also have been silent for too long. Then it comes back.
-                None => self.losses.report(seat.holder.clone()),
-            }
-        }
-    }
-
-    /// Gives up a seat that nobody needs. A new session whose seat was never claimed is closed. Every other session is
-    /// reported as lost, and expires unless its client returns.
-    pub fn give_up(&self, seat: &Seat) {
-        let holder = seat.holder.clone();
-        if holder.generation > 1 || !seat.is_free() {
-            return self.losses.report(holder);
-        }
-        self.end_session(holder);
-    }
-
-    /// Ends a session. If the log does not take the command, the session is reported as lost, and expires like any
-    /// other.
-    pub fn end_session(&self, holder: Holder) {
-        let (chat, close) = (self.clone(), Command::Close(holder.clone()));
-        let ticket = Ticket::new(move |outcome| {
-            if outcome.is_err() {
-                chat.losses.report(holder);
-            }
-        });
-        self.store.propose(close, ticket);
     }
 }

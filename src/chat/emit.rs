@@ -81,6 +81,12 @@ impl Emit {
         Self { ns, rooms, users: vec![user], sids, all: false, event, args, volatile: false }
     }
 
+    /// An event for all sockets that receive in a room.
+    pub fn to_room(ns: Namespace, room: Room, event: String, args: Vec<Box<RawValue>>) -> Self {
+        let (users, sids) = (Vec::new(), Vec::new());
+        Self { ns, rooms: vec![room], users, sids, all: false, event, args, volatile: false }
+    }
+
     pub fn ns(&self) -> &Namespace {
         &self.ns
     }

@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use moim_raft::command::{Position, Room, RoomEntry, Said, Stamp, User, What};
+use moim_raft::command::{Broadcast, Position, Room, RoomEntry, Said, Stamp, User, What};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -149,6 +149,19 @@ impl Encoder {
 
     fn prefix(&self) -> &str {
         self.prefix.get().map_or("m1.----.", String::as_str)
+    }
+
+    /// Encodes a kept event of a team's handler.
+    pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> Played {
+        let encode = |offset| Encoded::broadcast(&broadcast.json, &broadcast.attachments, offset);
+        Played { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
+    }
+
+    /// Encodes an event that only moves a client's offset. A client that is left out of all broadcasts of a room could
+    /// otherwise not recover once they are trimmed.
+    pub fn skipped(&self, position: Position) -> Played {
+        let event = Encoded::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position)));
+        Played { with_offset: event.clone(), plain: event }
     }
 
     /// Encodes an entry of a room for its receivers.

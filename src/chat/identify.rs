@@ -32,7 +32,10 @@ impl Chat {
         let connect = ConnectRequest::read(socket.ns(), auth, socket.req_parts())?;
         let pid = connect.pid().map(|pid| pid_hash(&pid));
         let client = match &self.auth.mode {
-            Mode::Open => connect.believed(&self.auth).and_then(|identity| connect.client(&self.auth, identity)),
+            Mode::Open => {
+                let is_checked = self.team.of(socket.ns()).is_some_and(|of| !of.admit.is_empty());
+                connect.believed(&self.auth, is_checked).and_then(|identity| connect.client(&self.auth, identity))
+            }
             Mode::Tokens(tokens) => {
                 let identity = connect.by_token(tokens, self.time()).await?;
                 connect.client(&self.auth, identity)

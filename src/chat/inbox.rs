@@ -86,7 +86,7 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
     let (queue, jobs) = mpsc::channel(EVENTS_MAX);
     let answers = Arc::new(AnswerWriter::new(seat.clone()));
     seat.is_proved(client.expires, client.key);
-    let own = (!chat.team.is_empty()).then(|| Own::new(socket, chat, &seat));
+    let own = (!chat.team.is_empty()).then(|| Own::new(socket, chat, &seat, transport));
     let worker = Worker {
         chat: chat.clone(),
         seat: seat.clone(),
@@ -100,7 +100,7 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
         seat: seat.clone(),
         queue: queue.clone(),
         answers,
-        has_own: own.is_some(),
+        own: own.clone(),
     });
     socket.on_disconnect(Goodbye { chat: chat.clone(), transport: transport.clone(), seat, queue, own });
 }
@@ -157,14 +157,18 @@ struct Inbox {
     seat: Arc<Seat>,
     queue: mpsc::Sender<ClientJob>,
     answers: Arc<AnswerWriter>,
-    /// True if the socket may have handlers of the team.
-    has_own: bool,
+    /// The team's handlers, if the socket may have any.
+    own: Option<Arc<Own>>,
 }
 
 impl MessageHandler<PeerAdapter, Inbox> for Inbox {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
-        if self.has_own {
-            return self.queue_call(Call { socket, data, id });
+        if let Some(own) = &self.own {
+            // An event whose ack could not be written any more is not begun, so that the client can send it again.
+            if id.is_none() || !self.transport.work().is_closing() {
+                self.queue_call(Call { socket, data, id, jobs: own.begin_job() });
+            }
+            return;
         }
         let event = ClientEvent::new(&socket, data, id);
         if self.seat.begin_event(event.size()) > BYTES_MAX || !self.transport.take_event() {
@@ -217,7 +221,8 @@ impl Goodbye {
         let end = SocketEnd { own: own.clone(), socket: socket.clone(), reason };
         match self.queue.try_reserve() {
             Ok(place) => place.send(ClientJob::End(Box::new(end))),
-            Err(_) => end.tell(),
+            // The team's code is not called here, because the task that has ended the socket may hold a lock.
+            Err(_) => _ = self.chat.tasks.spawn(async { end.tell() }),
         }
     }
 }

@@ -43,6 +43,7 @@ pub mod team;
 mod token;
 pub mod trace;
 mod turns;
+mod unseat;
 mod view;
 pub mod volatile;
 mod who;
@@ -86,6 +87,9 @@ pub struct Shared {
     pub unserved: turns::Unserved,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
+    /// Cancelled when the node is told to stop, before its drain.
+    pub told_to_stop: CancellationToken,
+    /// Cancelled after the drain.
     pub stopping: CancellationToken,
 }
 

@@ -22,7 +22,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::request::Parts;
 use moim_raft::command::{Holder, Namespace, Position, Room, User};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntCounter;
@@ -33,7 +32,7 @@ use self::answers::AnswerQueue;
 use crate::{
     auth::KeyPrint,
     client::Transport,
-    socketio::{Ack, Encoded, Outlet},
+    socketio::{Ack, Encoded, Outlet, SocketRef},
 };
 
 /// Largest number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's
@@ -319,10 +318,10 @@ impl Seat {
         }
     }
 
-    /// The request that opened the client's transport. `None` unless the seat is live.
-    pub fn first_request(&self) -> Option<Parts> {
+    /// The seat's socket. `None` unless the seat is live.
+    pub fn socket(&self) -> Option<SocketRef> {
         match &*self.stage.lock() {
-            Stage::Live(live) => Some(live.outlet.socket().req_parts().clone()),
+            Stage::Live(live) => Some(live.outlet.socket().clone()),
             _ => None,
         }
     }

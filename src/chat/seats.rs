@@ -5,6 +5,7 @@
 //!   effects, never from the state, which is ahead.
 //! - Only the [player](crate::chat::player) adds, moves and removes seats. All other code only reads.
 
+mod broadcast;
 mod play;
 mod tables;
 

@@ -75,10 +75,12 @@ impl<'a> ConnectRequest<'a> {
         self.given(name).and_then(|json| serde_json::from_str(json).ok())
     }
 
-    /// Identity of the user that the client claims to be, which is believed without proof.
-    pub fn believed(&self, by: &Authenticator) -> Result<Option<Identity>, Final> {
+    /// Identity of the user that the client claims to be, which is believed without proof. `is_checked` says that a team's
+    /// program may still name the user.
+    pub fn believed(&self, by: &Authenticator, is_checked: bool) -> Result<Option<Identity>, Final> {
         let user = self.given("user").map(believed).transpose()?;
         if user.is_none()
+            && !is_checked
             && let Some(name) = UNREAD_FIELDS.into_iter().find(|name| self.given(name).is_some())
             && GUESTS.is_due(name)
         {
@@ -168,7 +170,7 @@ fn believed(user: &str) -> Result<User, Final> {
     named(&name.map_err(|other| Final::Unauthorized(format!("auth.user is {other} instead of text")))?)
 }
 
-fn named(name: &str) -> Result<User, Final> {
+pub fn named(name: &str) -> Result<User, Final> {
     User::new(name).ok_or_else(|| Final::Unauthorized(name_rule("a user's name", name)))
 }
 

@@ -10,11 +10,13 @@
 //! | [`session`] | Engine.IO sessions: the request layer, long-polling, upgrades, and requests for other nodes |
 //! | [`packet`] | packets of Engine.IO and Socket.IO, read and rewritten |
 //! | [`bytes`] | the bytes of one connection, as the kernel, hyper and tungstenite have them |
+//! | [`work`] | work in progress that a planned stop, or the next packet, has to wait for |
 
 pub mod accept;
 pub mod bytes;
 pub mod packet;
 pub mod session;
+pub mod work;
 
 /// Paths of earlier versions. Programs that use them still compile.
 #[doc(hidden)]

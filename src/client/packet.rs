@@ -12,7 +12,7 @@
 pub(super) mod asked;
 pub mod event_name;
 pub mod frame;
-mod head;
+pub(super) mod head;
 pub(crate) mod incoming;
 pub(crate) mod offsets;
 pub mod rewrite;

@@ -164,6 +164,13 @@ impl Config {
                 value::bytes::show(&TEXT_BYTES_MAX)
             ),
         )?;
+        rule(
+            (1 << 10..=16 << 20).contains(&self.limits.packet_bytes()),
+            format!(
+                "limits.packet ({}) must be 1KiB to 16MiB; send larger files over HTTP",
+                value::bytes::show(&self.limits.packet_bytes())
+            ),
+        )?;
         for (name, bytes) in [
             ("limits.queue-bytes", self.limits.queue_bytes),
             ("history.bytes", self.history.bytes),

@@ -172,6 +172,7 @@ keys! {
     "ping.interval" = "25s", ping.interval as duration "TIME": "Time between two pings to a client; must be below the balancer's idle time-out";
     "ping.timeout" = "20s", ping.timeout as duration "TIME": "Longest time that a client may take to answer a ping";
     "limits.text" = "64KiB", limits.text as bytes "SIZE": "Size of one message: its text and other fields, as JSON";
+    "limits.packet" = "", limits.packet as bytes_or_none "SIZE": "Size of one packet of a client, like maxHttpBufferSize; if not set, 1MB or as much as limits.text needs";
     "limits.rooms-per-user" = "128", limits.rooms_per_user as count "N": "Rooms that one user is a member of";
     "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N": "Sessions of one user that wait for a client to come back; if there are more, the oldest ends";
     "limits.connections-per-user" = "1000", limits.connections_per_user as count "N": "Connections of one user to one namespace; further ones are refused";
@@ -250,6 +251,7 @@ pub(super) fn defaults() -> Config {
             history_per_user: 0,
             idle: zero,
             queue_bytes: 0,
+            packet: None,
         },
         disk: Disk { warn: 0, stop: 0 },
         log: Log { filter: String::new(), format: LogFormat::Text },

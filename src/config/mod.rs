@@ -17,6 +17,7 @@ use ipnet::IpNet;
 
 use crate::{
     client,
+    socketio::service::SocketIoSettings,
     tls::{Tls, peer::PeerTls},
 };
 
@@ -172,6 +173,14 @@ pub struct Drain {
     pub deadline: Duration,
 }
 
+impl Drain {
+    /// Longest time for which a client is kept because the team's handlers work for it. The rest of the deadline is needed to
+    /// close its connection and to call its disconnect handlers.
+    pub(crate) fn for_work(&self) -> Duration {
+        self.deadline - self.deadline / 10
+    }
+}
+
 /// Limits for the messages that are kept of each room. The oldest are removed first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
@@ -217,6 +226,9 @@ pub struct Limits {
     /// Largest size of one message in bytes, its text and its other fields as JSON. A larger one is answered
     /// `too_large`.
     pub text: usize,
+    /// Largest size of one packet of a client in bytes, with its attachments. The connection is closed with the reason if
+    /// one is larger. `None`: see [`Limits::packet_bytes`].
+    pub packet: Option<usize>,
     /// Largest number of rooms that one user is a member of. One more join is answered `too_many_rooms`.
     pub rooms_per_user: usize,
     /// Largest number of recoverable sessions of one user, which have lost their connection. The oldest ends if there
@@ -242,6 +254,17 @@ pub struct Limits {
     /// Largest number of bytes that wait for one socket. The socket is cut off if there are more, and its client
     /// recovers.
     pub queue_bytes: usize,
+}
+
+impl Limits {
+    /// Largest packet that a client may send. The default is at least that of Socket.IO, so that a text that is too large still
+    /// gets an answer. It grows with the text limit: some libraries escape every character outside ASCII, which makes a text up to
+    /// three times as long.
+    pub fn packet_bytes(&self) -> usize {
+        /// Bytes of a packet that are not the message's text: names, a token, other fields.
+        const BESIDE_TEXT: usize = 64 << 10;
+        self.packet.unwrap_or_else(|| (self.text * 3 + BESIDE_TEXT).max(SocketIoSettings::default().max_payload))
+    }
 }
 
 /// Percentages of the data folder's disk that may be in use.

@@ -71,6 +71,16 @@ pub mod bytes {
     }
 }
 
+pub mod bytes_or_none {
+    pub fn parse(text: &str) -> Result<Option<usize>, String> {
+        if text.is_empty() { Ok(None) } else { super::bytes::parse(text).map(Some) }
+    }
+
+    pub fn show(value: &Option<usize>) -> String {
+        value.as_ref().map(super::bytes::show).unwrap_or_default()
+    }
+}
+
 pub mod count {
     pub fn parse(text: &str) -> Result<usize, String> {
         text.parse().map_err(|_| format!("\"{text}\" is no whole number"))

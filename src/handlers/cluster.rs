@@ -23,7 +23,14 @@ const START: Duration = Duration::from_secs(5);
 /// The cluster to which this program's node belongs. It may be kept from before the node runs: calls wait up to 5
 /// seconds for it. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Cluster(Arc<watch::Sender<Weak<Shared>>>);
+pub struct Cluster(Arc<watch::Sender<NodeHandle>>);
+
+#[derive(Default)]
+struct NodeHandle {
+    chat: Weak<Shared>,
+    /// Reason why the node has ended, if it has failed.
+    failure: Option<String>,
+}
 
 impl Handlers {
     /// The cluster of the node that runs these handlers, for all other code of the program. If several nodes run in one
@@ -35,8 +42,22 @@ impl Handlers {
     /// Connects the handlers with the node that runs them. Call it when the node has started in its cluster, because its
     /// copy of the state may be old before that.
     pub(crate) fn runs(&self, chat: &Chat) {
-        self.cluster.runs(chat);
+        self.clusters().for_each(|cluster| cluster.runs(chat));
         chat.hub.on_server_side(self.server_side.clone());
+        if let Some(state) = self.state_twice {
+            tracing::warn!(
+                "{state} was given twice, and all handlers get the second value. Give each value a type of its own"
+            );
+        }
+    }
+
+    /// Tells all that wait for the node why it has failed. `None` stands for a new start.
+    pub(crate) fn set_failure(&self, failure: Option<String>) {
+        self.clusters().for_each(|cluster| cluster.0.send_modify(|node| node.failure.clone_from(&failure)));
+    }
+
+    fn clusters(&self) -> impl Iterator<Item = &Cluster> {
+        self.merged.iter().chain([&self.cluster])
     }
 }
 
@@ -102,36 +123,66 @@ impl Cluster {
 
     /// Sets the node that carries out the calls.
     pub(super) fn runs(&self, chat: &Chat) {
-        self.0.send_replace(Arc::downgrade(&chat.0));
+        self.0.send_replace(NodeHandle { chat: Arc::downgrade(&chat.0), failure: None });
     }
 
     /// Waits until this program's node has started in its cluster. Reads of a [`Namespace`] find nothing before that, so a
-    /// loop that begins with one waits here first. Never returns if the node ends before.
+    /// loop that begins with one waits here first.
+    ///
+    /// # Panics
+    /// If the node fails before, with its reason. A test would otherwise wait for ever.
     pub async fn started(&self) {
-        if self.node().await.is_none() {
-            std::future::pending().await
+        if let Err(why) = self.try_started().await {
+            panic!("{why}");
+        }
+    }
+
+    /// The same as [`started`](Self::started), without a panic.
+    ///
+    /// # Errors
+    /// If the node fails before, with its reason.
+    pub async fn try_started(&self) -> Result<(), CallError> {
+        self.node().await.map(drop)
+    }
+
+    /// Waits until this node is told to stop. The stop waits for running handlers and requests up to `drain.deadline`, so one
+    /// that has no end of its own should end with this.
+    pub async fn stopping(&self) {
+        if let Ok(told) = self.node().await.map(|chat| chat.told_to_stop.clone()) {
+            told.cancelled().await;
         }
     }
 
     /// The node as it is now; `None` before it has started in its cluster.
     pub(super) fn now(&self) -> Option<Chat> {
-        self.0.borrow().upgrade().map(Chat)
+        self.0.borrow().chat.upgrade().map(Chat)
     }
 
     /// The node, once it has started in its cluster.
     pub(super) async fn chat(&self) -> Result<Chat, CallError> {
-        let started = timeout(START, self.node()).await.ok().flatten();
-        started.ok_or_else(|| CallError::passing("this node does not run, or has not joined its cluster yet"))
+        let late = |_| CallError::passing("this node does not run, or has not joined its cluster yet");
+        timeout(START, self.node()).await.map_err(late)?
     }
 
-    /// Waits until the node takes part in its cluster. `None` if it ends before.
-    async fn node(&self) -> Option<Chat> {
+    /// Waits until the node takes part in its cluster, or has failed.
+    async fn node(&self) -> Result<Chat, CallError> {
         let mut node = self.0.subscribe();
-        let chat = node.wait_for(|chat| chat.strong_count() > 0).await.ok()?.upgrade().map(Chat)?;
-        let mut started = chat.store.started();
-        started.wait_for(|started| *started).await.ok()?;
-        drop(started);
-        Some(chat)
+        loop {
+            if let Some(why) = &node.borrow_and_update().failure {
+                return Err(CallError::refused("unavailable", format!("this node has ended: {why}")));
+            }
+            let started = async {
+                let chat = self.now()?;
+                chat.store.started().wait_for(|started| *started).await.ok()?;
+                Some(chat)
+            };
+            tokio::select! {
+                biased;
+                Some(chat) = started => return Ok(chat),
+                // No error is possible, because `self` has the sender.
+                _ = node.changed() => {}
+            }
+        }
     }
 }
 

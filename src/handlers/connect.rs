@@ -1,11 +1,11 @@
-//! Functions that a team registers for connections.
+//! Functions that a team registers for connections and their ends.
 
 use std::{any::type_name, sync::Arc};
 
 use futures_util::future::FutureExt;
 use socketioxide::{
-    handler::{FromConnectParts, Value},
-    socket::Socket,
+    handler::{FromConnectParts, FromDisconnectParts, Value},
+    socket::{DisconnectReason, Socket},
 };
 
 use crate::{chat::team::Run, socketio::PeerAdapter};
@@ -29,6 +29,20 @@ pub trait ConnectHandler<T>: Send + Sync + 'static {
     fn takes() -> Vec<&'static str>;
 }
 
+/// An asynchronous function that handles the end of a socket. It takes up to 16 of socketioxide's extractors, such as
+/// [`SocketRef`](super::SocketRef), [`State<T>`](super::State) and [`DisconnectReason`].
+#[diagnostic::on_unimplemented(
+    message = "this function cannot handle disconnects",
+    note = "it has to be asynchronous, return nothing, and take only extractors for disconnects, such as `SocketRef`, `DisconnectReason` and `State<T>` with a `T` that is `Clone`"
+)]
+pub trait DisconnectHandler<T>: Send + Sync + 'static {
+    /// Reads the function's arguments from a socket that has ended.
+    ///
+    /// # Errors
+    /// The reason if the socket does not have these arguments.
+    fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<Run, String>;
+}
+
 macro_rules! connect_handler {
     ($($part:ident),*) => {
         #[allow(non_snake_case, unused_variables, reason = "arguments are named like their types")]
@@ -48,10 +62,24 @@ macro_rules! connect_handler {
                 vec![$(type_name::<$part>()),*]
             }
         }
+
+        #[allow(non_snake_case, unused_variables, reason = "arguments are named like their types")]
+        impl<F, Fut, $($part,)*> DisconnectHandler<($($part,)*)> for F
+        where
+            F: FnOnce($($part,)*) -> Fut + Clone + Send + Sync + 'static,
+            Fut: Future<Output = ()> + Send + 'static,
+            $($part: FromDisconnectParts<PeerAdapter> + Send + 'static,)*
+        {
+            fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<Run, String> {
+                $(let $part = $part::from_disconnect_parts(socket, reason).map_err(|e| e.to_string())?;)*
+                let handler = self.clone();
+                Ok(async move { handler($($part,)*).await }.boxed())
+            }
+        }
     };
 }
 
-/// Implements the trait for functions of these arguments, and of fewer.
+/// Implements the traits for functions of these arguments, and of fewer.
 macro_rules! connect_handlers {
     ($first:ident $(, $part:ident)*) => {
         connect_handler!($first $(, $part)*);

@@ -9,7 +9,7 @@ use socketioxide::{
 };
 use socketioxide_core::adapter::RoomParam;
 
-use super::{Answers, BroadcastOperators, CallError, Cluster, SocketRef, extract::from_socket};
+use super::{Answers, BroadcastOperators, CallError, Cluster, FetchedSocket, SocketRef, extract::from_socket};
 use crate::socketio::{self, PeerAdapter, adapter::Unsendable};
 
 /// All namespaces of the server. Everything that socketioxide's `SocketIo` has can be called on it; the functions below
@@ -31,49 +31,53 @@ impl SocketIo {
         Self::new(io, Cluster::of(socket))
     }
 
+    fn select(&self, selected: socketioxide::operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
+        BroadcastOperators(selected, self.cluster.now().map(|chat| chat.hub.clone()))
+    }
+
     /// Selects all sockets of a namespace. `None` if this node does not serve it, or has no client there yet.
     pub fn of(&self, ns: impl AsRef<str>) -> Option<BroadcastOperators> {
-        self.io.of(ns).map(BroadcastOperators::from)
+        self.io.of(ns).map(|all| self.select(all))
     }
 
     /// All namespaces of this node.
     pub fn nsps(&self) -> Vec<BroadcastOperators> {
-        self.io.nsps().into_iter().map(BroadcastOperators::from).collect()
+        self.io.nsps().into_iter().map(|all| self.select(all)).collect()
     }
 
     /// Selects the sockets of `/` in any of these rooms.
     pub fn to(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.io.to(rooms).into()
+        self.select(self.io.to(rooms))
     }
 
     /// Selects the sockets of `/` in any of these rooms.
     pub fn within(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.io.within(rooms).into()
+        self.select(self.io.within(rooms))
     }
 
     /// Selects the sockets of `/` that are in none of these rooms.
     pub fn except(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.io.except(rooms).into()
+        self.select(self.io.except(rooms))
     }
 
     /// Selects the sockets of `/` that are on this node.
     pub fn local(&self) -> BroadcastOperators {
-        self.io.local().into()
+        self.select(self.io.local())
     }
 
     /// Selects all sockets of `/`.
     pub fn broadcast(&self) -> BroadcastOperators {
-        self.io.broadcast().into()
+        self.select(self.io.broadcast())
     }
 
     /// Selects all sockets of `/`, and sets how long acks are waited for.
     pub fn timeout(&self, timeout: Duration) -> BroadcastOperators {
-        self.io.timeout(timeout).into()
+        self.select(self.io.timeout(timeout))
     }
 
     /// Selects all sockets of `/`, and lets the event be lost for those that are busy.
     pub fn volatile(&self) -> BroadcastOperators {
-        self.io.volatile().into()
+        self.select(self.io.volatile())
     }
 
     /// The sockets of `/` that are on this node.
@@ -84,6 +88,14 @@ impl SocketIo {
     /// The socket of `/` that has this `id`, if it is on this node. `fetch_sockets` finds those of other nodes too.
     pub fn get_socket(&self, id: Sid) -> Option<SocketRef> {
         self.broadcast().get_socket(id)
+    }
+
+    /// The sockets of `/` on all nodes, each with its user, address, rooms and data.
+    ///
+    /// # Errors
+    /// If the other nodes cannot be asked.
+    pub async fn fetch_sockets_with_data(&self) -> Result<Vec<FetchedSocket>, Unsendable> {
+        self.broadcast().fetch_sockets_with_data().await
     }
 
     /// Sends an event to all other nodes, and returns their answers: see [`Cluster::server_side_emit`].

@@ -18,18 +18,20 @@
 //! ```
 //!
 //! Invariants:
-//! - A socket of a namespace with a handler has a session like any other: the same `id` after a reconnect, on any
-//!   node.
+//! - A socket of a namespace with a handler has a session like any other: the same `id`, rooms and data after a
+//!   reconnect, on any node.
+//! - Several handlers of one thing are all called, in the order of their registration.
 //! - The connect handler runs for each connection, recovered or not. The client gets `ready` when it has returned, however
 //!   long that takes. If it panics, the client is cut off, and connects again.
 //! - Events that have a handler go there, also those that the client sent before it was registered. All others go to the
 //!   chat, unless it is [switched off](Handlers::without_chat).
 //! - A client gets exactly the arguments that a handler emits, and can recover afterwards. If the last one is a string, an
-//!   event `moim:offset` follows, for which clients need no handler. Only messages of the chat's rooms are sent again to a
-//!   client that was away.
+//!   event `moim:offset` follows, for which clients need no handler. A client that was away gets the messages of the chat's
+//!   rooms afterwards, and broadcasts if they are [kept](Handlers::keep_events).
 //! - The handlers of one client's events begin in the order in which the client sent them. A handler that has to wait
 //!   does not delay the next one.
-//! - A disconnect handler is called after the handlers of everything that the client sent before.
+//! - A disconnect handler is called after the handlers of everything that the client sent before, and before the connect
+//!   handlers of the next socket with the same `id`.
 //!
 //! A [`Namespace`] has the rooms and users of the chat, the same on every node. Handlers take it as an argument. All other
 //! code, such as a game loop or an HTTP route, gets it from the [`Cluster`]:
@@ -42,12 +44,16 @@
 //! ```
 //!
 #![doc = include_str!("README.md")]
+//!
+#![doc = include_str!("from-node.md")]
 
 mod cluster;
 mod connect;
+mod data;
 mod error;
 mod event;
 mod extract;
+mod fetched;
 mod io;
 mod namespace;
 mod operators;
@@ -62,9 +68,11 @@ use futures_util::future::FutureExt;
 
 pub use self::{
     cluster::Cluster,
-    connect::ConnectHandler,
+    connect::{ConnectHandler, DisconnectHandler},
+    data::{Data, TryData},
     error::CallError,
     event::EventHandler,
+    fetched::FetchedSocket,
     io::SocketIo,
     namespace::{Member, Namespace, Published},
     operators::{BroadcastOperators, ConfOperators},
@@ -79,19 +87,23 @@ pub use crate::chat::team::{
     middleware::Event,
 };
 use crate::{
-    chat::team::{Of, Team, middleware::Middleware},
+    chat::team::{Of, Team, middleware::Middleware, states::States},
     socketio::ServerSide,
 };
 
 /// A team's handlers by namespace. Cheap to clone.
 ///
 /// A namespace that is named here is served, even if the configuration does not name it. A name such as
-/// `/t/{tenant}/game` stands for many namespaces. The slash at the beginning may be left out.
+/// `/t/{tenant}/game` stands for many namespaces, whose own handlers come after its. The slash at the beginning may be left out.
 #[derive(Clone, Default)]
 pub struct Handlers {
     team: Team,
     server_side: ServerSide,
     cluster: Cluster,
+    /// Clusters of the handlers that were merged into these. The program may have kept any of them.
+    merged: Vec<Cluster>,
+    /// Name of a state that was given twice.
+    state_twice: Option<&'static str>,
     /// Namespaces with the names of the types that their handlers take.
     taken: Vec<(String, Vec<&'static str>)>,
 }
@@ -109,7 +121,8 @@ impl Handlers {
         T: 'static,
     {
         self.taken.push((ns.to_owned(), H::takes()));
-        self.of_mut(ns).connect = Some(Arc::new(move |socket, auth| handler.read(socket, auth)));
+        self.of_mut(ns).is_generic |= H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
+        self.of_mut(ns).connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
         self
     }
 
@@ -121,11 +134,11 @@ impl Handlers {
         F: Fn(SocketRef) -> Fut + Send + Sync + 'static, // `Handlers::on` takes functions over socketioxide's `SocketRef<A>`
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.of_mut(ns).connect = Some(Arc::new(move |socket, _| Ok(handler(socket.clone().into()).boxed())));
+        self.of_mut(ns).connect.push(Arc::new(move |socket, _| Ok(handler(socket.clone().into()).boxed())));
         self
     }
 
-    /// Registers the handler of an event for each socket of a namespace. The first events reach it when the connect
+    /// Registers a handler of an event for each socket of a namespace. The first events reach it when the connect
     /// handler has returned. A handler that the connect handler registers with `socket.on` takes its place for that socket.
     pub fn event<H, T>(mut self, ns: &str, event: &str, handler: H) -> Self
     where
@@ -133,7 +146,7 @@ impl Handlers {
         T: 'static,
     {
         self.taken.push((ns.to_owned(), H::takes()));
-        self.of_mut(ns).events.insert(event.to_owned(), on_event(handler));
+        self.of_mut(ns).events.entry(event.to_owned()).or_default().push(on_event(handler));
         self
     }
 
@@ -164,7 +177,9 @@ impl Handlers {
     /// Gives all handlers a value, which they take as [`State<T>`](State). There is one value of each type. Each handler
     /// gets a copy, so share what changes in an `Arc`.
     pub fn state<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
-        self.team.states.set::<State<T>, T>(value);
+        let mut one = States::default();
+        one.set::<State<T>, T>(value);
+        self.state_twice = self.team.states.append(one).or(self.state_twice);
         self
     }
 
@@ -175,7 +190,37 @@ impl Handlers {
         self
     }
 
-    /// Asks `decide` about each client that connects to a namespace, before it gets a session there.
+    /// Keeps the broadcasts of a namespace, so that a client that recovers gets those that it missed: see
+    /// [Recovery](self#recovery). Each broadcast is then written to the log, like a message of the chat.
+    pub fn keep_events(mut self, ns: &str) -> Self {
+        self.of_mut(ns).keeps_events = true;
+        self
+    }
+
+    /// Keeps the WebSockets of a namespace open through an [upgrade in place](self#restarts-and-upgrades). This includes
+    /// [`keep_events`](Self::keep_events), because the clients do not notice the gap.
+    pub fn keep_connections(mut self, ns: &str) -> Self {
+        self.of_mut(ns).keeps_connections = true;
+        self.keep_events(ns)
+    }
+
+    /// Adds other handlers after these, such as those of another module.
+    pub fn merge(mut self, others: Self) -> Self {
+        let Self { team, server_side, cluster, merged, state_twice, taken } = others;
+        for (ns, of) in team.by_namespace {
+            self.of_mut(&ns).append(Arc::unwrap_or_clone(of));
+        }
+        self.state_twice = self.team.states.append(team.states).or(self.state_twice).or(state_twice);
+        self.server_side.append(server_side);
+        // The newest cluster is the one that a server hands out, because clones of one builder share the first.
+        self.merged.extend(merged.into_iter().chain([std::mem::replace(&mut self.cluster, cluster)]));
+        self.taken.extend(taken);
+        self
+    }
+
+    /// Asks `decide` about each client that connects to a namespace, before it gets a session there, and again when it returns.
+    /// Several checks are asked in the order of their registration, until one refuses. A check can name the user and hand on
+    /// what it has found: see [`Handshake`].
     ///
     /// ```no_run
     /// use moim::handlers::{Handlers, Handshake, Refusal};
@@ -190,7 +235,7 @@ impl Handlers {
         F: Fn(Handshake) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
     {
-        self.of_mut(ns).admit = Some(Arc::new(move |client| decide(client).boxed()));
+        self.of_mut(ns).admit.push(Arc::new(move |client| decide(client).boxed()));
         self
     }
 
@@ -218,7 +263,7 @@ impl Handlers {
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.of_mut(ns).ended = Some(Arc::new(move |end| handler(end).boxed()));
+        self.of_mut(ns).ended.push(Arc::new(move |end| handler(end).boxed()));
         self
     }
 

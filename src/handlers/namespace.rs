@@ -184,6 +184,21 @@ impl Namespace {
         Ok(Emit::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
+    /// The same as [`Namespace::send_to_user`], for all sockets that get the messages of a room of the chat.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn send_to_room(
+        &self,
+        room: &str,
+        event: &str,
+        data: &(impl Serialize + ?Sized),
+    ) -> Result<usize, CallError> {
+        let (room, args) = (room_named(room)?, arguments(event, data)?);
+        let (chat, ns) = self.here().await?;
+        Ok(Emit::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
+    }
+
     /// The rooms that a user is a member of, in the order of their names.
     pub fn rooms(&self, user: &str) -> Vec<String> {
         let rooms =
@@ -276,7 +291,7 @@ fn arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<Ra
             args.remove(0);
             Ok(args)
         }
-        _ => Err(wrong(&"binary data cannot be sent to a user; emit it to a socket or a room")),
+        _ => Err(wrong(&"binary data cannot be sent to a user or a room of the chat; emit it with a socket or io")),
     }
 }
 

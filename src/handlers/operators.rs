@@ -12,63 +12,82 @@ use socketioxide::{
 };
 use socketioxide_core::adapter::{Room, RoomParam};
 
-use super::SocketRef;
-use crate::socketio::{PeerAdapter, adapter::Unsendable};
+use super::{FetchedSocket, SocketRef};
+use crate::socketio::{
+    Hub, PeerAdapter,
+    adapter::Unsendable,
+    service::{self, ACK_TIMEOUT},
+};
 
 /// Sockets on all nodes that an event goes to. The functions are those of socketioxide's
 /// [`BroadcastOperators`](operators::BroadcastOperators).
 #[derive(Clone)]
-pub struct BroadcastOperators(operators::BroadcastOperators<PeerAdapter>);
+pub struct BroadcastOperators(pub(super) operators::BroadcastOperators<PeerAdapter>, pub(super) Option<Hub>);
 
 /// The way in which an event goes to one socket. The functions are those of socketioxide's
 /// [`ConfOperators`](operators::ConfOperators).
-#[derive(Clone, Debug)]
-pub struct ConfOperators<'a>(operators::ConfOperators<'a, PeerAdapter>);
+#[derive(Clone)]
+pub struct ConfOperators<'a>(
+    pub(super) operators::ConfOperators<'a, PeerAdapter>,
+    pub(super) Option<&'a SocketRef>,
+    /// Time limit of an ack.
+    pub(super) Duration,
+);
 
 /// Passes functions on that select sockets.
 macro_rules! selects {
     () => {
         /// Selects the sockets in any of these rooms, except the sender.
         pub fn to(self, rooms: impl RoomParam) -> BroadcastOperators {
-            self.0.to(rooms).into()
+            let hub = self.hub();
+            BroadcastOperators(self.0.to(rooms), hub)
         }
 
         /// Selects the sockets in any of these rooms, with the sender.
         pub fn within(self, rooms: impl RoomParam) -> BroadcastOperators {
-            self.0.within(rooms).into()
+            let hub = self.hub();
+            BroadcastOperators(self.0.within(rooms), hub)
         }
 
         /// Leaves out the sockets in any of these rooms.
         pub fn except(self, rooms: impl RoomParam) -> BroadcastOperators {
-            self.0.except(rooms).into()
+            let hub = self.hub();
+            BroadcastOperators(self.0.except(rooms), hub)
         }
 
         /// Leaves out the sockets of other nodes.
         pub fn local(self) -> BroadcastOperators {
-            self.0.local().into()
+            let hub = self.hub();
+            BroadcastOperators(self.0.local(), hub)
         }
 
         /// Selects all sockets of the namespace, except the sender.
         pub fn broadcast(self) -> BroadcastOperators {
-            self.0.broadcast().into()
-        }
-
-        /// Sets how long an ack is waited for.
-        #[must_use]
-        pub fn timeout(self, timeout: Duration) -> Self {
-            Self(self.0.timeout(timeout))
+            let hub = self.hub();
+            BroadcastOperators(self.0.broadcast(), hub)
         }
 
         /// Lets the event be lost for a socket that is busy.
         #[must_use]
-        pub fn volatile(self) -> Self {
-            Self(self.0.volatile())
+        pub fn volatile(mut self) -> Self {
+            self.0 = self.0.volatile();
+            self
         }
     };
 }
 
 impl BroadcastOperators {
     selects!();
+
+    /// Sets how long an ack is waited for.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self(self.0.timeout(timeout), self.1)
+    }
+
+    fn hub(&self) -> Option<Hub> {
+        self.1.clone()
+    }
 
     /// Name of the namespace.
     pub fn ns_path(&self) -> &str {
@@ -78,8 +97,8 @@ impl BroadcastOperators {
     /// Emits an event. A tuple is several arguments, and `[(); 0]` is none.
     ///
     /// # Errors
-    /// If the data cannot be encoded or is too large for the links between nodes, or if a socket of this node cannot
-    /// take it. All others get it nevertheless.
+    /// Nobody gets the event if it cannot be encoded, cannot be sent to all nodes, or names only rooms of the chat. If single
+    /// sockets of this node cannot take it, all others get it nevertheless.
     pub fn emit<T: ?Sized + Serialize>(
         self,
         event: impl AsRef<str>,
@@ -118,6 +137,17 @@ impl BroadcastOperators {
         self.0.fetch_sockets().await
     }
 
+    /// The sockets on all nodes, each with its user, address, rooms and data.
+    ///
+    /// # Errors
+    /// If the other nodes cannot be asked.
+    pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, Unsendable> {
+        let ns = self.ns_path().to_owned();
+        let hub =
+            self.1.ok_or_else(|| Unsendable("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
+        FetchedSocket::describe(&hub, &ns, self.0.fetch_sockets().await?).await
+    }
+
     /// The rooms of these sockets.
     ///
     /// # Errors
@@ -154,6 +184,16 @@ impl BroadcastOperators {
 impl ConfOperators<'_> {
     selects!();
 
+    /// Sets how long an ack is waited for.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self(self.0.timeout(timeout), self.1, timeout)
+    }
+
+    fn hub(&self) -> Option<Hub> {
+        self.1?.hub()
+    }
+
     /// Emits an event to the socket. A tuple is several arguments, and `[(); 0]` is none.
     ///
     /// # Errors
@@ -171,17 +211,28 @@ impl ConfOperators<'_> {
         event: impl AsRef<str>,
         data: &T,
     ) -> Result<AckStream<V>, SendError> {
+        if let Some(transport) =
+            self.1.filter(|socket| socket.connected()).and_then(|socket| service::transport(socket))
+        {
+            transport.work().expect_ack(self.2);
+        }
         self.0.emit_with_ack(event, data)
     }
 
     /// Puts the socket into these rooms.
     pub fn join(self, rooms: impl RoomParam) {
-        self.0.join(rooms);
+        match self.1 {
+            Some(socket) => socket.join(rooms),
+            None => self.0.join(rooms),
+        }
     }
 
     /// Takes the socket out of these rooms.
     pub async fn leave(self, rooms: impl RoomParam) {
-        self.0.leave(rooms).await;
+        match self.1 {
+            Some(socket) => socket.leave(rooms),
+            None => self.0.leave(rooms).await,
+        }
     }
 }
 
@@ -191,9 +242,15 @@ impl fmt::Debug for BroadcastOperators {
     }
 }
 
+impl fmt::Debug for ConfOperators<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 impl From<operators::BroadcastOperators<PeerAdapter>> for BroadcastOperators {
     fn from(operators: operators::BroadcastOperators<PeerAdapter>) -> Self {
-        Self(operators)
+        Self(operators, None)
     }
 }
 
@@ -206,6 +263,6 @@ impl From<BroadcastOperators> for operators::BroadcastOperators<PeerAdapter> {
 
 impl<'a> From<operators::ConfOperators<'a, PeerAdapter>> for ConfOperators<'a> {
     fn from(operators: operators::ConfOperators<'a, PeerAdapter>) -> Self {
-        Self(operators)
+        Self(operators, None, ACK_TIMEOUT)
     }
 }

@@ -1,29 +1,34 @@
 //! A socket as a team's handlers see it.
 
-use std::{borrow::Cow, convert::Infallible, fmt, ops::Deref, sync::Arc, time::Duration};
+mod register;
+
+use std::{
+    convert::Infallible,
+    fmt,
+    net::{IpAddr, Ipv4Addr},
+    ops::Deref,
+    sync::Arc,
+    time::Duration,
+};
 
 use moim_raft::command;
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use socketioxide::{
-    SocketError,
-    handler::{DisconnectHandler, MessageHandler, Value},
+    SendError, SocketError,
+    ack::AckStream,
+    operators,
     socket::{Sid, Socket},
 };
 use socketioxide_core::adapter::{Room, RoomParam};
 
-use super::{
-    BroadcastOperators, ConfOperators, Namespace,
-    event::{EventHandler, on_event},
-    extract::from_socket,
-    state::missing,
-};
+use super::{BroadcastOperators, ConfOperators, Namespace, extract::from_socket};
 use crate::{
     auth::Rights,
-    chat::team::{
-        handshake::HandshakeAuth,
-        own::{OnEvent, Own},
+    chat::team::{handshake::HandshakeAuth, own::Own},
+    socketio::{
+        self, Hub, PeerAdapter, SavedSocket, public_sid,
+        service::{self, ACK_TIMEOUT},
     },
-    socketio::{self, PeerAdapter, public_sid},
 };
 
 /// One client in one namespace. Everything that socketioxide's `Socket` has can be called on it; the functions below
@@ -38,7 +43,7 @@ pub struct SocketRef {
 }
 
 impl SocketRef {
-    /// The client's user, as the setting `auth` has found it. Empty for a socket without a session.
+    /// The client's user, as the setting `auth` has found it or a check has named it. Empty for a socket without a session.
     pub fn user(&self) -> &str {
         self.own.as_ref().map_or("", |own| own.seat.user.as_str())
     }
@@ -51,7 +56,8 @@ impl SocketRef {
         self.extensions.get::<HandshakeAuth>().unwrap_or(HandshakeAuth(None)).read()
     }
 
-    /// True if the client has come back to its session, with the same `id`. It gets the messages that it missed.
+    /// True if the client has come back to its session, with the same `id`, rooms and data. It gets the messages of the chat
+    /// that it missed, and the broadcasts too if they are [kept](super::Handlers::keep_events).
     pub fn recovered(&self) -> bool {
         self.own.as_ref().is_some_and(|own| own.seat.holder.generation > 1)
     }
@@ -87,100 +93,113 @@ impl SocketRef {
         seats.rights(holder).is_some_and(|rights| right(&rights, room)) || seats.granted(holder).contains(&name)
     }
 
-    /// Registers the handler of an event. It also gets the events that the client sent before. The handlers of one
-    /// client's events begin in the order in which the client sent them; one that waits does not hold up the next.
-    pub fn on<H, T>(&self, event: impl Into<Cow<'static, str>>, handler: H)
-    where
-        H: EventHandler<T>,
-        T: 'static,
-    {
-        self.check::<H, T>();
-        let (event, handler) = (event.into(), on_event(handler));
-        match &self.own {
-            Some(own) => own.on(event, handler),
-            None => self.socket.on(event, Alone(handler)),
+    /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.
+    pub fn address(&self) -> IpAddr {
+        service::transport(&self.socket).map_or(Ipv4Addr::UNSPECIFIED.into(), |transport| transport.peer().ip())
+    }
+
+    /// Sets a value of the socket's data, which comes back when the client recovers, on any node. `null` removes it. Other
+    /// nodes read it with [`fetch_sockets_with_data`](BroadcastOperators::fetch_sockets_with_data).
+    ///
+    /// The value is a text, a number, or anything in [`json!`](serde_json::json). Each change is written to the log, so state that
+    /// changes many times a second belongs in `extensions`, which end with the connection.
+    pub fn set_data(&self, name: &str, value: impl Into<serde_json::Value>) {
+        if let Some(saved) = SavedSocket::of(self) {
+            saved.set_data([(name.to_owned(), value.into())]);
         }
     }
 
-    /// Registers the handler of all events that have no handler of their own. The chat gets none of this client's
-    /// events then.
-    pub fn on_fallback<H, T>(&self, handler: H)
-    where
-        H: EventHandler<T>,
-        T: 'static,
-    {
-        self.check::<H, T>();
-        let handler = on_event(handler);
-        match &self.own {
-            Some(own) => own.on_fallback(handler),
-            None => self.socket.on_fallback(Alone(handler)),
-        }
+    /// A value of the socket's data; `None` if there is none, or if it is no `T`.
+    pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        SavedSocket::of(self)?.read_data(|data| data.get(name))
     }
 
-    /// Reports a [`State`](super::State) that a handler takes and that does not exist.
-    fn check<H: EventHandler<T>, T>(&self) {
-        let missing = self.own.as_ref().and_then(|own| missing(&own.chat.team.states, &H::takes()));
-        if let Some(missing) = missing {
-            tracing::error!(
-                ns = self.ns(),
-                "a handler of this namespace cannot run: {missing} was not given with state(value)"
-            );
-        }
+    /// Puts the socket into these rooms. It is in them again when its client recovers, on any node.
+    pub fn join(&self, rooms: impl RoomParam) {
+        self.change_rooms(rooms.into_room_iter().collect(), true);
     }
 
-    /// Registers the handler of this socket's end. It is called after the handlers of all events that the client sent
-    /// before, and at once if the client has gone while the connect handler ran. The client may be back already, with another
-    /// socket of the same id.
-    pub fn on_disconnect<H, T>(&self, handler: H)
-    where
-        H: DisconnectHandler<PeerAdapter, T>,
-        T: Send + Sync + 'static,
-    {
-        match &self.own {
-            Some(own) => own.on_disconnect(Box::new(move |socket, reason| handler.call(socket, reason))),
-            None => self.socket.on_disconnect(handler),
+    /// Takes the socket out of these rooms.
+    pub fn leave(&self, rooms: impl RoomParam) {
+        self.change_rooms(rooms.into_room_iter().collect(), false);
+    }
+
+    /// Takes the socket out of all rooms.
+    pub fn leave_all(&self) {
+        self.leave(self.rooms());
+    }
+
+    fn change_rooms(&self, rooms: Vec<Room>, joins: bool) {
+        let saved = SavedSocket::of(self);
+        match joins {
+            // socketioxide would keep the rooms of a socket that has ended for ever.
+            _ if saved.is_some() && !self.connected() => {}
+            true => self.socket.join(rooms.clone()),
+            false => self.socket.leave(rooms.clone()),
         }
+        saved.inspect(|saved| saved.moved(&rooms, joins));
+    }
+
+    /// Emits an event to the socket, and returns its ack. A planned stop of the node waits for the ack.
+    ///
+    /// # Errors
+    /// If the data cannot be encoded, more waits for the client than may, or the client has gone.
+    pub fn emit_with_ack<T: ?Sized + Serialize, V>(
+        &self,
+        event: impl AsRef<str>,
+        data: &T,
+    ) -> Result<AckStream<V>, SendError> {
+        self.timeout(ACK_TIMEOUT).emit_with_ack(event, data)
     }
 
     /// The rooms that this socket is in. A disconnect handler gets those that it was in.
     pub fn rooms(&self) -> Vec<Room> {
-        let left = self.own.as_ref().and_then(|own| own.left().cloned());
+        let left = self.own.as_ref().and_then(|own| own.left(self));
         left.unwrap_or_else(|| self.socket.rooms())
     }
 
     /// Selects the other sockets in any of these rooms, on all nodes.
     pub fn to(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.socket.to(rooms).into()
+        self.others(self.socket.to(rooms))
     }
 
     /// Selects the sockets in any of these rooms, with this one, on all nodes.
     pub fn within(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.socket.within(rooms).into()
+        BroadcastOperators(self.socket.within(rooms), self.hub())
     }
 
     /// Selects the other sockets of the namespace that are in none of these rooms, on all nodes.
     pub fn except(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.socket.except(rooms).into()
+        self.others(self.socket.except(rooms))
     }
 
     /// Selects sockets of this node alone.
     pub fn local(&self) -> BroadcastOperators {
-        self.socket.local().into()
+        BroadcastOperators(self.socket.local(), self.hub())
     }
 
     /// Selects the other sockets of the namespace, on all nodes.
     pub fn broadcast(&self) -> BroadcastOperators {
-        self.socket.broadcast().into()
+        self.others(self.socket.broadcast())
+    }
+
+    /// Leaves this socket's client out of a selection. It may have a new socket already if this one has ended.
+    fn others(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
+        BroadcastOperators(if self.connected() { selected } else { selected.except(self.id) }, self.hub())
+    }
+
+    pub(super) fn hub(&self) -> Option<Hub> {
+        self.own.as_ref().map(|own| own.chat.hub.clone())
     }
 
     /// Sets how long the next `emit_with_ack` waits for the ack.
     pub fn timeout(&self, timeout: Duration) -> ConfOperators<'_> {
-        self.socket.timeout(timeout).into()
+        ConfOperators(self.socket.timeout(timeout), Some(self), timeout)
     }
 
     /// Lets the next event be lost if the client is busy.
     pub fn volatile(&self) -> ConfOperators<'_> {
-        self.socket.volatile().into()
+        ConfOperators(self.socket.volatile(), Some(self), ACK_TIMEOUT)
     }
 
     /// Disconnects the client from this namespace. A stock client does not come back by itself.
@@ -236,15 +255,3 @@ impl fmt::Debug for SocketRef {
 }
 
 from_socket!({} SocketRef, Infallible, socket => Ok(socket.clone().into()));
-
-/// Handler of a socket without a session. socketioxide calls it.
-struct Alone(OnEvent);
-
-impl MessageHandler<PeerAdapter, Alone> for Alone {
-    fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, ack: Option<i64>) {
-        match (self.0)(socket, data, ack) {
-            Ok(run) => _ = tokio::spawn(run),
-            Err(wrong) => tracing::debug!(wrong, "an event does not have the arguments of its handler"),
-        }
-    }
-}

@@ -4,22 +4,16 @@
 //! not ready ─▶ token ─▶ leadership handed over ─▶ balancers notice (`drain.delay`, or as long as they need)
 //!           ─▶ new clients are turned away; they were accepted until now
 //!           ─▶ requests and WebSockets that pass through this node to others are released
-//!           ─▶ transports closed one by one over drain.window, each after its queue is empty and its acks are written;
+//!           ─▶ transports closed one by one over drain.window, each after its handlers have returned and its acks are written;
 //!              first those that come through another node, which may be the next to be restarted
 //!           ─▶ the losses are in the log
+//!           ─▶ if the node stops: the team's remaining handlers and requests are finished
 //! ```
 //!
 //! A drain that an operator asks for is refused when another node has the cluster's one drain token, or when the
 //! quorum would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
 
-use std::{
-    collections::HashSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::{
     Store,
@@ -34,7 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     chat::{Chat, parting},
-    client::{Balancers, Relay, Transport},
+    client::{Balancers, Relay, Transport, listener::OwnRoutes},
     config,
     observe::health::Health,
 };
@@ -56,8 +50,7 @@ pub struct Drainer {
     pub health: Health,
     pub settings: config::Drain,
     pub tasks: TaskTracker,
-    /// True once the process was told to stop. Then the drain cannot be undone.
-    pub stopping: AtomicBool,
+    pub routes: OwnRoutes,
 }
 
 impl Drainer {
@@ -127,7 +120,7 @@ impl Drainer {
     /// # Errors
     /// Fails if the process was told to stop, or if the log does not take the command.
     pub async fn undo(&self) -> Result<(), DrainRefused> {
-        if self.stopping.load(Ordering::Relaxed) {
+        if self.chat.told_to_stop.is_cancelled() {
             return Err(DrainRefused("this node was told to stop; start it again when it has".to_owned()));
         }
         let ended = self.store().call(self.store().undrain(self.store().incarnation())).await;
@@ -138,7 +131,7 @@ impl Drainer {
 
     /// Drains a node that was told to stop, with or without the token.
     pub async fn for_stop(&self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.chat.told_to_stop.cancel();
         if !self.health.is_draining() {
             self.health.set_draining(true);
             if tokio::time::timeout(TOKEN, self.store().call(Command::TakeDrain { force: false })).await.is_err() {
@@ -153,6 +146,20 @@ impl Drainer {
             },
             () = self.empty() => {}
         }
+        self.routes.close.cancel();
+        self.routes.requests.idle().await;
+        self.handlers_returned().await;
+    }
+
+    /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.
+    pub(crate) async fn handlers_returned(&self) {
+        self.chat.hub.lifetimes().disconnected().await;
+        self.chat.hub.work().so_far().await;
+    }
+
+    /// True if a handler of the team runs, or a request to its routes.
+    pub(crate) fn has_work(&self) -> bool {
+        !(self.chat.hub.work().is_idle() && self.routes.requests.is_idle())
     }
 
     /// Waits until this node has neither a transport nor a quorum. Then nothing can get into the log, and nothing
@@ -167,10 +174,11 @@ impl Drainer {
 
     /// Hands leadership over and closes every transport.
     async fn empty(&self) {
+        let until = Instant::now() + self.settings.for_work();
         self.store().hand_over().await;
         self.noticed().await;
         self.health.close_door();
-        self.close_all().await;
+        self.close_all(until).await;
         self.chat.losses.settled().await;
     }
 
@@ -188,15 +196,16 @@ impl Drainer {
 
     /// False once the node was taken back into service. Then the remaining transports stay open.
     fn goes_on(&self) -> bool {
-        self.health.is_draining() || self.stopping.load(Ordering::Relaxed)
+        self.health.is_draining() || self.chat.told_to_stop.is_cancelled()
     }
 
-    async fn close_all(&self) {
+    /// Closes every transport. The team's work for a client is awaited up to `until`.
+    async fn close_all(&self, until: Instant) {
         let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
         // Each transport is closed once, so that its client is told only once, however long closing takes.
         let mut begin = |transport: Transport, seats| {
             if begun.insert(transport.id()) {
-                closing.spawn(parting::close(transport, seats));
+                closing.spawn(parting::close_after_work(transport, seats, until));
             }
         };
         let mut transports = self.chat.seats.transports();
@@ -228,14 +237,15 @@ impl Drainer {
             tokio::time::sleep(LOOK).await;
         }
         while closing.join_next().await.is_some() {}
-        self.pass_out().await;
+        self.pass_out(until).await;
     }
 
     /// Waits until no other node's connections pass through this one. The wait has a limit, because a balancer may notice
-    /// the drain late or never, and still send some.
-    async fn pass_out(&self) {
+    /// the drain late or never, and still send some. A WebSocket may stay up to `for_work`, for the handlers of its node.
+    async fn pass_out(&self, for_work: Instant) {
         let until = Instant::now() + self.settings.delay + parting::REST;
-        while self.goes_on() && !self.relay.is_empty() && Instant::now() < until {
+        let may_work = || !self.chat.team.is_empty() && self.relay.websockets() > 0 && Instant::now() < for_work;
+        while self.goes_on() && !self.relay.is_empty() && (Instant::now() < until || may_work()) {
             self.relay.leave(std::iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(LOOK).await;
         }

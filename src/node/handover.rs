@@ -15,8 +15,9 @@
 //! - No client misses an event, gets one twice or loses an answer: an event that has not left the old process does not
 //!   count as played, and the new process plays it again.
 //! - A client that does not come to rest in time is cut off, and recovers like after any restart.
+//! - A team's handlers and requests are finished by the old process, or the upgrade is refused.
 //!
-//! Only WebSockets over plain TCP are kept, and only in namespaces without a team's handlers. Clients that poll, that
+//! Only WebSockets over plain TCP are kept, and in namespaces with a team's handlers only if it allows that. Clients that poll, that
 //! speak TLS with this node, or that come through another node are moved away as in a drain.
 
 mod arrive;
@@ -26,6 +27,7 @@ mod next;
 mod presence;
 pub mod program;
 pub mod record;
+pub(crate) mod team;
 
 pub use arrive::Legacy;
 pub use leave::Leaving;

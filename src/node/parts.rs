@@ -1,6 +1,6 @@
 //! The parts of a node, made from its settings.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use moim_raft::{
@@ -9,6 +9,7 @@ use moim_raft::{
     limits::{ELECTION, HEARTBEAT},
     state::replay::ReplayLimit,
 };
+use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
@@ -46,7 +47,10 @@ impl Node {
         let metrics = Arc::new(Metrics::default());
         let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers());
         let seats = Arc::new(Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics));
-        let hub = Hub::new(store.clone(), Bound { queue_bytes_max, slow }, namespaces);
+        // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
+        let (team, keep) = (handlers.team().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
+        let keeps_events = Box::new(move |ns: &str| team.of(ns)?.keeps_events.then_some(keep));
+        let hub = Hub::new(store.clone(), Bound { queue_bytes_max, slow }, namespaces, keeps_events);
         let observing = metrics.clone();
         store.on_observation(Box::new(move |observation| observing.observe(observation)));
         let settings = chat::ChatSettings {
@@ -75,11 +79,12 @@ impl Node {
             turns: Default::default(),
             unserved: Default::default(),
             tasks: TaskTracker::new(),
+            told_to_stop: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }));
         let room = Room::new(config.limits.connections, chat.metrics.reached.clone());
         let health = Health::new(store.clone(), room.clone());
-        let relay = Relay::new(others(&chat));
+        let relay = Relay::new(others(&chat, config.drain.for_work()));
         let drain = Drainer {
             chat: chat.clone(),
             relay: relay.clone(),
@@ -87,7 +92,7 @@ impl Node {
             health: health.clone(),
             settings: config.drain.clone(),
             tasks: TaskTracker::new(),
-            stopping: false.into(),
+            routes: Default::default(),
         };
         let started_at = std::time::Instant::now();
         Self {
@@ -126,7 +131,7 @@ impl Node {
 }
 
 /// Functions by which the relay reaches other nodes and their clients.
-fn others(chat: &Chat) -> relay::Others {
+fn others(chat: &Chat, for_work: Duration) -> relay::Others {
     let (dialing, asking, leaving) = (chat.store.clone(), chat.store.clone(), chat.clone());
     relay::Others {
         me: chat.store.node(),
@@ -137,7 +142,7 @@ fn others(chat: &Chat) -> relay::Others {
         is_up: Arc::new(move |node| asking.read(|state| state.node(node)).is_some_and(|node| node.live)),
         let_go: Arc::new(move |transport| {
             let seats = leaving.seats.on(&transport);
-            parting::close(transport, seats).boxed()
+            parting::close_after_work(transport, seats, Instant::now() + for_work).boxed()
         }),
     }
 }

@@ -7,10 +7,12 @@
 //! | `vitals` | the numbers that matter first during an incident |
 //! | `events`, `report` | recent events of the cluster, and sessions that were opened and resumed |
 //! | `timeline` | number of clients of each node in the last minutes |
+//! | `log` | the filter and the format of the log |
 //! | `story` | log lines about the state of the cluster |
 
 pub mod events;
 pub mod health;
+pub mod log;
 pub mod metrics;
 pub mod report;
 pub mod story;

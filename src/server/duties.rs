@@ -61,7 +61,6 @@ impl Node {
         // The team's program finds the server through the hub for as long as this function runs.
         let io = Arc::new(io);
         self.chat.hub.belongs_to(&io);
-        self.handlers.runs(&self.chat);
         for ns in self.chat.team.served(&self.config.namespaces) {
             if let Err(e) = chat::connect::register(&self.chat, &io, ns) {
                 return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
@@ -69,6 +68,7 @@ impl Node {
         }
         chat::connect::register_unserved(&self.chat, &io);
         self.health.set_serving();
+        self.handlers.runs(&self.chat);
         let leader = |term| {
             let status = self.store.status();
             status.leader.filter(|_| status.term == term)
@@ -114,6 +114,7 @@ impl Node {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut let_go, mut agreement, mut story) = (false, Agreement::default(), Story::default());
+        let mut level = 0;
         loop {
             tick.tick().await;
             agreement.look(&self.config, &self.store);
@@ -127,6 +128,8 @@ impl Node {
                 seat.let_go();
             }
             self.chat.end_left();
+            let before = std::mem::replace(&mut level, self.store.proposes_level());
+            self.chat.save_sockets(level > before);
             let isolated = self.alone_for() >= self.config.node.isolation;
             if isolated && !let_go {
                 tracing::warn!(

@@ -28,6 +28,16 @@ pub enum Ended {
 }
 
 impl Ended {
+    /// Reason for an end that nobody has asked for.
+    pub(crate) fn failure(outcome: &Result<Self>) -> Option<String> {
+        match outcome {
+            Ok(Self::Exit(ExitReason::Shutdown) | Self::Upgrade(_)) => None,
+            Ok(Self::Exit(ExitReason::Removed)) => Some(REMOVED.to_owned()),
+            Ok(Self::Exit(ExitReason::Unsafe(why))) => Some(why.clone()),
+            Err(error) => Some(error.why().to_owned()),
+        }
+    }
+
     /// Reason for the end of a process that cannot replace itself. There always is one, because it refuses every upgrade.
     pub(crate) fn exit(self) -> Result<ExitReason> {
         match self {

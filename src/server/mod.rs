@@ -1,5 +1,6 @@
 //! A chat server with a team's own handlers, as a value that the team's program builds and runs.
 
+mod builder;
 mod duties;
 mod ended;
 mod error;
@@ -7,30 +8,33 @@ mod program;
 pub(crate) mod running;
 mod signals;
 mod supervisor;
+mod test_cluster;
 #[cfg(test)]
 mod tests;
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
 use axum::Router;
 use futures_util::future::BoxFuture;
-use serde::{Serialize, de::DeserializeOwned};
 
 use self::running::Start;
 pub use self::{
+    builder::Builder,
     ended::{Ended, ExitReason, REMOVED},
     error::Error,
     running::{run, run_in_place},
     signals::Signals,
+    test_cluster::TestCluster,
 };
 use crate::{
     config::Config,
-    handlers::{Cluster, ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef},
+    handlers::{Cluster, Handlers},
     node::{
+        handover::{program::Program, team::TeamUpgrade},
         ports::{self, Ports},
         prepared::Prepared,
     },
-    web,
+    observe::log,
 };
 
 /// A chat server that is about to run: its settings are checked, and its ports are open.
@@ -43,14 +47,9 @@ pub struct Server {
     admin: std::net::TcpListener,
     peer: std::net::TcpListener,
     shutdown: Option<BoxFuture<'static, ()>>,
-}
-
-/// Handlers and settings of a [`Server`].
-#[derive(Clone, Default)]
-#[must_use = "a builder does nothing before `build`"]
-pub struct Builder {
-    config: Config,
-    handlers: Handlers,
+    /// The program that may replace this process.
+    program: Option<Program>,
+    upgrade: Arc<TeamUpgrade>,
 }
 
 /// Addresses of a server's ports.
@@ -65,105 +64,6 @@ pub struct Addresses {
     pub peer: SocketAddr,
 }
 
-impl Builder {
-    /// Runs `handler` for each connection to a namespace: see [`Handlers::on`].
-    pub fn on<H, T>(self, ns: &str, handler: H) -> Self
-    where
-        H: ConnectHandler<T>,
-        T: 'static,
-    {
-        self.with(|handlers| handlers.on(ns, handler))
-    }
-
-    /// Registers the handler of an event for each socket of a namespace: see [`Handlers::event`].
-    pub fn event<H, T>(self, ns: &str, event: &str, handler: H) -> Self
-    where
-        H: EventHandler<T>,
-        T: 'static,
-    {
-        self.with(|handlers| handlers.event(ns, event, handler))
-    }
-
-    /// Asks `judge` about each event of a namespace before it is handled: see [`Handlers::middleware`].
-    pub fn middleware<F, Fut, E>(self, ns: &str, judge: F) -> Self
-    where
-        F: Fn(SocketRef, Event) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), E>> + Send + 'static,
-        E: std::fmt::Display,
-    {
-        self.with(|handlers| handlers.middleware(ns, judge))
-    }
-
-    /// Asks `decide` about each client that connects to a namespace: see [`Handlers::admit`].
-    pub fn admit<F, Fut>(self, ns: &str, decide: F) -> Self
-    where
-        F: Fn(Handshake) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
-    {
-        self.with(|handlers| handlers.admit(ns, decide))
-    }
-
-    /// Gives all handlers a value, which they take as [`State<T>`](crate::State): see [`Handlers::state`].
-    pub fn state<T: Clone + Send + Sync + 'static>(self, value: T) -> Self {
-        self.with(|handlers| handlers.state(value))
-    }
-
-    /// Switches the chat off in a namespace: see [`Handlers::without_chat`].
-    pub fn without_chat(self, ns: &str) -> Self {
-        self.with(|handlers| handlers.without_chat(ns))
-    }
-
-    /// Tells `handler` of each session of a namespace that ends for good: see [`Handlers::on_session_end`].
-    pub fn on_session_end<F, Fut>(self, ns: &str, handler: F) -> Self
-    where
-        F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = ()> + Send + 'static,
-    {
-        self.with(|handlers| handlers.on_session_end(ns, handler))
-    }
-
-    /// Answers an event that any node asks all servers: see [`Handlers::on_server_side`].
-    pub fn on_server_side<D, A, F, Fut>(self, event: &str, handler: F) -> Self
-    where
-        D: DeserializeOwned,
-        A: Serialize,
-        F: Fn(D) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = A> + Send + 'static,
-    {
-        self.with(|handlers| handlers.on_server_side(event, handler))
-    }
-
-    fn with(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {
-        Self { config: self.config, handlers: add(self.handlers) }
-    }
-
-    /// Takes handlers that were put together elsewhere, in place of those that this builder has.
-    pub fn handlers(mut self, handlers: Handlers) -> Self {
-        self.handlers = handlers;
-        self
-    }
-
-    /// Checks the settings, and opens the ports.
-    ///
-    /// # Errors
-    /// The error names the setting that is missing or wrong, and says what to do about it.
-    pub fn build(self) -> Result<Server, Error> {
-        let Self { mut config, handlers } = self;
-        config.check_for_program()?;
-        let prepared = Prepared::new(&config, &handlers)?;
-        let client = match config.client.port() {
-            0 => Some(port("client", config.client)?),
-            _ => None,
-        };
-        let (admin, peer) = (port("admin", config.admin)?, port("peer", config.peer)?);
-        if let Some(client) = &client {
-            config.client = client.local_addr()?;
-        }
-        (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
-        Ok(Server { config, handlers, prepared, client, admin, peer, shutdown: None })
-    }
-}
-
 impl Server {
     /// Begins a server with these settings. [`Config::default`] is a node alone, [`Config::from_env`] reads the `MOIM_…`
     /// variables. Both still have to say how users are known: [`Config::auth`].
@@ -171,33 +71,7 @@ impl Server {
         Builder { config, handlers: Handlers::default() }
     }
 
-    /// The addresses of this server. A port that was set to 0 has its real number here. So the nodes of a test can find each
-    /// other: each joins those that were built before it.
-    ///
-    /// ```no_run
-    /// use moim::{Auth, Config, Server};
-    ///
-    /// # async fn f(folder: &std::path::Path) -> Result<(), moim::Error> {
-    /// let any = "127.0.0.1:0".parse().expect("an address");
-    /// let mut peers = Vec::new();
-    /// for name in ["a", "b", "c"] {
-    ///     let server = Server::builder(Config {
-    ///         name: name.to_owned(),
-    ///         data: folder.join(name),
-    ///         join: peers.clone(),
-    ///         expect: Some(peers.len() + 1),
-    ///         auth: Some(Auth::Open),
-    ///         client: any,
-    ///         admin: any,
-    ///         peer: any,
-    ///         ..Config::default()
-    ///     });
-    ///     let server = server.build()?;
-    ///     peers.push(server.addresses().peer.to_string());
-    ///     tokio::spawn(server.run());
-    /// }
-    /// # Ok(()) }
-    /// ```
+    /// The addresses of this server. A port that was set to 0 has its real number here.
     pub fn addresses(&self) -> Addresses {
         let Config { client, admin, peer, .. } = self.config;
         Addresses { client, admin, peer }
@@ -221,11 +95,8 @@ impl Server {
     /// # Errors
     /// If the server cannot start, or cannot go on.
     pub async fn run(mut self) -> Result<(), Error> {
-        let client = match self.client.take() {
-            Some(client) => client,
-            None => port("client", self.config.client)?,
-        };
-        self.run_on(client, web::routes()).await
+        let client = self.client.take().map_or_else(|| port("client", self.config.client), Ok);
+        self.run_on(client, None).await
     }
 
     /// Serves clients and the routes of `app` on one port, until the server is told to end. Requests below `/socket.io/`,
@@ -238,7 +109,7 @@ impl Server {
     pub async fn serve(mut self, listener: tokio::net::TcpListener, app: Router) -> Result<(), Error> {
         let listener = listener.into_std()?;
         self.config.client = listener.local_addr()?;
-        self.run_on(listener, web::beside(app)).await
+        self.run_on(Ok(listener), Some(app)).await
     }
 
     /// The same as [`Server::run`], for a program that has no runtime of its own.
@@ -249,8 +120,23 @@ impl Server {
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(self.run())
     }
 
-    async fn run_on(self, client: std::net::TcpListener, pages: Router) -> Result<(), Error> {
-        let Self { mut config, handlers, prepared, admin, peer, shutdown, .. } = self;
+    /// Runs the node, and tells everybody who waits for it if it fails.
+    async fn run_on(self, client: Result<std::net::TcpListener, Error>, app: Option<Router>) -> Result<(), Error> {
+        let (handlers, upgrade) = (self.handlers.clone(), self.upgrade.clone());
+        let ran = async {
+            log::start_unless_set(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
+            self.run_node(client?, app).await
+        };
+        ran.await.inspect_err(|error| {
+            // The log has it too, because a task that runs the server may drop the error.
+            tracing::error!("this node has ended: {error}");
+            upgrade.go_back(&error.to_string());
+            handlers.set_failure(Some(error.to_string()));
+        })
+    }
+
+    async fn run_node(self, client: std::net::TcpListener, app: Option<Router>) -> Result<(), Error> {
+        let Self { mut config, handlers, prepared, admin, peer, shutdown, program, upgrade, .. } = self;
         config.complete()?;
         let (shutdown, hurry): (BoxFuture<()>, BoxFuture<()>) = match shutdown {
             Some(shutdown) => (shutdown, Box::pin(std::future::pending())),
@@ -260,12 +146,17 @@ impl Server {
             }
         };
         let ports = Ports { client, admin, peer };
-        let start = Start { config, handlers, prepared, ports, pages, program: None, arriving: None };
-        match start.run(shutdown, hurry).await.and_then(Ended::exit) {
-            Ok(ExitReason::Shutdown) => Ok(()),
-            Ok(ExitReason::Removed) => Err(Error::Removed),
+        let start = Start { config, handlers, prepared, ports, app, program, arriving: upgrade.legacy.clone() };
+        match start.run(shutdown, hurry).await {
+            Ok(Ended::Upgrade(leaving)) => {
+                Err(Error::Failed(format!("the new program could not be started: {}", leaving.replace())))
+            }
+            Ok(Ended::Exit(ExitReason::Shutdown)) => Ok(()),
+            Ok(Ended::Exit(ExitReason::Removed)) => Err(Error::Removed),
             // The store is unavailable only while another process uses the data folder.
-            Ok(ExitReason::Unsafe(why)) | Err(moim_raft::Error::Unavailable(why)) => Err(Error::Unsafe(why)),
+            Ok(Ended::Exit(ExitReason::Unsafe(why))) | Err(moim_raft::Error::Unavailable(why)) => {
+                Err(Error::Unsafe(why))
+            }
             Err(error) => Err(error.into()),
         }
     }

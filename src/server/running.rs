@@ -50,8 +50,6 @@ use crate::{
 
 /// Number of connections of the process before this one that may wait to be served.
 const SERVING: usize = 64;
-/// Bytes of a packet that are not the message's text: names, a token, other fields.
-const BESIDE_TEXT_BYTES: usize = 64 << 10;
 
 /// Everything that a node is started with.
 pub struct Start {
@@ -59,8 +57,8 @@ pub struct Start {
     pub handlers: Handlers,
     pub prepared: Prepared,
     pub ports: Ports,
-    /// Routes of the client port, beside those of Socket.IO.
-    pub pages: Router,
+    /// The team's own routes on the client port, in place of the chat page.
+    pub app: Option<Router>,
     /// The program that may replace this process.
     pub program: Option<Program>,
     /// Connections of the process before this one.
@@ -95,7 +93,7 @@ pub async fn run_in_place(
     let (program, legacy) = in_place.map(|InPlace { program, legacy }| (program, legacy)).unzip();
     let arriving = legacy.flatten();
     let ports = Ports::open(&config, arriving.as_ref().and_then(|legacy| legacy.listener(config.client)))?;
-    let start = Start { config, handlers, prepared, ports, pages: web::routes(), program, arriving };
+    let start = Start { config, handlers, prepared, ports, app: None, program, arriving };
     start.run(shutdown.boxed(), hurry.boxed()).await
 }
 
@@ -121,11 +119,15 @@ impl Start {
         hurry: BoxFuture<'static, ()>,
     ) -> BoxFuture<'static, Result<Ended>> {
         let run = async {
+            let handlers = self.handlers.clone();
+            handlers.set_failure(None);
             let _watchdog = AbortOnDropHandle::new(tokio::spawn(supervisor::feed_watchdog()));
-            match self.begin().await {
+            let outcome = match self.begin().await {
                 Ok(running) => running.run(shutdown, hurry).await,
                 Err(error) => ended(error),
-            }
+            };
+            handlers.set_failure(Ended::failure(&outcome));
+            outcome
         };
         run.boxed()
     }
@@ -133,7 +135,7 @@ impl Start {
     /// # Errors
     /// `Refused` if the data folder cannot be used.
     async fn begin(self) -> Result<RunningNode> {
-        let Self { config, handlers, prepared, ports, pages, program, arriving } = self;
+        let Self { config, handlers, prepared, ports, app, program, arriving } = self;
         let Prepared { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = prepared;
         let listener = Arc::new(ports::serve(ports.client)?);
         let (admin_port, peer_port) = (ports::serve(ports.admin)?, ports::serve(ports.peer)?);
@@ -175,10 +177,13 @@ impl Start {
         let socketio = service::SocketIoSettings {
             ping_interval: node.config.ping.interval,
             ping_timeout: node.config.ping.timeout,
-            max_payload: packet_bytes_max(node.config.limits.text),
+            max_payload: node.config.limits.packet_bytes(),
             ..Default::default()
         };
         let (transports, hub) = (node.chat.transports.clone(), node.chat.hub.clone());
+        // A planned stop does not wait for requests to moim's own pages.
+        let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
+        let pages = app.map_or_else(web::routes, web::beside);
         let (service, io) = service::service(&socketio, transports, node.relay.clone(), pages, hub);
         let gate = node.gate();
         let limits = client::PortLimits {
@@ -202,6 +207,7 @@ impl Start {
         }
         let (waiting, inherited) = mpsc::channel(SERVING);
         let legacy = arriving.clone();
+        let accepted = legacy.as_ref().map(Legacy::accepted).unwrap_or_default();
         if let Some(legacy) = arriving {
             let (node, service, stop) = (node.clone(), service.clone(), stop.clone());
             tasks.spawn(async move {
@@ -210,7 +216,8 @@ impl Start {
         }
         let open = Arc::downgrade(&listener);
         let localhost = ports::on_localhost(&listener);
-        let sources = Sources { listener, localhost, accepts: node.handover.accepts(), tunnels, inherited };
+        let sources =
+            Sources { listener, localhost, accepted, routes, accepts: node.handover.accepts(), tunnels, inherited };
         tasks.spawn(client::serve(sources, service, gate, limits, stop.child_token()));
 
         // This runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
@@ -250,6 +257,7 @@ impl RunningNode {
         if is_last {
             tell(NotifyState::Stopping);
         }
+        node.chat.told_to_stop.cancel();
         node.chat.stopping.cancel();
         stop.cancel();
         tasks.close();
@@ -278,15 +286,15 @@ impl RunningNode {
 /// Moves all clients to other nodes, for at most `drain.deadline`.
 async fn drain(node: &Node) {
     if timeout(node.config.drain.deadline, node.drain.for_stop()).await.is_err() {
-        tracing::warn!("moving the clients took longer than drain.deadline. The remaining ones are disconnected");
+        match node.drain.has_work() {
+            true => tracing::warn!(
+                "handlers or requests of this program still run at drain.deadline. The node stops without them"
+            ),
+            false => tracing::warn!(
+                "moving the clients took longer than drain.deadline. The remaining ones are disconnected"
+            ),
+        }
     }
-}
-
-/// Longest packet that a client may send. It is at least Socket.IO's default, so that a text that is too large still
-/// gets an answer. It grows with the text limit. Some libraries escape every character outside ASCII, which makes a
-/// text up to three times as long.
-fn packet_bytes_max(text_bytes_max: usize) -> usize {
-    (text_bytes_max * 3 + BESIDE_TEXT_BYTES).max(service::SocketIoSettings::default().max_payload)
 }
 
 /// Maps an error of the store: what it refuses needs an operator's decision and is no failure.

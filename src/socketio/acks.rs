@@ -27,6 +27,7 @@ use super::{
     Hub, PeerAdapter, Reach,
     wire::{AckOutcome, PeerAnswer, PeerQuestion},
 };
+use crate::client::work::Job;
 
 /// Longest time that an answer waits for the first ack.
 const HELD: Duration = Duration::from_millis(200);
@@ -107,6 +108,9 @@ impl PeerAdapter {
     pub(super) fn gather_here(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> Acks {
         let opts = self.here(opts);
         self.count(&packet, &opts);
+        for transport in self.names.transports(self.local.sockets(opts.clone())) {
+            transport.work().expect_ack(timeout);
+        }
         let (acks, _) = self.local.broadcast_with_ack(packet, opts, Some(timeout));
         let names = self.names.clone();
         // A socket that has gone has no name any more, but its ack still counts.
@@ -130,12 +134,14 @@ struct Pull {
     due: HashSet<Sid>,
     come: VecDeque<(Sid, Result<Value, AckError>)>,
     more: bool,
+    /// Makes a planned stop of this node wait for the acks.
+    _job: Job,
 }
 
 /// Asks another node for the acks that it gathers.
 pub fn pull(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> Acks {
     let due = sids.iter().filter_map(|sid| sid.parse().ok()).collect();
-    let pull = Pull { hub, node, id, due, come: VecDeque::new(), more: true };
+    let pull = Pull { _job: hub.work().begin(), hub, node, id, due, come: VecDeque::new(), more: true };
     stream::unfold(pull, |mut pull| async {
         while pull.more && pull.come.is_empty() {
             pull.ask().await;

@@ -2,7 +2,7 @@
 //!
 //! | call of a handler | way to other nodes | |
 //! |---|---|---|
-//! | `emit` | on the bus | never waits; events that do not fit are lost |
+//! | `emit` | on the bus, or through the log | see `broadcast` |
 //! | `join`, `leave`, `disconnect` | as a question | returns when all nodes that answer have done it |
 //! | `fetch_sockets`, `rooms` | as a question | nodes that do not answer in [`ANSWER`] are left out, without an error |
 //! | `emit_with_ack` | as a question, then pulled | see `acks` |
@@ -15,7 +15,7 @@
 //!   after its public sid. A remote socket is looked up in the replicated state, so the name stays right when its client
 //!   moves to another node.
 //!
-//! These rooms are socketioxide's. Each is known to the nodes of its sockets, and ends with their connections. The
+//! These rooms are socketioxide's. Each is known to the nodes of its sockets, and is saved with their sessions (`saved`). The
 //! rooms of the chat are in the log, and their messages are played from it.
 
 use std::{sync::Arc, time::Duration};
@@ -35,8 +35,9 @@ use super::{
     acks,
     hub::Hub,
     names::Names,
+    saved::SocketData,
     select::{self, Reach},
-    wire::{News, PeerAnswer, PeerEvent, PeerQuestion},
+    wire::{PeerAnswer, PeerEvent, PeerQuestion, SocketDescription},
 };
 
 /// Longest time that a caller waits for another node. A node that takes longer is left out, so its sockets are missing from the
@@ -54,11 +55,13 @@ pub struct PeerAdapter {
     pub(super) hub: Hub,
     pub(super) local: CoreLocalAdapter<Emitter>,
     pub(super) names: Arc<Names>,
+    /// Time for which broadcasts are kept for clients that are away, if they are.
+    pub(super) keeps_events: Option<Duration>,
 }
 
 /// Error for a request that cannot be sent to other nodes.
 #[derive(Debug)]
-pub struct Unsendable(pub(super) String);
+pub struct Unsendable(pub(crate) String);
 
 impl std::fmt::Display for Unsendable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -83,7 +86,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     type InitRes = ();
 
     fn new(hub: &Hub, local: CoreLocalAdapter<Emitter>) -> Self {
-        Self { hub: hub.clone(), local, names: Arc::default() }
+        Self { hub: hub.clone(), keeps_events: hub.keeps_events(local.path()), local, names: Arc::default() }
     }
 
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) {
@@ -100,15 +103,8 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         Ok(u16::try_from(self.hub.others().len() + 1).unwrap_or(u16::MAX))
     }
 
-    /// If a local socket's queue is full, or if the packet is too large for the bus. Other sockets get the packet all
-    /// the same.
     async fn broadcast(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
-        let sent = match self.reach(&opts) {
-            Reach::Here => Ok(()),
-            reach => self.tell(&packet, &opts, reach),
-        };
-        self.broadcast_here(packet, opts)?;
-        Ok(sent.map_err(AdapterError::from)?)
+        self.broadcast_everywhere(packet, opts).await
     }
 
     /// Returns the acks of local sockets as they come, and those of other nodes as they send them.
@@ -146,7 +142,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         let (ns, to, names) = (self.ns(), self.select(&opts), texts(&rooms));
         let reach = self.reach(&opts);
-        self.local.add_sockets(self.here(opts), rooms);
+        self.move_here(opts, rooms, true);
         self.hub.ask(reach, PeerQuestion::Join { ns, to, rooms: names }).await;
         Ok(())
     }
@@ -156,7 +152,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         // The selection is made first, because it may depend on the rooms that are to be left.
         let (ns, to, names) = (self.ns(), self.select(&opts), texts(&rooms));
         let reach = self.reach(&opts);
-        self.local.del_sockets(self.here(opts), rooms);
+        self.move_here(opts, rooms, false);
         self.hub.ask(reach, PeerQuestion::Leave { ns, to, rooms: names }).await;
         Ok(())
     }
@@ -227,15 +223,35 @@ impl PeerAdapter {
         Packet::event(self.local.path().clone(), event)
     }
 
-    fn ns(&self) -> String {
+    pub(super) fn ns(&self) -> String {
         self.local.path().to_string()
     }
 
-    fn tell(&self, packet: &Packet, opts: &BroadcastOptions, reach: Reach) -> Result<(), Unsendable> {
-        let (event, volatile) = (PeerEvent::of(packet)?, opts.has_flag(BroadcastFlags::Volatile));
-        let event = if self.hub.has_earlier_nodes() { without_last_string(event) } else { event };
-        let news = News::Broadcast { ns: self.ns(), to: self.select(opts), volatile, event };
-        self.hub.tell(reach, &news)
+    /// Puts sockets of this node into rooms, or takes them out.
+    pub(super) fn move_here(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
+        let opts = self.here(opts);
+        let moved = self.names.saved(self.local.sockets(opts.clone()));
+        match joins {
+            true => self.local.add_sockets(opts, rooms.clone()),
+            false => self.local.del_sockets(opts, rooms.clone()),
+        }
+        moved.iter().for_each(|saved| saved.moved(&rooms, joins));
+    }
+
+    /// Describes the sockets of this node that have these public sids.
+    pub(super) fn describe(&self, sids: &[String]) -> Vec<SocketDescription> {
+        let described = sids.iter().filter_map(|sid| {
+            let socket = self.names.socket(sid.parse().ok()?)?;
+            let saved = self.names.saved(vec![socket]).pop()?;
+            Some(SocketDescription {
+                sid: sid.clone(),
+                user: saved.user.to_string(),
+                address: saved.transport.peer().ip(),
+                rooms: self.local.socket_rooms(socket).into_iter().map(Room::into_owned).collect(),
+                data: saved.read_data(SocketData::json),
+            })
+        });
+        described.collect()
     }
 
     /// Broadcasts to the sockets of this node.
@@ -261,30 +277,6 @@ impl PeerAdapter {
     }
 }
 
-/// Adds a `null` to an event that ends in a string. Nodes of an earlier version send events on as they are, and a stock
-/// client there would take the string for its offset.
-fn without_last_string(mut event: PeerEvent) -> PeerEvent {
-    if let Some(start) = event.json.strip_suffix("\"]") {
-        event.json = format!("{start}\",null]");
-    }
-    event
-}
-
 fn texts(rooms: &[Room]) -> Vec<String> {
     rooms.iter().map(|room| room.to_string()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_event_for_an_earlier_version_ends_in_a_string() {
-        let ended = |json: &str| without_last_string(PeerEvent { json: json.to_owned(), attachments: Vec::new() }).json;
-        assert_eq!(ended(r#"["hello","you"]"#), r#"["hello","you",null]"#);
-        assert_eq!(ended(r#"["hello"]"#), r#"["hello",null]"#, "the name counts too");
-        for other in [r#"["hello",1]"#, r#"["hello",["you"]]"#, r#"["hello",{"to":"you"}]"#, r#"["hello",null]"#] {
-            assert_eq!(ended(other), other);
-        }
-    }
 }

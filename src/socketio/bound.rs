@@ -8,8 +8,18 @@ use socketioxide_core::{
     packet::{Packet, PacketData},
 };
 
-use super::outlet::packet_bytes;
-use crate::client::{Transport, packet::frame::frame_bytes};
+use super::outlet::event_bytes;
+use crate::client::Transport;
+
+/// Size above which a broadcast counts as large.
+const LARGE_BYTES: usize = 64 << 10;
+/// Number of large broadcasts that may wait beside the limit. Otherwise two pictures in a row would cut a client that reads.
+const LARGE_MAX: usize = 8;
+
+/// Bytes by which a broadcast of this size raises the limit of a queue, until that is empty again.
+pub(super) fn extra_room(bytes: usize) -> usize {
+    if bytes > LARGE_BYTES { bytes * LARGE_MAX } else { 0 }
+}
 
 /// Limit for one transport.
 pub struct Bound {
@@ -24,9 +34,7 @@ impl Bound {
     pub fn count(&self, packet: &Packet, transports: &[Transport]) {
         let bytes = bytes(packet);
         for transport in transports.iter().filter(|transport| !transport.is_closed()) {
-            let queued = transport.queued_bytes();
-            // An empty queue accepts a packet of any size. Otherwise a packet above the limit could never be sent.
-            if queued > 0 && queued + bytes > self.queue_bytes_max {
+            if !transport.has_room(bytes, self.queue_bytes_max, extra_room(bytes)) {
                 self.slow.inc();
                 transport.cut();
             } else {
@@ -41,11 +49,7 @@ fn bytes(packet: &Packet) -> usize {
     match &packet.inner {
         PacketData::Event(Value::Str(json, attachments), _)
         | PacketData::BinaryEvent(Value::Str(json, attachments), _) => {
-            let attached = attachments.iter().flatten();
-            let count = attached.clone().count();
-            // A binary event begins with `51-` instead of `42`.
-            let digits = if count == 0 { 0 } else { 1 + count.to_string().len() };
-            packet_bytes(&packet.ns, digits, json.len()) + attached.map(|one| frame_bytes(one.len())).sum::<usize>()
+            event_bytes(&packet.ns, json, attachments.as_ref())
         }
         _ => 0,
     }

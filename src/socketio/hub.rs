@@ -1,33 +1,35 @@
 //! The hub: this node's adapters, one for each namespace, and their connection to the same adapters of other nodes.
 
+mod answers;
+
 use std::{
     collections::HashMap,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use moim_raft::{NodeId, Store, command, level};
 use parking_lot::Mutex;
 use socketioxide::socket::Sid;
-use socketioxide_core::{
-    Str,
-    adapter::{BroadcastFlags, Room},
-};
+use socketioxide_core::Str;
 
 use super::{
     Bound, PeerAdapter, Reach, ServerSide, SocketIo, SocketRef,
     acks::Gathers,
     adapter::{ANSWER, Unsendable},
+    lifetimes::Lifetimes,
     namespaces::ServedNamespaces,
-    wire::{self, News, PeerAnswer, PeerEvent, PeerQuestion, Selection},
+    wire::{self, News, PeerAnswer, PeerQuestion, SocketDescription},
 };
-use crate::client::Transport;
+use crate::client::{Transport, work::Work};
 
 /// State that all adapters of a node share. Cheap to clone. The default one belongs to a server without other nodes.
 #[derive(Clone, Default)]
 pub struct Hub(Arc<HubInner>);
+
+/// Returns the time for which a namespace keeps its broadcasts, if it does.
+pub type KeepsEvents = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
 
 #[derive(Default)]
 struct HubInner {
@@ -40,6 +42,9 @@ struct HubInner {
     /// Lock for adding a namespace, here and in socketioxide.
     adding: Mutex<()>,
     gathers: Gathers,
+    keeps_events: Option<KeepsEvents>,
+    lifetimes: Lifetimes,
+    work: Work,
     /// The team's handlers of events from other nodes.
     server_side: OnceLock<ServerSide>,
     /// The server above the adapters. Weak, because it holds them.
@@ -47,8 +52,14 @@ struct HubInner {
 }
 
 impl Hub {
-    pub fn new(store: Store, bound: Bound, served: ServedNamespaces) -> Self {
-        Self(Arc::new(HubInner { store: Some(store), bound: Some(bound), served, ..HubInner::default() }))
+    pub fn new(store: Store, bound: Bound, served: ServedNamespaces, keeps_events: KeepsEvents) -> Self {
+        Self(Arc::new(HubInner {
+            store: Some(store),
+            bound: Some(bound),
+            served,
+            keeps_events: Some(keeps_events),
+            ..HubInner::default()
+        }))
     }
 
     /// Sets the handlers that answer events of other nodes. May be called once.
@@ -95,72 +106,6 @@ impl Hub {
         adapter.names.name(socket, public, transport.clone());
         // The room of a socket's name is in its own namespace.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
-    }
-
-    /// Carries out a broadcast of another node's adapter.
-    pub fn broadcast(&self, ns: &str, to: Selection, volatile: bool, event: PeerEvent) {
-        let Some(adapter) = self.adapter(ns) else { return };
-        let mut opts = to.options();
-        if volatile {
-            opts.add_flag(BroadcastFlags::Volatile);
-        }
-        if let Err(error) = adapter.broadcast_here(event.packet(ns.to_owned()), opts) {
-            tracing::debug!(ns, %error, "a broadcast did not reach all sockets");
-        }
-    }
-
-    /// Answers a question of another node's adapter.
-    pub async fn answer(&self, question: &[u8]) -> Bytes {
-        let answer = match wire::decode(question) {
-            Some(PeerQuestion::Acks { id }) => self.0.gathers.answer(id).await,
-            Some(PeerQuestion::ServerSide { event, data }) => match self.0.server_side.get() {
-                Some(handlers) => handlers.answer(&event, data).await,
-                None => PeerAnswer::Unknown,
-            },
-            Some(question) => self.act(question),
-            None => PeerAnswer::Unknown,
-        };
-        // An answer that is too large for a frame is sent empty, which counts as no answer.
-        wire::encode(&answer).unwrap_or_default()
-    }
-
-    fn act(&self, question: PeerQuestion) -> PeerAnswer {
-        let texts = |sids: Vec<Sid>| sids.iter().map(Sid::to_string).collect();
-        let rooms = |names: Vec<String>| names.into_iter().map(Room::Owned).collect::<Vec<Room>>();
-        match question {
-            PeerQuestion::Join { ns, to, rooms: names } => self.on(&ns, PeerAnswer::Done, |adapter| {
-                adapter.local.add_sockets(adapter.here(to.options()), rooms(names));
-                PeerAnswer::Done
-            }),
-            PeerQuestion::Leave { ns, to, rooms: names } => self.on(&ns, PeerAnswer::Done, |adapter| {
-                adapter.local.del_sockets(adapter.here(to.options()), rooms(names));
-                PeerAnswer::Done
-            }),
-            PeerQuestion::Disconnect { ns, to } => self.on(&ns, PeerAnswer::Done, |adapter| {
-                if let Err(errors) = adapter.local.disconnect_socket(adapter.here(to.options())) {
-                    tracing::debug!(ns, ?errors, "sockets that were to be disconnected had gone");
-                }
-                PeerAnswer::Done
-            }),
-            PeerQuestion::Rooms { ns, to } => self.on(&ns, PeerAnswer::Rooms(Vec::new()), |adapter| {
-                let rooms = adapter.local.rooms(adapter.here(to.options()));
-                PeerAnswer::Rooms(rooms.into_iter().map(Room::into_owned).collect())
-            }),
-            PeerQuestion::Sockets { ns, to } => self.on(&ns, PeerAnswer::Sockets(Vec::new()), |adapter| {
-                PeerAnswer::Sockets(texts(adapter.sockets_here(to.options())))
-            }),
-            PeerQuestion::Gather { ns, to, event, timeout_ms } => self.on(&ns, PeerAnswer::Done, |adapter| {
-                adapter.gather(event.packet(ns.clone()), to.options(), Duration::from_millis(timeout_ms))
-            }),
-            PeerQuestion::Serves { ns } => PeerAnswer::Serves(self.serves(&ns)),
-            PeerQuestion::Acks { .. } | PeerQuestion::ServerSide { .. } => PeerAnswer::Unknown,
-        }
-    }
-
-    /// Calls `act` for a namespace. A node without clients in a dynamic namespace does not have it, and answers
-    /// `without`.
-    fn on(&self, ns: &str, without: PeerAnswer, act: impl FnOnce(&PeerAdapter) -> PeerAnswer) -> PeerAnswer {
-        self.adapter(ns).map_or(without, |adapter| act(&adapter))
     }
 
     /// Sends news that may be lost to other nodes. Never waits.
@@ -213,6 +158,25 @@ impl Hub {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
+    /// Describes the sockets of all nodes that have these public sids.
+    ///
+    /// # Errors
+    /// If a node runs a version that does not know the question.
+    pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, Unsendable> {
+        let mut all = self.adapter(ns).map(|adapter| adapter.describe(&sids)).unwrap_or_default();
+        let reach = if all.len() == sids.len() { Reach::Here } else { Reach::Everywhere };
+        for (_, answer) in self.ask(reach, PeerQuestion::Describe { ns: ns.to_owned(), sids }).await {
+            match answer {
+                PeerAnswer::Described(theirs) => all.extend(theirs),
+                PeerAnswer::Unknown => {
+                    return Err(Unsendable("one of them needs a newer version of moim for this".into()));
+                }
+                _ => {}
+            }
+        }
+        Ok(all)
+    }
+
     /// The other nodes that the log counts as live.
     pub fn others(&self) -> Vec<NodeId> {
         let Some(store) = &self.0.store else { return Vec::new() };
@@ -235,6 +199,23 @@ impl Hub {
 
     pub(super) fn me(&self) -> NodeId {
         self.0.store.as_ref().map_or(0, Store::node)
+    }
+
+    pub(super) fn store(&self) -> Option<&Store> {
+        self.0.store.as_ref()
+    }
+
+    pub fn keeps_events(&self, ns: &str) -> Option<Duration> {
+        self.0.keeps_events.as_ref()?(ns)
+    }
+
+    pub fn lifetimes(&self) -> &Lifetimes {
+        &self.0.lifetimes
+    }
+
+    /// All handlers that run on this node. A planned stop waits for them.
+    pub fn work(&self) -> &Work {
+        &self.0.work
     }
 
     pub(super) fn bound(&self) -> Option<&Bound> {

@@ -6,6 +6,9 @@
 //! | `service` | socketioxide with every limit named, and the exact bytes of its CONNECT reply |
 //! | `outlet` | writes to one socket: encodes once, limits the bytes, and writes nothing after a lost packet |
 //! | `adapter` | a handler's `io` and `socket.to(…)` reach all nodes |
+//! | `broadcast` | the way of a handler's event to all nodes, or to none |
+//! | `saved` | rooms and data of a socket, which come back with its session |
+//! | `lifetimes` | one order of disconnect and connect for one id |
 //! | `hub` | the adapters of all namespaces, and the peer links beneath them |
 //! | `wire`, `acks` | messages between the adapters of two nodes; acks that come from other nodes |
 //! | `namespaces` | the namespaces that a node serves, and the rule for names |
@@ -17,11 +20,14 @@
 pub mod acks;
 pub mod adapter;
 mod bound;
+mod broadcast;
 mod hub;
+pub mod lifetimes;
 mod names;
 pub(crate) mod namespaces;
 pub mod outlet;
 pub mod reserved;
+mod saved;
 mod select;
 mod server_side;
 pub mod service;
@@ -34,6 +40,7 @@ pub use self::{
     names::public_sid,
     namespaces::name_rule,
     outlet::{Ack, Encoded, Lost, Outlet},
+    saved::{SavedSocket, SocketData},
     select::Reach,
     server_side::ServerSide,
 };

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::Mutex;
 use socketioxide::socket::{Sid, Socket};
 
-use super::{PeerAdapter, SocketRef};
+use super::{PeerAdapter, SavedSocket, SocketRef};
 use crate::client::Transport;
 
 /// Both directions of the mapping, for one namespace.
@@ -14,7 +14,7 @@ pub struct Names(Mutex<SocketNames>);
 
 #[derive(Default)]
 struct SocketNames {
-    public: HashMap<Sid, (Sid, Transport)>,
+    public: HashMap<Sid, (Sid, Transport, Option<Arc<SavedSocket>>)>,
     sockets: HashMap<Sid, Sid>,
 }
 
@@ -40,7 +40,7 @@ impl Names {
     pub fn name(self: &Arc<Self>, socket: &SocketRef, public: Sid, transport: Transport) {
         {
             let mut maps = self.0.lock();
-            maps.public.insert(socket.id, (public, transport));
+            maps.public.insert(socket.id, (public, transport, SavedSocket::of(socket)));
             maps.sockets.insert(public, socket.id);
         }
         let entry = NameEntry { socket: socket.id, public, names: self.clone() };
@@ -61,6 +61,12 @@ impl Names {
     pub fn transports(&self, sockets: Vec<Sid>) -> Vec<Transport> {
         let maps = self.0.lock();
         sockets.iter().filter_map(|socket| maps.public.get(socket).map(|named| named.1.clone())).collect()
+    }
+
+    /// The sessions behind these sockets.
+    pub fn saved(&self, sockets: Vec<Sid>) -> Vec<Arc<SavedSocket>> {
+        let maps = self.0.lock();
+        sockets.iter().filter_map(|socket| maps.public.get(socket)?.2.clone()).collect()
     }
 
     /// Cuts the transports of all named sockets.

@@ -7,15 +7,9 @@
 //! Each socket is written to separately, so that an error belongs to a socket. socketioxide's broadcast returns
 //! errors without naming the socket, and no error at all for a socket that it does not have.
 
-use std::{
-    convert::Infallible,
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::{collections::VecDeque, convert::Infallible, fmt, sync::Arc};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use socketioxide::{
@@ -25,7 +19,7 @@ use socketioxide::{
 };
 use socketioxide_core::Str;
 
-use super::{AckSender, Hub, PeerAdapter, SocketRef, service::Prefix};
+use super::{AckSender, Hub, PeerAdapter, SocketRef, bound::extra_room, service::Prefix};
 use crate::client::{
     Transport,
     packet::{frame::frame_bytes, offsets},
@@ -35,10 +29,14 @@ use crate::client::{
 /// there are more.
 pub const QUEUE_BYTES: usize = 1024 * 1024;
 
-/// An event as text, `["name",arg,…]`, encoded once for all its sockets. socketioxide copies it for each of them,
+/// An event as text, `["name",arg,…]`, and its attachments, encoded once for all its sockets. socketioxide copies it for each of them,
 /// after the packet's type and namespace.
 #[derive(Clone, Debug)]
-pub struct Encoded(Str);
+pub struct Encoded(
+    Str,
+    /// Attachments of a handler's broadcast, even if there are none. `None` for all other events.
+    Option<Arc<VecDeque<Bytes>>>,
+);
 
 impl Encoded {
     /// An event `name` with `args`, each one JSON value.
@@ -48,12 +46,21 @@ impl Encoded {
         json.reserve_exact(1 + args.iter().map(|arg| 1 + arg.get().len()).sum::<usize>());
         args.iter().for_each(|arg| json.extend([",", arg.get()]));
         json.push(']');
-        Self(json.into())
+        Self(json.into(), None)
     }
 
     /// An event with one argument, then the offset that the client has with it.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
-        Self(format!("[\"{name}\",{body},\"{offset}{}", offsets::END).into())
+        Self(format!("[\"{name}\",{body},\"{offset}{}", offsets::END).into(), None)
+    }
+
+    /// A handler's broadcast, which is encoded already. An offset becomes its last argument.
+    pub fn broadcast(json: &str, attachments: &[Bytes], offset: Option<&str>) -> Self {
+        let json = match json.strip_suffix(']').zip(offset) {
+            Some((start, offset)) => format!("{start},\"{offset}{}", offsets::END),
+            None => json.to_owned(),
+        };
+        Self(json.into(), Some(Arc::new(attachments.iter().cloned().collect())))
     }
 
     /// An event with one JSON text as its argument.
@@ -66,12 +73,20 @@ impl Encoded {
 
     /// Size of the event on a WebSocket in this namespace.
     pub fn bytes(&self, ns: &str) -> usize {
-        packet_bytes(ns, 0, self.0.len())
+        event_bytes(ns, &self.0, self.1.as_deref())
     }
 }
 
+/// Size of an event with its attachments on a WebSocket.
+pub(super) fn event_bytes(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
+    let Some(attachments) = attachments.filter(|all| !all.is_empty()) else { return packet_bytes(ns, 0, json.len()) };
+    // A binary event begins with `451-` instead of `42`.
+    let digits = 1 + attachments.len().to_string().len();
+    packet_bytes(ns, digits, json.len()) + attachments.iter().map(|one| frame_bytes(one.len())).sum::<usize>()
+}
+
 /// Size of a frame with `4`, packet type, namespace, ack id and data.
-pub(crate) fn packet_bytes(ns: &str, id_digits: usize, data: usize) -> usize {
+fn packet_bytes(ns: &str, id_digits: usize, data: usize) -> usize {
     frame_bytes(2 + Prefix(ns).len() + id_digits + data)
 }
 
@@ -128,8 +143,6 @@ pub struct Outlet {
     adapter: Arc<PeerAdapter>,
     transport: Transport,
     limit: usize,
-    /// Extra room granted to the last `page()` answer; back to 0 once the queue has drained.
-    page_bytes: AtomicUsize,
     /// Locked while a packet is queued, so that no other packet follows one that has failed.
     lost: Mutex<Option<Lost>>,
 }
@@ -139,14 +152,7 @@ impl Outlet {
     /// handler. `None` if this hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
         let adapter = hub.adapter(socket.ns())?;
-        Some(Self {
-            socket,
-            adapter,
-            transport,
-            limit: QUEUE_BYTES,
-            page_bytes: AtomicUsize::new(0),
-            lost: Mutex::new(None),
-        })
+        Some(Self { socket, adapter, transport, limit: QUEUE_BYTES, lost: Mutex::new(None) })
     }
 
     /// Sets another limit.
@@ -161,8 +167,12 @@ impl Outlet {
     /// If the event could not be queued, now or earlier. The outlet is poisoned then, and its transport is cut if the
     /// queue was full.
     pub fn event(&self, event: &Encoded) -> Result<(), Lost> {
-        self.queue(event.bytes(self.socket.ns()), false, || {
-            self.adapter.send(&self.socket, Value::Str(event.0.clone(), None))
+        let bytes = event.bytes(self.socket.ns());
+        self.queue(bytes, if event.1.is_some() { extra_room(bytes) } else { 0 }, || {
+            self.adapter.send(
+                &self.socket,
+                Value::Str(event.0.clone(), event.1.as_deref().filter(|all| !all.is_empty()).cloned()),
+            )
         })
     }
 
@@ -172,14 +182,14 @@ impl Outlet {
     /// The same as for [`Outlet::event`].
     pub fn ack(&self, ack: Ack, data: &RawValue) -> Result<(), Lost> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.queue(bytes, false, || send(ack, data))
+        self.queue(bytes, 0, || send(ack, data))
     }
 
-    /// The same as [`Outlet::ack`], for an answer of any size. It gets extra room until the queue is empty or the
-    /// next page comes. So a client is not cut for the size of an answer that it asked for.
+    /// The same as [`Outlet::ack`], for an answer of any size. It gets extra room until the queue is empty.
+    /// So a client is not cut for the size of an answer that it asked for.
     pub fn page(&self, ack: Ack, data: &RawValue) -> Result<(), Lost> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.queue(bytes, true, || send(ack, data))
+        self.queue(bytes, bytes, || send(ack, data))
     }
 
     fn ack_bytes(&self, ack: &Ack, data: &RawValue) -> Option<usize> {
@@ -218,12 +228,12 @@ impl Outlet {
         &self.socket
     }
 
-    fn queue(&self, bytes: usize, page: bool, emit: impl FnOnce() -> Result<(), SocketError>) -> Result<(), Lost> {
+    fn queue(&self, bytes: usize, extra: usize, emit: impl FnOnce() -> Result<(), SocketError>) -> Result<(), Lost> {
         let mut lost = self.lost.lock();
         if let Some(lost) = *lost {
             return Err(lost);
         }
-        match self.try_queue(bytes, page, emit) {
+        match self.try_queue(bytes, extra, emit) {
             Ok(()) => Ok(()),
             Err(why) => {
                 *lost = Some(why);
@@ -235,17 +245,16 @@ impl Outlet {
         }
     }
 
-    fn try_queue(&self, bytes: usize, page: bool, emit: impl FnOnce() -> Result<(), SocketError>) -> Result<(), Lost> {
+    fn try_queue(
+        &self,
+        bytes: usize,
+        extra: usize,
+        emit: impl FnOnce() -> Result<(), SocketError>,
+    ) -> Result<(), Lost> {
         if self.transport.is_closed() {
             return Err(Lost::Closed);
         }
-        // An empty queue accepts a packet of any size. Otherwise a packet above the limit could never be sent.
-        let queued = self.transport.queued_bytes();
-        if page || queued == 0 {
-            self.page_bytes.store(if page { bytes } else { 0 }, Ordering::Relaxed);
-        }
-        let limit = self.limit + self.page_bytes.load(Ordering::Relaxed);
-        if queued > 0 && queued + bytes > limit {
+        if !self.transport.has_room(bytes, self.limit, extra) {
             return Err(Lost::Full);
         }
         // The bytes are counted first, because the packet may be written and subtracted before this task continues.

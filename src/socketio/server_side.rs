@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::PeerAnswer;
@@ -12,7 +12,7 @@ type OnServerEvent = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + 
 
 /// The handlers of events from other nodes, by name.
 #[derive(Clone, Default)]
-pub struct ServerSide(BTreeMap<String, OnServerEvent>);
+pub struct ServerSide(BTreeMap<String, Vec<OnServerEvent>>);
 
 impl ServerSide {
     pub fn on<D, A, F, Fut>(&mut self, event: &str, handler: F)
@@ -33,14 +33,22 @@ impl ServerSide {
                 std::future::ready(None).boxed()
             }
         });
-        self.0.insert(event.to_owned(), handler);
+        self.0.entry(event.to_owned()).or_default().push(handler);
     }
 
-    /// Answers an event of another node.
+    /// Adds other handlers after these.
+    pub fn append(&mut self, others: Self) {
+        for (event, handlers) in others.0 {
+            self.0.entry(event).or_default().extend(handlers);
+        }
+    }
+
+    /// Calls all handlers of another node's event. The first one that can take it gives the answer.
     pub async fn answer(&self, event: &str, data: String) -> PeerAnswer {
-        let Some(handler) = self.0.get(event) else { return PeerAnswer::Unknown };
+        let Some(handlers) = self.0.get(event) else { return PeerAnswer::Unknown };
         // The panic hook has reported a panic. The other node hears at once that there is no answer.
-        let answered = AssertUnwindSafe(async { handler(data).await }).catch_unwind().await;
-        PeerAnswer::ServerSide(answered.unwrap_or(None))
+        let calls =
+            handlers.iter().map(|handler| AssertUnwindSafe(async { handler(data.clone()).await }).catch_unwind());
+        PeerAnswer::ServerSide(join_all(calls).await.into_iter().find_map(|answered| answered.ok()?))
     }
 }

@@ -35,6 +35,9 @@ const ATTACHMENTS_TIMEOUT: Duration = Duration::from_secs(60);
 /// layer.
 const POLL_BYTES: u64 = 1 << 30;
 
+/// Longest wait for the ack of a client, unless a handler names another time.
+pub const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Settings that differ between deployments. All others are fixed here.
 #[derive(Clone, Debug)]
 pub struct SocketIoSettings {
@@ -86,6 +89,7 @@ pub fn service(
         .ping_interval(settings.ping_interval)
         .ping_timeout(settings.ping_timeout)
         .connect_timeout(settings.connect_timeout)
+        .ack_timeout(ACK_TIMEOUT)
         .with_parser(parser)
         .with_adapter::<PeerAdapter>(hub)
         .build_with_inner_svc(Router::new());
@@ -123,9 +127,9 @@ pub fn refusal(ns: &str, message: &str) -> Vec<u8> {
     format!("44{}{}", Prefix(ns), json!({ "message": message })).into_bytes()
 }
 
-/// The payload of our refusal, which also gives a reason for the client's developer.
-pub fn our_refusal(ns: &str, message: &str, reason: &str) -> Vec<u8> {
-    format!("44{}{}", Prefix(ns), json!({ "message": message, "data": { "reason": reason } })).into_bytes()
+/// The payload of our refusal, which also has the `data` of the client's error.
+pub fn our_refusal(ns: &str, message: &str, data: &serde_json::Value) -> Vec<u8> {
+    format!("44{}{}", Prefix(ns), json!({ "message": message, "data": data })).into_bytes()
 }
 
 /// A namespace as written in a packet: nothing for `/`, else its name and a comma (Socket.IO protocol, packet

@@ -4,10 +4,12 @@
 //! answers a question that it does not know with [`PeerAnswer::Unknown`], and ignores unknown news. The types belong to
 //! this module, so that a new release of a library cannot change the format.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use moim_raft::{
     codec,
-    command::{Namespace, Room},
+    command::{Holder, Namespace, Room},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use socketioxide::{AckError, SocketError};
@@ -77,6 +79,13 @@ pub enum PeerQuestion {
         event: String,
         data: String,
     },
+    /// Answer when the disconnect handlers of this session's earlier sockets have returned.
+    EndedBefore(Holder),
+    /// Describe the sockets that have these public sids.
+    Describe {
+        ns: String,
+        sids: Vec<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -99,6 +108,18 @@ pub enum PeerAnswer {
     Serves(bool),
     /// The handler's answer, in JSON. `None` if it could not take the event.
     ServerSide(Option<String>),
+    Described(Vec<SocketDescription>),
+}
+
+/// A socket, as the handlers of other nodes see it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SocketDescription {
+    pub sid: String,
+    pub user: String,
+    pub address: IpAddr,
+    pub rooms: Vec<String>,
+    /// A JSON object.
+    pub data: String,
 }
 
 /// Selection of sockets.
@@ -226,6 +247,10 @@ mod tests {
         assert_eq!(hex(&PeerQuestion::Acks { id: 9 }), "010609");
         assert_eq!(hex(&PeerQuestion::Serves { ns: "/a".into() }), "0107022f61");
         assert_eq!(hex(&PeerQuestion::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
+        assert_eq!(hex(&PeerQuestion::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
+        let (sid, user, data) = ("s".into(), "u".into(), "{}".into());
+        let socket = SocketDescription { sid, user, address: [127, 0, 0, 1].into(), rooms: vec!["r".into()], data };
+        assert_eq!(hex(&PeerAnswer::Described(vec![socket])), "01080101730175007f000001010172027b7d");
         assert_eq!(hex(&PeerAnswer::Serves(true)), "010601");
         assert_eq!(hex(&PeerAnswer::ServerSide(Some("1".into()))), "0107010131");
         assert_eq!(hex(&PeerAnswer::Gathering { id: 9, sids: vec!["s".into()] }), "010409010173");

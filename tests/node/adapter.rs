@@ -50,14 +50,12 @@ async fn broadcasts_reach_all_nodes() {
             }
         }
     }
-    // 40 KiB and binary data reach all nodes. An event that is too large for the bus is reported, and reaches only
-    // its own node's sockets.
-    let blob = "x".repeat(40 << 10);
+    // The largest event that a client may send reaches all nodes, and so does binary data.
+    let blob = "x".repeat(999_900);
     assert_eq!(clients[0].call("emit_text", json!(blob)).await, json!([true]));
     for other in &clients {
         assert_eq!(other.expect("text").await, json!([{ "text": blob }]));
     }
-    assert_eq!(clients[0].call("emit_text", json!("x".repeat(70 << 10))).await, json!([false]));
     clients[0].call("emit_binary", json!(null)).await;
     for other in &clients {
         assert_eq!(other.expect("binary").await, json!([{ "_placeholder": true, "num": 0 }]));

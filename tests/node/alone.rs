@@ -7,6 +7,7 @@ mod handlers;
 mod protocol;
 mod released;
 mod server;
+mod team;
 
 use std::{
     net::SocketAddr,
@@ -60,13 +61,8 @@ impl Node {
         Self { client, admin, running, _data: data }
     }
 
-    /// Opens an Engine.IO session over a WebSocket.
     async fn websocket(&self) -> WebSocketStream<TcpStream> {
-        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client);
-        let tcp = TcpStream::connect(self.client).await.expect("accepted");
-        let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
-        assert!(text(&mut ws).await.expect("open").starts_with("0{"));
-        ws
+        websocket(self.client).await
     }
 
     /// Connects a client and waits until it is ready.
@@ -75,6 +71,15 @@ impl Node {
         connect(&mut ws, "").await;
         ws
     }
+}
+
+/// Opens an Engine.IO session over a WebSocket.
+async fn websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
+    let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
+    let tcp = TcpStream::connect(address).await.expect("accepted");
+    let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
+    assert!(text(&mut ws).await.expect("open").starts_with("0{"));
+    ws
 }
 
 /// Waits until the transport is closed.

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const LEFT_OUT: [Table; 15] = [
+const LEFT_OUT: [Table; 20] = [
     Table::Nodes,
     Table::Sessions,
     Table::Pids,
@@ -40,9 +40,14 @@ const LEFT_OUT: [Table; 15] = [
     Table::Dropped,
     Table::Silenced,
     Table::Present,
+    Table::Sockets,
+    Table::SocketRooms,
+    Table::Audiences,
+    Table::Broadcasts,
+    Table::BroadcastsTo,
 ];
-/// Rows of the table `meta` that are about nodes.
-const OF_NODES: [&str; 2] = ["drain", "expected"];
+/// Rows of the table `meta` that are about nodes and their sessions.
+const OF_NODES: [&str; 3] = ["drain", "expected", "broadcasts"];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
 /// of the file.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Holder, Incarnation, Namespace, NodeId, Room, RoomEntry, Sid, User};
+use super::{Broadcast, Holder, Incarnation, Namespace, NodeId, Room, RoomEntry, Sid, User};
 
 /// A session that was attached, with its rooms at that position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +99,17 @@ pub enum Effect {
         /// Rooms of the user that are small enough to be told.
         rooms: Vec<Room>,
         online: bool,
+    },
+    /// A session has joined or left these socket rooms. A session that is resumed joins all that it had.
+    SocketRooms {
+        sid: Sid,
+        rooms: Vec<String>,
+        joined: bool,
+    },
+    /// An event of a team's handler.
+    Broadcast {
+        ns: Namespace,
+        broadcast: Box<Broadcast>,
     },
 }
 

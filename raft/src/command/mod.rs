@@ -7,6 +7,7 @@
 mod effect;
 mod entry;
 mod names;
+mod socket;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,7 @@ pub use self::{
     effect::{Attached, Effect, Unseated},
     entry::{RoomEntry, Said, What},
     names::{MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, url_safe, usual},
+    socket::{Broadcast, SocketChange},
 };
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
@@ -289,6 +291,17 @@ pub enum Command {
         seen: Stamp,
         ms: i64,
     },
+    /// A team's handler has changed the rooms or the data of this session's socket. Known since level 5.
+    ChangeSocket {
+        by: Holder,
+        change: SocketChange,
+    },
+    /// A team's handler emits an event, which is kept for `keep_ms`. Known since level 5.
+    Broadcast {
+        ns: Namespace,
+        broadcast: Box<Broadcast>,
+        keep_ms: u64,
+    },
 }
 
 impl Command {
@@ -313,6 +326,7 @@ impl Command {
             | Self::ForgetEnds(_)
             | Self::Keep(_) => level::THIRD,
             Self::Shift { .. } => level::FOURTH,
+            Self::ChangeSocket { .. } | Self::Broadcast { .. } => level::FIFTH,
             _ => level::FIRST,
         }
     }

@@ -10,7 +10,8 @@ use crate::{
     base::Point,
     codec::{self, Kind},
     command::{
-        Away, Batch, Command, Holder, Limits, Namespace, NodeInfo, Position, Room, RoomEntry, Sid, Unseated, User, What,
+        Away, Batch, Broadcast, Command, Holder, Limits, Namespace, NodeInfo, Position, Room, RoomEntry, Sid,
+        SocketChange, Unseated, User, What,
     },
     disk::{
         identity::{Belongs, Stored},
@@ -22,8 +23,8 @@ use crate::{
     level::Levels,
     raft::Peer,
     state::{
-        Ban, Deploy, Drain, Drained, End, MemberEvents, Mid, MidsOf, NameSet, Node, Predecessor, RoomRecord, Session,
-        Shifts, Silence, Span, Spans, shifts::Shift,
+        AudienceRecord, Ban, BroadcastTotals, Deploy, Drain, Drained, End, KeptBroadcast, MemberEvents, Mid, MidsOf,
+        NameSet, Node, Predecessor, RoomRecord, Session, Shifts, Silence, Span, Spans, shifts::Shift,
     },
     wire::{WireEntry, WireLogId, WireMembership, WirePayload, WireSnapshotMeta, WireStoredMembership, WireVote},
 };
@@ -112,7 +113,33 @@ fn commands() -> Vec<Command> {
         Command::ForgetEnds(vec![by().sid]),
         Command::Keep(by()),
         Command::Shift { seen: 1_700_000_000_000, ms: -3_600_000 },
+        Command::ChangeSocket { by: by(), change: SocketChange::Overflow },
+        Command::Broadcast {
+            ns: Namespace::new("/").expect("a name"),
+            broadcast: Box::new(broadcast()),
+            keep_ms: 165_000,
+        },
     ]
+}
+
+fn broadcast() -> Broadcast {
+    let (rooms, except) = (vec!["table".to_owned()], vec!["muted".to_owned()]);
+    Broadcast { rooms, except, json: r#"["moved",1]"#.to_owned(), attachments: vec![vec![7].into()] }
+}
+
+#[test]
+fn golden_sockets() {
+    use SocketChange::{Data, Join, Leave, Overflow};
+    let rooms = || vec!["table".to_owned()];
+    variants("socket_change", vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow]);
+    let (position, floor, until) = (Position(812), Position(300), 1_700_000_000_000);
+    body("state_socket_room", vec![("table".to_owned(), position)]);
+    body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
+    body(
+        "state_broadcast",
+        vec![KeptBroadcast { position, until, ns: Namespace::new("/").expect("a name"), broadcast: broadcast() }],
+    );
+    body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
 }
 
 pub fn id(index: u64) -> WireLogId {

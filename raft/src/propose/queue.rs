@@ -118,9 +118,10 @@ impl Queue {
 /// True for all commands except messages and the other commands of a seated client. A client's own `disconnect()` stays
 /// behind its messages.
 fn goes_first(command: &Command) -> bool {
-    use Command::{Close, Enter, Exit, Join, Leave, Post, Publish, PublishObject};
-    let is_message = matches!(command, Publish { .. } | PublishObject { .. } | Post { .. });
-    !is_message && !matches!(command, Join { .. } | Leave { .. } | Enter { .. } | Exit { .. } | Close(_))
+    use Command::{Broadcast, ChangeSocket, Close, Enter, Exit, Join, Leave, Post, Publish, PublishObject};
+    let is_message = matches!(command, Publish { .. } | PublishObject { .. } | Post { .. } | Broadcast { .. });
+    !is_message
+        && !matches!(command, Join { .. } | Leave { .. } | Enter { .. } | Exit { .. } | ChangeSocket { .. } | Close(_))
 }
 
 /// Rough size of a command in a batch.
@@ -131,6 +132,8 @@ fn size(command: &Command) -> usize {
             Command::PublishObject { text, fields, .. } | Command::Post { text, fields, .. } => {
                 text.len() + fields.len()
             }
+            Command::ChangeSocket { change, .. } => change.bytes(),
+            Command::Broadcast { broadcast, .. } => broadcast.bytes(),
             Command::DeleteEntries { entries, .. } => entries.len() * 8,
             Command::Lost(holders) | Command::Expire(holders) => holders.len() * 32,
             Command::Sweep(rooms) => rooms.iter().map(|(ns, room)| ns.as_str().len() + room.as_str().len()).sum(),

@@ -21,6 +21,7 @@
 //! The state leaves two decisions to others: who may do what (the server decides before it proposes), and when a lost
 //! session expires and a lost user is offline (the leader's monotonic clock, `duties`).
 
+mod broadcast;
 mod decoded;
 mod delete;
 mod deploy;
@@ -43,10 +44,12 @@ mod room;
 mod session;
 pub mod shifts;
 mod silence;
+mod socket;
 mod trim;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub use broadcast::{AudienceRecord, BroadcastTotals, KeptBroadcast};
 use decoded::Decoded;
 pub use delete::EntryPlace;
 pub use deploy::{Deploy, Drained};
@@ -256,6 +259,8 @@ impl State {
             Command::Sweep(rooms) => self.sweep(rooms),
             Command::ForgetMids(users) => self.forget_old_mids(users),
             Command::Shift { seen, ms } => self.shift(*seen, *ms),
+            Command::ChangeSocket { by, change } => self.change_socket(by, change, effects),
+            Command::Broadcast { ns, broadcast, keep_ms } => self.broadcast(ns, broadcast, *keep_ms, effects),
         }
     }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::{Session, Silence, Span, State};
 use crate::{
-    command::{Position, Room, RoomEntry},
+    command::{Broadcast, Position, Room, RoomEntry},
     keys::Table,
 };
 
@@ -30,6 +30,10 @@ pub struct Replay {
     pub entries: Vec<(Room, RoomEntry)>,
     /// Rooms whose member events are left out. The client has to ask who is in them.
     pub untold: Vec<Room>,
+    /// Events of a team's handlers, in order of position.
+    pub broadcasts: Vec<(Position, Broadcast)>,
+    /// Position of the last broadcast that went to a room of the session, and left the session out.
+    pub skipped: Option<Position>,
 }
 
 /// Reason for which a replay is refused.
@@ -79,11 +83,12 @@ impl State {
                     return Err(Incomplete::Trimmed);
                 }
                 for entry in self.entries(Table::History, &session.ns, room, *from, *upto) {
-                    budget.spend(&entry)?;
+                    budget.spend(1, entry.what.message().map_or(0, |said| said.bytes()))?;
                     replay.entries.push((room.clone(), entry));
                 }
             }
         }
+        self.replay_broadcasts(session, (offset, seam), &mut budget, &mut replay)?;
         for (room, ranges) in received {
             match self.member_events_in(session, &room, offset, &ranges, &mut budget) {
                 Some(events) => replay.entries.extend(events.into_iter().map(|entry| (room.clone(), entry))),
@@ -176,16 +181,16 @@ fn without((from, upto): PositionRange, silence: &Silence) -> impl Iterator<Item
     [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
 }
 
-struct Budget {
+pub(super) struct Budget {
     limit: ReplayLimit,
     entries: usize,
     bytes: usize,
 }
 
 impl Budget {
-    fn spend(&mut self, entry: &RoomEntry) -> Result<(), Incomplete> {
-        self.entries += 1;
-        self.bytes += entry.what.message().map_or(0, |said| said.bytes());
+    pub(super) fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), Incomplete> {
+        self.entries += entries;
+        self.bytes += bytes;
         match self.entries > self.limit.entries || self.bytes > self.limit.bytes {
             true => Err(Incomplete::TooLong),
             false => Ok(()),

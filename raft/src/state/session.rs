@@ -24,7 +24,8 @@ pub struct Session {
     /// Rooms that the session exited, with the positions of enter and exit, in order of the exits. The session still
     /// gets the messages that it missed there.
     pub exited: Vec<(Room, Position, Position)>,
-    /// A replay from an offset below this would lack something, because an exit was dropped from `exited`.
+    /// A replay from an offset below this would lack something, because an exit was dropped from `exited`, or a socket room
+    /// was left.
     pub forgotten: Position,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -184,7 +185,12 @@ impl State {
         self.put(keys::of_incarnation(by.node, by.incarnation, &session.sid), &session.generation);
         self.put_session(&session);
         self.arrive(&session.ns, &session.user, effects);
-        self.seat(&session, gap_ms, is_kept, effects)
+        let seated = self.seat(&session, gap_ms, is_kept, effects);
+        let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
+        if !rooms.is_empty() {
+            effects.push(Effect::SocketRooms { sid: session.sid, rooms, joined: true });
+        }
+        seated
     }
 
     /// Records a takeover, or refuses it if there were too many lately.
@@ -287,6 +293,7 @@ impl State {
         self.kv.delete(&keys::pid(&session.pid));
         self.decoded.forget(&session.sid);
         self.kv.delete(&keys::session(&session.sid));
+        self.forget_socket(session);
     }
 
     pub(super) fn put_session(&mut self, session: &Session) {

@@ -5,6 +5,7 @@ mod batches;
 mod mids;
 mod replay;
 mod sessions;
+mod sockets;
 mod trimming;
 
 use moim_raft::{

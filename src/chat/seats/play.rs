@@ -35,6 +35,8 @@ impl Seats {
             Effect::Silenced { sid, ns, room, silenced } => {
                 self.change(&sid, &ns, &room, silenced, |place| &mut place.silenced);
             }
+            Effect::SocketRooms { sid, rooms, joined } => self.socket_rooms(&sid, rooms, joined),
+            Effect::Broadcast { ns, broadcast } => self.broadcast(position, &ns, &broadcast, touched),
             // A change of another node does not concern these seats. The player handles changes of this node.
             Effect::Down { .. } | Effect::Up { .. } | Effect::Draining { .. } => {}
         }

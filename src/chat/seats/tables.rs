@@ -7,6 +7,7 @@ use std::{
 
 use moim_raft::command::{Namespace, Room, Sid, User};
 
+use super::broadcast::SocketRooms;
 use crate::{auth::Rights, chat::seat::Seat};
 
 /// `by_room` has each seat in exactly the rooms in which it receives.
@@ -17,6 +18,7 @@ pub struct SeatTables {
     pub seats: HashMap<Sid, SeatRooms>,
     pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
     pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,
+    pub socket_rooms: SocketRooms,
 }
 
 /// A session that is being attached to this node.
@@ -58,6 +60,7 @@ impl SeatTables {
         for room in place.rooms() {
             self.take_out(sid, ns, room);
         }
+        self.socket_rooms.leave_all(sid, ns);
         let key = (ns.clone(), user.clone());
         if let Some(sids) = self.by_user.get_mut(&key) {
             sids.remove(sid);

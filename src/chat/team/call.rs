@@ -1,9 +1,10 @@
 //! The chat's side of a team's own handlers: asks whether a client is let in, and gives its events to their handlers in
 //! order.
 
-use std::{borrow::Cow, ops::ControlFlow, panic::AssertUnwindSafe, sync::Arc};
+use std::{borrow::Cow, ops::ControlFlow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use socketioxide::{
     handler::Value,
@@ -12,20 +13,22 @@ use socketioxide::{
 
 use super::{
     Own, begin,
-    handshake::{Handshake, HandshakeAuth, Refusal},
+    handshake::{AdmittedData, Findings, Handshake, HandshakeAuth, Refusal},
     middleware,
+    own::{HandlerJobs, OnEvent},
 };
 use crate::{
     chat::{
         Chat,
         connect::Final,
         inbox::{ClientEvent, parts},
-        refused::Refused,
+        refused::{Refused, cut},
         request::Worker,
-        who::IdentifiedClient,
+        who::{IdentifiedClient, named},
     },
     client::packet::event_name,
-    socketio::{Ack, PeerAdapter, SocketRef},
+    limits::seldom::Seldom,
+    socketio::{Ack, PeerAdapter, SavedSocket, SocketRef, service},
 };
 
 /// An event as socketioxide passes it on.
@@ -33,6 +36,7 @@ pub struct Call {
     pub socket: Arc<Socket<PeerAdapter>>,
     pub data: Value,
     pub id: Option<i64>,
+    pub jobs: HandlerJobs,
 }
 
 impl Call {
@@ -88,11 +92,11 @@ impl SocketEnd {
 }
 
 impl Chat {
-    /// Asks the team's program whether it lets a client in.
+    /// Asks the team's program whether it lets a client in. Each check has to agree.
     pub(crate) async fn admit(
         &self,
         socket: &SocketRef,
-        client: IdentifiedClient,
+        mut client: IdentifiedClient,
         auth: Option<Box<RawValue>>,
     ) -> Result<IdentifiedClient, Final> {
         if self.team.is_empty() {
@@ -100,16 +104,76 @@ impl Chat {
         }
         let auth = HandshakeAuth(auth.map(Arc::from));
         socket.extensions.insert(auth.clone());
-        let Some(admit) = self.team.of(socket.ns()).and_then(|of| of.admit.as_ref()) else { return Ok(client) };
-        let (user, guest) = (client.user.as_str().to_owned(), client.guest);
-        let handshake = Handshake { user, guest, headers: socket.req_parts().headers.clone(), auth };
-        // A panic counts as a temporary refusal. Otherwise the client would wait for an answer for ever.
-        let asked = AssertUnwindSafe(async { admit(handshake).await }).catch_unwind().await;
-        match asked.unwrap_or(Err(Refusal::ForNow)) {
-            Ok(()) => Ok(client),
-            Err(Refusal::Final(word)) => Err(Final::NotAdmitted(word)),
-            Err(Refusal::ForNow) => Err(Final::Cut),
+        let Some(of) = self.team.of(socket.ns()).filter(|of| !of.admit.is_empty()) else { return Ok(client) };
+        let address = service::transport(socket).ok_or(Final::Cut)?.peer().ip();
+        let findings = Arc::new(Mutex::new(Findings::default()));
+        for admit in &of.admit {
+            let handshake = Handshake {
+                user: client.user.as_str().to_owned(),
+                guest: client.guest,
+                headers: socket.req_parts().headers.clone(),
+                address,
+                auth: auth.clone(),
+                socket: socket.clone(),
+                findings: findings.clone(),
+            };
+            // A panic counts as a temporary refusal. Otherwise the client would wait for an answer for ever.
+            let asked = AssertUnwindSafe(async { admit(handshake).await }).catch_unwind().await;
+            let mut findings = findings.lock();
+            let refusals = std::mem::take(&mut findings.refusals);
+            match asked.unwrap_or(Err(Refusal::ForNow)) {
+                Ok(()) => {}
+                Err(Refusal::Final(word)) => {
+                    let data = refusals.into_iter().rfind(|(made, _)| *made == word).map(|(_, data)| data);
+                    return Err(Final::NotAdmitted(word, data));
+                }
+                Err(Refusal::ForNow) => return Err(Final::Cut),
+            }
+            if let Some(user) = findings.user.take() {
+                (client.user, client.guest) = (self.user_meant(named(&user)?), false);
+            }
         }
+        socket.extensions.insert(AdmittedData(std::mem::take(&mut findings.lock().data)));
+        Ok(client)
+    }
+
+    /// Saves the rooms that sockets have joined unnoticed: those of generic handlers, or of `all` handlers.
+    pub fn save_sockets(&self, all: bool) {
+        if all || self.team.by_namespace.values().any(|of| of.is_generic) {
+            let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());
+            let is_due = |socket: &SocketRef| all || Own::of(socket).is_some_and(|own| own.of.is_generic);
+            sockets.filter(is_due).for_each(|socket| SavedSocket::catch_up_with(&socket));
+        }
+    }
+}
+
+/// Begins all handlers of an event that can read its arguments.
+///
+/// # Errors
+/// If none of them can.
+fn begin_all(name: &str, handlers: &[OnEvent], Call { socket, data, id, jobs }: Call) -> Result<(), Refused> {
+    static UNREAD: Seldom = Seldom::new(Duration::from_secs(60));
+    let (data, mut refusals) = (unmarked(data), Vec::new());
+    for handler in handlers {
+        match handler(socket.clone(), data.clone(), id) {
+            Ok(run) => {
+                let socket = socket.clone();
+                begin(run.map(move |()| SavedSocket::catch_up_with(&socket)).boxed(), jobs.clone());
+            }
+            Err(wrong) => refusals.push(Refused::arguments(name, wrong)),
+        }
+    }
+    // The reason is left out, because it may repeat what the client has sent.
+    if !refusals.is_empty() && UNREAD.is_due(&cut(name)) {
+        tracing::warn!(
+            ns = socket.ns(),
+            event = cut(name),
+            "a handler is not called, because it takes other arguments than the event has"
+        );
+    }
+    match refusals.len() == handlers.len() {
+        true => refusals.pop().map_or(Ok(()), Err),
+        false => Ok(()),
     }
 }
 
@@ -121,10 +185,10 @@ impl Worker {
             return ControlFlow::Continue(());
         };
         let name = call.name();
-        let handler = tokio::select! {
+        let handlers = tokio::select! {
             biased;
             () = self.token_expired() => return ControlFlow::Break(()),
-            handler = own.handler(&name, &transport) => handler,
+            handlers = own.handlers(&name) => handlers,
         };
         let event = || middleware::Event { name: name.clone(), data: call.data.clone() };
         if !own.of.middleware.is_empty()
@@ -133,16 +197,15 @@ impl Worker {
             self.answer(&name, call.ack(), Err(Refused::by_program(why))).await;
             return ControlFlow::Continue(());
         }
-        match handler {
-            Some(handler) => {
-                let ack = call.ack();
-                match handler(call.socket, unmarked(call.data), call.id) {
-                    Ok(run) => begin(run).await,
-                    Err(wrong) => self.answer(&name, ack, Err(Refused::arguments(&name, wrong))).await,
-                }
+        if !handlers.is_empty() {
+            let ack = call.ack();
+            if let Err(refused) = begin_all(&name, &handlers, call) {
+                self.answer(&name, ack, Err(refused)).await;
             }
-            None if transport.take_event() => self.carry_out(call.event()).await,
-            None => self.answers.turn_away(&name, call.event().ack),
+        } else if transport.take_event() {
+            self.carry_out(call.event()).await;
+        } else {
+            self.answers.turn_away(&name, call.event().ack);
         }
         ControlFlow::Continue(())
     }

@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use moim_raft::{
     command::{Command, Holder, Sid, Unseated},
     state::End,
@@ -18,13 +18,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::Team;
-use crate::chat::Chat;
+use crate::{chat::Chat, client::work::Job};
 
 /// Pause between two looks for ends.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Number of ends that one look takes, and of handlers that run at once.
 const CALLS_MAX: usize = 500;
-/// Time that the running handlers get when the node stops.
+/// Time that the running handlers get when the node stops, after its drain has waited for them.
 const LAST: Duration = Duration::from_secs(5);
 
 /// A session that has ended for good.
@@ -67,8 +67,8 @@ impl From<Unseated> for EndReason {
 pub type OnEnd = Arc<dyn Fn(SessionEnd) -> BoxFuture<'static, ()> + Send + Sync>;
 
 impl Team {
-    fn on_end(&self, ns: &str) -> Option<&OnEnd> {
-        self.of(ns)?.ended.as_ref()
+    fn on_end(&self, ns: &str) -> Option<Vec<OnEnd>> {
+        Some(self.of(ns)?.ended.clone()).filter(|handlers| !handlers.is_empty())
     }
 }
 
@@ -92,7 +92,7 @@ impl Chat {
 
 /// Calls the handlers of sessions' ends until `stop`, and then waits for those that run.
 pub(crate) async fn handle_ends(chat: Chat, stop: CancellationToken) {
-    if chat.team.by_namespace.values().all(|of| of.ended.is_none()) {
+    if chat.team.by_namespace.values().all(|of| of.ended.is_empty()) {
         return;
     }
     let mut ends = HandledEnds { chat, calls: JoinSet::new(), known: HashSet::new(), handled: Vec::new(), seen: None };
@@ -139,7 +139,7 @@ impl HandledEnds {
     async fn look(&mut self) {
         let mut page = self.page();
         let places = CALLS_MAX.saturating_sub(self.known.len());
-        let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handler(end).is_some());
+        let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handlers(end).is_some());
         let free: Vec<Sid> = free.take(places).map(|(end, _)| end.sid.clone()).collect();
         // If the log does not take the command, a later look finds the same ends.
         if !free.is_empty() && self.chat.store.call(Command::TakeEnds(free)).await.is_ok() {
@@ -148,9 +148,9 @@ impl HandledEnds {
         self.seen = page.last().filter(|_| page.len() == CALLS_MAX).map(|(end, _)| end.sid.clone());
         let me = Some((self.chat.store.node(), self.chat.store.incarnation()));
         for (end, _) in page.into_iter().filter(|(end, _)| end.taken == me) {
-            let Some(handler) = self.handler(&end).cloned() else { continue };
+            let Some(handlers) = self.handlers(&end) else { continue };
             if self.known.insert(end.sid.clone()) {
-                self.calls.spawn(call(handler, end));
+                self.calls.spawn(call(handlers, end, self.chat.hub.work().begin()));
             }
         }
     }
@@ -163,7 +163,7 @@ impl HandledEnds {
         })
     }
 
-    fn handler(&self, end: &End) -> Option<&OnEnd> {
+    fn handlers(&self, end: &End) -> Option<Vec<OnEnd>> {
         self.chat.team.on_end(end.ns.as_str())
     }
 
@@ -181,11 +181,13 @@ impl HandledEnds {
     }
 }
 
-async fn call(handler: OnEnd, end: End) -> Sid {
-    let sid = end.sid.clone();
+async fn call(handlers: Vec<OnEnd>, end: End, _job: Job) -> Sid {
     // The panic hook has reported a panic. A second call would probably end in the same one.
-    _ = AssertUnwindSafe(async { handler(end.into()).await }).catch_unwind().await;
-    sid
+    join_all(
+        handlers.iter().map(|handler| AssertUnwindSafe(async { handler(end.clone().into()).await }).catch_unwind()),
+    )
+    .await;
+    end.sid
 }
 
 impl From<End> for SessionEnd {

@@ -23,12 +23,18 @@ pub struct Event {
 }
 
 impl Event {
-    /// Reads the event's arguments, as socketioxide's `Data<T>` does. A tuple is several arguments.
+    /// Reads the event's arguments, as [`Data<T>`](crate::Data) does. A tuple is several arguments.
     ///
     /// # Errors
     /// If they are no `T`.
     pub fn data<T: DeserializeOwned>(&self) -> Result<T, ParserError> {
-        CommonParser.decode_value(&mut self.data.clone(), true)
+        super::arguments::read(&self.data)
+    }
+
+    /// All arguments of the event. A binary one is an object that names its attachment; [`data`](Self::data) reads its bytes.
+    pub fn args(&self) -> Vec<serde_json::Value> {
+        let parts = self.data.as_str().and_then(|json| serde_json::from_str::<Vec<_>>(json).ok());
+        parts.into_iter().flatten().skip(1).collect()
     }
 }
 

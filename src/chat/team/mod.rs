@@ -6,9 +6,11 @@
 //! | `call` | asks whether a client is let in, and gives its events to their handlers in order |
 //! | `own` | the handlers of one socket |
 //! | `handshake`, `middleware` | a client that connects, and an event, before they are let through |
+//! | `arguments` | reads the arguments of an event, however many the client has sent |
 //! | `ended` | calls the handler of a session that has ended for good |
 //! | `states` | values that all handlers share |
 
+pub mod arguments;
 pub mod call;
 pub mod ended;
 pub mod handshake;
@@ -16,9 +18,9 @@ pub mod middleware;
 pub mod own;
 pub mod states;
 
-use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, task::Poll};
+use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
-use futures_util::future::{BoxFuture, FutureExt, poll_fn};
+use futures_util::future::{BoxFuture, FutureExt};
 use socketioxide::{handler::Value, socket::Socket};
 
 pub use self::own::Own;
@@ -43,12 +45,44 @@ pub struct Team {
 /// The handlers of one namespace, or of all that a pattern stands for.
 #[derive(Clone, Default)]
 pub struct Of {
-    pub admit: Option<Admit>,
-    pub connect: Option<OnConnect>,
-    pub events: BTreeMap<String, OnEvent>,
+    pub admit: Vec<Admit>,
+    pub connect: Vec<OnConnect>,
+    pub events: BTreeMap<String, Vec<OnEvent>>,
     pub middleware: Vec<Middleware>,
+    pub ended: Vec<OnEnd>,
     pub without_chat: bool,
-    pub ended: Option<OnEnd>,
+    pub keeps_events: bool,
+    pub keeps_connections: bool,
+    /// True if a connect handler takes socketioxide's own socket. socketioxide itself calls the handlers that it registers.
+    pub is_generic: bool,
+}
+
+impl Of {
+    /// Adds other handlers after these.
+    pub fn append(&mut self, others: Self) {
+        let Self {
+            admit,
+            connect,
+            events,
+            middleware,
+            ended,
+            without_chat,
+            keeps_events,
+            keeps_connections,
+            is_generic,
+        } = others;
+        self.admit.extend(admit);
+        self.connect.extend(connect);
+        for (event, handlers) in events {
+            self.events.entry(event).or_default().extend(handlers);
+        }
+        self.middleware.extend(middleware);
+        self.ended.extend(ended);
+        self.without_chat |= without_chat;
+        self.keeps_events |= keeps_events;
+        self.keeps_connections |= keeps_connections;
+        self.is_generic |= is_generic;
+    }
 }
 
 impl Team {
@@ -56,10 +90,14 @@ impl Team {
         self.by_namespace.is_empty()
     }
 
-    /// The handlers of a namespace: those registered for its name, or else for a pattern that matches it.
-    pub fn of(&self, ns: &str) -> Option<&Arc<Of>> {
-        let by_pattern = || self.by_namespace.iter().find(|(name, _)| is_pattern(name) && matches(name, ns));
-        self.by_namespace.get(ns).or_else(|| by_pattern().map(|(_, of)| of))
+    /// The handlers of a namespace: those of each pattern that matches it, then those that were registered for its name.
+    pub fn of(&self, ns: &str) -> Option<Arc<Of>> {
+        let patterns = self.by_namespace.iter().filter(|(name, _)| is_pattern(name) && matches(name, ns));
+        let named = self.by_namespace.get(ns).filter(|_| !is_pattern(ns));
+        patterns.map(|(_, of)| of).chain(named).cloned().reduce(|mut all, more| {
+            Arc::make_mut(&mut all).append(Arc::unwrap_or_clone(more));
+            all
+        })
     }
 
     /// The namespaces that a node serves: those of its configuration, then the others that have handlers.
@@ -71,13 +109,13 @@ impl Team {
 
 /// Runs a handler up to its first wait. The rest runs in a task of its own, so that a slow handler does not delay the
 /// client's next events. Handlers therefore begin in the order of their events, as in Socket.IO's own server.
-pub async fn begin(run: Run) {
+///
+/// `guard` is dropped when the handler has returned. It holds the [jobs](crate::client::work) that a planned stop waits for.
+pub fn begin(run: Run, guard: impl Send + 'static) {
     // A panic ends only this handler, as in a task of its own. The panic hook has reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();
     // `unconstrained`, because tokio would otherwise let a handler wait at a free lock after many events.
-    let first = poll_fn(|cx| Poll::Ready(tokio::task::unconstrained(&mut run).poll_unpin(cx))).await;
-    if first.is_pending() {
-        // The task is not awaited when the node stops: such a handler may run for as long as its program.
-        tokio::spawn(run);
+    if tokio::task::unconstrained(&mut run).now_or_never().is_none() {
+        tokio::spawn(run.map(move |_| drop(guard)));
     }
 }

@@ -1,15 +1,21 @@
 //! The handlers that a team has registered on one socket.
 //!
 //! They are kept here because socketioxide runs each event in a task of its own, drops events that come before their
-//! handler is registered, and has room for only one disconnect handler, which is moim's.
+//! handler is registered, and has room for only one handler of each event and of the disconnect.
+//!
+//! No other handler of the socket begins while a connect handler is between two waits. So an early event finds all handlers that
+//! are registered together, as it does in JavaScript.
 
 use std::{
     borrow::Cow,
     collections::HashMap,
+    pin::pin,
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::{Mutex, RwLock};
+use futures_util::future::{poll_fn, try_join_all};
+use moim_raft::NodeId;
+use parking_lot::Mutex;
 use serde_json::json;
 use socketioxide::{
     handler::Value,
@@ -18,16 +24,19 @@ use socketioxide::{
 use socketioxide_core::adapter::Room;
 use tokio::sync::Notify;
 
-use super::{Of, Run, handshake::HandshakeAuth, middleware::Event};
+use super::{Of, Run, begin, handshake::HandshakeAuth, middleware::Event};
 use crate::{
     chat::{Chat, Refused, event::ERROR, seat::Seat},
-    client::Transport,
-    socketio::{PeerAdapter, SocketRef},
+    client::{Transport, work::Job},
+    socketio::{PeerAdapter, SavedSocket, SocketRef, lifetimes::Lifetime},
 };
 
 pub type OnEvent = Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> Result<Run, String> + Send + Sync>;
 
-type OnDisconnect = Box<dyn FnOnce(Arc<Socket<PeerAdapter>>, DisconnectReason) + Send>;
+pub type OnDisconnect = Box<dyn Fn(&Arc<Socket<PeerAdapter>>, DisconnectReason) -> Result<Run, String> + Send + Sync>;
+
+/// A running handler, as the work of its client and of its node.
+pub type HandlerJobs = Arc<[Job; 2]>;
 
 /// One socket's handlers. The socket keeps them in its extensions.
 pub struct Own {
@@ -35,59 +44,97 @@ pub struct Own {
     pub seat: Arc<Seat>,
     /// The handlers that all sockets of the namespace have.
     pub of: Arc<Of>,
-    events: RwLock<EventHandlers>,
+    transport: Transport,
+    registered: Mutex<Registered>,
     /// Wakes the socket's worker, which may wait for a handler to be registered.
     changed: Notify,
-    disconnect: Mutex<DisconnectProgress>,
-    /// The rooms at the socket's end, for its disconnect handler.
+    /// The rooms at the socket's end, for its disconnect handlers.
     left: OnceLock<Vec<Room>>,
 }
 
 #[derive(Default)]
-struct EventHandlers {
-    by_name: HashMap<Cow<'static, str>, OnEvent>,
-    fallback: Option<OnEvent>,
+pub struct Registered {
+    pub by_name: HashMap<Cow<'static, str>, Vec<OnEvent>>,
+    pub fallback: Vec<OnEvent>,
+    pub disconnecting: Vec<OnDisconnect>,
+    pub disconnect: Vec<OnDisconnect>,
     connect: ConnectProgress,
-    /// True once the socket has ended. Handlers that the connect handler still registers are then dropped.
-    is_over: bool,
-}
-
-/// The disconnect handler, and the end of a socket whose connect handler may still register one.
-#[derive(Default)]
-struct DisconnectProgress {
-    handler: Option<OnDisconnect>,
+    /// The end of the socket, for as long as a connect handler may register a handler for it.
     end: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
+    /// True once no handler can be called any more.
+    is_over: bool,
+    /// Shared with the disconnect handlers that run.
+    lifetime: Option<Arc<Lifetime>>,
 }
 
-/// Progress of the connect handler, which registers the others.
+/// Progress of the connect handlers, which register the others.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ConnectProgress {
     #[default]
     Due,
     Runs,
+    Waits,
     Done,
 }
 
-/// The connect handler runs while this exists.
-pub struct Connecting(Arc<Own>);
+/// The turn of the connect handlers, which ends when this value is dropped.
+pub struct Connecting {
+    own: Arc<Own>,
+    _jobs: HandlerJobs,
+}
+
+impl Connecting {
+    /// Runs the connect handlers. A client whose `auth` one of them cannot read is told so, and disconnected. `last_node` had
+    /// the session before.
+    pub async fn run(self, socket: &Arc<Socket<PeerAdapter>>, last_node: Option<NodeId>) {
+        let Own { chat, seat, of, .. } = &*self.own;
+        if of.connect.is_empty() {
+            return;
+        }
+        chat.hub.ended_before(&seat.holder, last_node).await;
+        let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
+        let auth = &auth.map(|json| Value::Str(json.get().to_owned().into(), None));
+        let mut all = pin!(try_join_all(of.connect.iter().map(|handler| async move {
+            handler(socket, auth)?.await;
+            Ok::<_, String>(())
+        })));
+        let handled = poll_fn(|cx| {
+            self.own.registered.lock().connect = ConnectProgress::Runs;
+            let polled = all.as_mut().poll(cx);
+            SavedSocket::catch_up_with(socket);
+            self.own.advance(|registered| registered.connect = ConnectProgress::Waits);
+            polled
+        });
+        if let Err(wrong) = handled.await {
+            let Refused { code, message, .. } = Refused::auth(wrong);
+            tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
+            // An error means that the client has gone already.
+            _ = socket.emit(ERROR, &json!({ "code": code, "message": message }));
+            _ = socket.clone().disconnect();
+        }
+    }
+}
 
 impl Drop for Connecting {
     fn drop(&mut self) {
-        self.0.set(|events| events.connect = ConnectProgress::Done);
-        self.0.disconnect.lock().end = None;
+        self.own.advance(|registered| registered.connect = ConnectProgress::Done);
     }
 }
 
 impl Own {
     /// Gives a socket its place for handlers.
-    pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>) -> Arc<Self> {
+    pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>, transport: &Transport) -> Arc<Self> {
+        let of = chat.team.of(socket.ns());
+        // A generic handler may replace the chat's disconnect handler, and then the end of the socket is not noticed here.
+        let is_watched = of.as_ref().is_some_and(|of| !of.is_generic);
+        let lifetime = is_watched.then(|| Arc::new(chat.hub.lifetimes().begin(seat.holder.clone(), transport.clone())));
         let own = Arc::new(Self {
             chat: chat.clone(),
             seat: seat.clone(),
-            of: chat.team.of(socket.ns()).cloned().unwrap_or_default(),
-            events: RwLock::default(),
+            of: of.unwrap_or_default(),
+            transport: transport.clone(),
+            registered: Mutex::new(Registered { lifetime, ..Registered::default() }),
             changed: Notify::new(),
-            disconnect: Mutex::default(),
             left: OnceLock::new(),
         });
         socket.extensions.insert(own.clone());
@@ -100,68 +147,44 @@ impl Own {
         socket.extensions.get()
     }
 
-    pub fn connecting(self: Arc<Self>) -> Connecting {
-        self.set(|events| events.connect = ConnectProgress::Runs);
-        Connecting(self)
+    /// Begins the turn of the connect handlers. `None` if the socket has ended already.
+    pub fn connecting(self: Arc<Self>) -> Option<Connecting> {
+        let mut registered = self.registered.lock();
+        registered.connect = if registered.is_over { return None } else { ConnectProgress::Waits };
+        drop(registered);
+        Some(Connecting { _jobs: self.begin_job(), own: self })
     }
 
-    /// Runs the connect handler, if there is one. A client whose `auth` it cannot read is told so, and disconnected.
-    pub async fn connect(&self, socket: &Arc<Socket<PeerAdapter>>) {
-        let Some(handler) = &self.of.connect else { return };
-        let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
-        match handler(socket, &auth.map(|json| Value::Str(json.get().to_owned().into(), None))) {
-            Ok(run) => run.await,
-            Err(wrong) => {
-                let Refused { code, message, .. } = Refused::auth(wrong);
-                tracing::warn!(ns = socket.ns(), user = %self.seat.user, "a client is disconnected: {message}");
-                // An error means that the client has gone already.
-                _ = socket.emit(ERROR, &json!({ "code": code, "message": message }));
-                _ = socket.clone().disconnect();
-            }
+    pub fn begin_job(&self) -> HandlerJobs {
+        Arc::new([self.transport.work().handlers.begin(), self.chat.hub.work().begin()])
+    }
+
+    /// Adds a handler, unless it could never be called: it may hold the socket that holds it.
+    pub fn register(&self, add: impl FnOnce(&mut Registered)) {
+        let mut registered = self.registered.lock();
+        if !registered.is_over {
+            add(&mut registered);
+            self.changed.notify_waiters();
         }
     }
 
-    pub fn on(&self, event: Cow<'static, str>, handler: OnEvent) {
-        self.register(|events| _ = events.by_name.insert(event, handler));
-    }
-
-    pub fn on_fallback(&self, handler: OnEvent) {
-        self.register(|events| events.fallback = Some(handler));
-    }
-
-    fn register(&self, add: impl FnOnce(&mut EventHandlers)) {
-        self.set(|events| {
-            if !events.is_over {
-                add(events)
-            }
-        });
-    }
-
-    fn set(&self, change: impl FnOnce(&mut EventHandlers)) {
-        change(&mut self.events.write());
-        self.changed.notify_waiters();
-    }
-
-    /// The handler of an event; `None` if the event is the chat's. Waits while the connect handler may still register
-    /// one.
-    pub async fn handler(&self, event: &str, transport: &Transport) -> Option<OnEvent> {
+    /// The handlers of an event; none if the event is the chat's. Waits while a connect handler may still register the first one.
+    pub async fn handlers(&self, event: &str) -> Vec<OnEvent> {
         loop {
             // This future is made before the look, so that it notices every later change.
             let changed = self.changed.notified();
             let connect = {
-                let events = self.events.read();
-                if let Some(handler) = events.by_name.get(event) {
-                    return Some(handler.clone());
+                let Registered { by_name, fallback, connect, .. } = &*self.registered.lock();
+                match (by_name.get(event), connect) {
+                    (Some(handlers), ConnectProgress::Waits | ConnectProgress::Done) => return handlers.clone(),
+                    (None, ConnectProgress::Done) => return self.of.events.get(event).unwrap_or(fallback).clone(),
+                    _ => *connect,
                 }
-                if events.connect == ConnectProgress::Done {
-                    return self.of.events.get(event).or(events.fallback.as_ref()).cloned();
-                }
-                events.connect
             };
             tokio::select! {
                 () = changed => {}
                 // A connect handler that has not begun by now never runs.
-                () = transport.closed(), if connect == ConnectProgress::Due => return None,
+                () = self.transport.closed(), if connect == ConnectProgress::Due => return Vec::new(),
             }
         }
     }
@@ -177,38 +200,58 @@ impl Own {
         Ok(())
     }
 
-    /// Registers the disconnect handler. It is called at once if the client has gone while the connect handler ran.
-    pub fn on_disconnect(&self, handler: OnDisconnect) {
-        let mut disconnect = self.disconnect.lock();
-        match disconnect.end.take() {
-            None => disconnect.handler = Some(handler),
-            Some((socket, reason)) => {
-                drop(disconnect);
-                handler(socket, reason);
-            }
-        }
-    }
-
     /// Keeps the rooms of a socket that is about to leave them.
     pub fn leave(&self, socket: &Socket<PeerAdapter>) {
         self.left.get_or_init(|| socket.rooms());
     }
 
-    pub fn left(&self) -> Option<&Vec<Room>> {
-        self.left.get()
+    /// The rooms that a socket had at its end; `None` before that.
+    pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
+        match self.left.get()? {
+            // A socket may end twice at once: a client that is disconnected closes its connection. socketioxide then takes the
+            // rooms away without waiting for the first end.
+            rooms if rooms.is_empty() => Some(SavedSocket::of(socket)?.rooms()),
+            rooms => Some(rooms.clone()),
+        }
     }
 
-    /// Calls the disconnect handler, and drops the others, because they may hold the socket that holds them.
+    /// Calls the disconnect handlers, also those that a connect handler registers later.
     pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
-        self.set(|events| {
-            *events = EventHandlers { connect: events.connect, is_over: true, ..EventHandlers::default() }
-        });
-        let mut disconnect = self.disconnect.lock();
-        if let Some(handler) = disconnect.handler.take() {
-            drop(disconnect);
-            handler(socket, reason);
-        } else if self.events.read().connect == ConnectProgress::Runs {
-            disconnect.end = Some((socket, reason));
+        self.advance(|registered| registered.end = Some((socket, reason)));
+    }
+
+    /// Drops all handlers without calling any, because the socket goes on in another process.
+    pub fn hand_over(&self) {
+        let _handlers = self.registered.lock().take_all();
+    }
+
+    /// Makes a change, and calls the disconnect handlers that are due after it.
+    fn advance(&self, change: impl FnOnce(&mut Registered)) {
+        let mut registered = self.registered.lock();
+        change(&mut registered);
+        self.changed.notify_waiters();
+        let Some((socket, reason)) = registered.end.clone().filter(|_| registered.connect != ConnectProgress::Runs)
+        else {
+            return;
+        };
+        let mut due = std::mem::take(&mut registered.disconnecting);
+        due.append(&mut registered.disconnect);
+        let lifetime = registered.lifetime.clone();
+        let _others = (registered.connect != ConnectProgress::Waits).then(|| registered.take_all());
+        drop(registered);
+        SavedSocket::of(&socket).inspect(|saved| saved.freeze());
+        for handler in due {
+            match handler(&socket, reason) {
+                Ok(run) => begin(run, (lifetime.clone(), self.chat.hub.work().begin())),
+                Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler is not called: {wrong}"),
+            }
         }
+    }
+}
+
+impl Registered {
+    /// Takes all handlers out, so that they can be dropped without the lock.
+    fn take_all(&mut self) -> Self {
+        std::mem::replace(self, Self { connect: ConnectProgress::Done, is_over: true, ..Self::default() })
     }
 }

@@ -11,6 +11,11 @@ use std::{
 pub struct States(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>);
 
 impl States {
+    /// Adds other values. Returns the name of an argument that had one already, and has the new one now.
+    pub fn append(&mut self, others: Self) -> Option<&'static str> {
+        others.0.into_iter().fold(None, |twice, (id, value)| self.0.insert(id, value).map(|(name, _)| name).or(twice))
+    }
+
     /// Sets the value of a type. `A` is the type of the argument.
     pub fn set<A, T: Clone + Send + Sync + 'static>(&mut self, value: T) {
         self.0.insert(TypeId::of::<T>(), (type_name::<A>(), Arc::new(value)));

@@ -29,12 +29,13 @@ use super::{
     address::Proxies,
     arrival::arrive,
     gate::Gate,
-    idle::IdleConnections,
+    idle::{IdleConnections, Wait},
     origins::AllowedOrigins,
     places::{Place, Places},
     requests,
 };
 use crate::{
+    client::work::Work,
     limits::{room::Room, shares::Shares},
     tls::Tls,
 };
@@ -100,7 +101,10 @@ pub struct Sources {
     pub(crate) listener: Arc<TcpListener>,
     /// The same port on `::1`.
     pub(crate) localhost: Option<TcpListener>,
+    /// Connections that were accepted on the port of the process before this one, and have not been read yet.
+    pub(crate) accepted: Vec<TcpStream>,
     pub(crate) accepts: Accepts,
+    pub(crate) routes: OwnRoutes,
     /// Connections on which other nodes pass on their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
     /// Connections of the process before this one.
@@ -111,7 +115,15 @@ impl Sources {
     /// The sources of a process that has taken over no clients.
     pub fn new(listener: TcpListener, tunnels: mpsc::Receiver<TcpStream>) -> Self {
         let accepts = Accepts { now: watch::channel(true).1, arriving: TaskTracker::new() };
-        Self { listener: Arc::new(listener), localhost: None, accepts, tunnels, inherited: mpsc::channel(1).1 }
+        Self {
+            listener: Arc::new(listener),
+            localhost: None,
+            accepted: Vec::new(),
+            accepts,
+            routes: OwnRoutes::default(),
+            tunnels,
+            inherited: mpsc::channel(1).1,
+        }
     }
 }
 
@@ -121,6 +133,16 @@ pub(crate) struct Accepts {
     pub now: watch::Receiver<bool>,
     /// One token for each connection that was accepted, and whose first request is not answered yet.
     pub arriving: TaskTracker,
+}
+
+/// Requests to a team's own routes, which a planned stop waits for. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct OwnRoutes {
+    /// One job for each connection whose latest request is such a one. It ends with the connection, because only then is the whole
+    /// answer known to be written.
+    pub(crate) requests: Work,
+    /// Closes the port, and each connection as soon as it is idle.
+    pub(crate) close: CancellationToken,
 }
 
 /// An inherited connection that waits for its share of the limits.
@@ -134,7 +156,7 @@ pub(crate) struct Serving {
 /// connections, cuts those that are still open, and returns when all are closed. Each request carries its
 /// [`Connection`](crate::client::Connection) in its extensions.
 pub async fn serve<S>(
-    Sources { listener, localhost, mut accepts, mut tunnels, mut inherited }: Sources,
+    Sources { listener, localhost, mut accepted, mut accepts, routes, mut tunnels, mut inherited }: Sources,
     service: S,
     gate: Gate,
     limits: PortLimits,
@@ -153,6 +175,8 @@ pub async fn serve<S>(
         let is_open = *accepts.now.borrow_and_update();
         let (tcp, is_tunnel) = tokio::select! {
             () = token.cancelled() => break,
+            () = routes.close.cancelled() => break idle.close_all(true),
+            Some(tcp) = async { accepted.pop() }, if is_open => (tcp, false),
             Ok(()) = accepts.now.changed() => {
                 idle.close_all(!*accepts.now.borrow());
                 continue;
@@ -184,21 +208,25 @@ pub async fn serve<S>(
             idle.close_one();
         }
         let gate = Gate { is_full: exception.is_some(), ..gate.clone() };
-        let (service, limits, idle, token) = (service.clone(), limits.clone(), idle.clone(), token.clone());
+        let (service, limits, token) = (service.clone(), limits.clone(), token.clone());
+        let wait = Wait::new(idle.clone());
+        let own_requests = routes.requests.clone();
         let arriving = accepts.arriving.token();
         tasks.spawn(async move {
             let _exception = exception;
             let until = Instant::now() + limits.header_timeout;
             let arriving = timeout_at(until, arrive(tcp, slot, arriving, is_tunnel, &limits));
             match token.run_until_cancelled(arriving).await {
-                Some(Ok(Ok(arrived))) => requests::serve(arrived, until, service, gate, limits, idle, token).await,
+                Some(Ok(Ok(arrived))) => {
+                    requests::serve(arrived, until, service, gate, limits, (wait, own_requests), token).await
+                }
                 // The client has gone already, sent something that cannot be read, or has too many connections.
                 Some(Ok(Err(error))) => tracing::debug!(%error, "a client connection ended before its first request"),
                 Some(Err(_)) | None => {}
             }
         });
     }
-    drop((listener, localhost));
+    drop((listener, localhost, tunnels));
     tasks.close();
     tasks.wait().await;
 }

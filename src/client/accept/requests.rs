@@ -19,15 +19,18 @@ use super::{
     address::{ClientAddress, Proxies},
     arrival::{Arrived, BALANCERS, From},
     gate::{Gate, is_probe, turned_away},
-    idle::{IdleConnections, Wait},
+    idle::Wait,
     listener::PortLimits,
     origins::{self, Judged, Way, preflight},
     places::{Full, Places},
 };
 use crate::{
-    client::session::{
-        ask::{PATH, is_opening, is_poll},
-        tunnel,
+    client::{
+        session::{
+            ask::{PATH, is_opening, is_poll},
+            tunnel,
+        },
+        work::Work,
     },
     limits::{seldom::Seldom, shares::network},
 };
@@ -47,7 +50,7 @@ pub(super) async fn serve<S>(
     service: S,
     gate: Gate,
     limits: PortLimits,
-    idle: IdleConnections,
+    (wait, own_requests): (Wait, Work),
     token: CancellationToken,
 ) where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
@@ -60,8 +63,10 @@ pub(super) async fn serve<S>(
     let arriving = Arc::new(Mutex::new(Some(arriving)));
     let PortLimits { origins, proxies, places, tls, .. } = limits.clone();
     let (is_tls, is_full) = (tls.is_some(), gate.is_full);
-    let (silent, wait) = (arriving.clone(), Arc::new(Wait::new(idle)));
+    let (silent, wait) = (arriving.clone(), Arc::new(wait));
     let waits = wait.clone();
+    // The service below owns this job, so it ends with the last request of the connection at the latest.
+    let own_request = Mutex::new(None);
     let answer = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         let arriving = silent.lock().take().filter(|_| !is_poll(request.method(), request.uri()));
         waits.end();
@@ -74,6 +79,7 @@ pub(super) async fn serve<S>(
         // Requests from another node had their origin checked there. The other paths are a team's own, whose program
         // decides what pages of other origins may do.
         let is_ours = request.uri().path().starts_with(PATH) || is_probe(request.uri());
+        *own_request.lock() = (!is_ours).then(|| own_requests.begin());
         let judged = match from {
             _ if !is_ours => Judged::Allowed(HeaderMap::new()),
             From::Node => Judged::Allowed(HeaderMap::new()),

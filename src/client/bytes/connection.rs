@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use moving::MovedConnection;
 
 use super::{outgoing::Outgoing, wire::Wire};
-use crate::client::packet::frame::{CLOSE_RESTART, CLOSE_TOO_BIG};
+use crate::client::packet::frame::{CLOSE_RESTART, close_too_big};
 
 /// Longest time that `close_gently` waits for a peer that reads slowly, or not at all, before it cuts the connection.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -147,15 +147,15 @@ impl Connection {
     /// Bytes that the peer sends meanwhile are dropped unread, because they could not be answered. Dropping the future
     /// cuts the connection.
     pub async fn close_gently(&self) {
-        if self.begin_close(CLOSE_RESTART) {
+        if self.begin_close(&CLOSE_RESTART) {
             self.end_close().await;
         }
     }
 
-    /// Begins to close a WebSocket whose client has sent a packet that is too long, with the close code for that
+    /// Begins to close a WebSocket whose client has sent a packet of more than `max` bytes, with the close code for that
     /// (1009). The task of the connection does the rest: see [`refused`](Self::refused).
-    pub(super) fn refuse(&self) {
-        if self.begin_close(CLOSE_TOO_BIG) {
+    pub(super) fn refuse(&self, max: usize) {
+        if self.begin_close(&close_too_big(max)) {
             self.0.refused.notify_one();
         }
     }
@@ -168,7 +168,7 @@ impl Connection {
 
     /// Stops new writes. Only the bytes accepted so far still go out, followed by `frame` if this is a WebSocket.
     /// Returns false if the connection was already ending.
-    fn begin_close(&self, frame: [u8; 4]) -> bool {
+    fn begin_close(&self, frame: &[u8]) -> bool {
         let mut out = self.lock();
         if !out.phase.is_open() {
             return false;

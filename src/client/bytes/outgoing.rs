@@ -21,6 +21,7 @@ use crate::client::{
         offsets::Offsets,
         rewrite,
     },
+    work::ClientWork,
 };
 
 /// Number of pending replacements at which the transport is cut. Each CONNECT in progress needs one, and no ordinary
@@ -60,7 +61,10 @@ pub struct Outgoing {
     too_long: AtomicU64,
     armed: Mutex<Vec<Armed>>,
     queued: AtomicUsize,
+    /// Bytes that may wait beside the limit of the queue, until it is empty again.
+    extra: AtomicUsize,
     written: AtomicU64,
+    pub(in crate::client) work: ClientWork,
     pub(in crate::client) progress: Notify,
     /// Namespaces that the client has asked for, whether answered or not.
     pub(in crate::client) asked: Asked,
@@ -85,7 +89,9 @@ impl Outgoing {
             too_long: AtomicU64::new(0),
             armed: Mutex::default(),
             queued: AtomicUsize::new(0),
+            extra: AtomicUsize::new(0),
             written: AtomicU64::new(0),
+            work: ClientWork::default(),
             progress: Notify::new(),
             asked: Asked::default(),
             offsets: Offsets::default(),
@@ -194,6 +200,23 @@ impl Outgoing {
     /// make it a few bytes too small until the queue is next empty.
     pub fn queued_bytes(&self) -> usize {
         self.queued.load(Relaxed)
+    }
+
+    /// True if a packet of `bytes` may be queued under this limit. `extra` raises the limit until the queue is empty again.
+    pub fn has_room(&self, bytes: usize, limit: usize, extra: usize) -> bool {
+        match self.queued_bytes() {
+            // An empty queue accepts a packet of any size. Otherwise a packet above the limit could never be sent.
+            0 => {
+                self.extra.store(extra, Relaxed);
+                true
+            }
+            queued => {
+                if extra > 0 {
+                    self.extra.fetch_max(extra, Relaxed);
+                }
+                queued + bytes <= limit.saturating_add(self.extra.load(Relaxed))
+            }
+        }
     }
 
     /// Number of bytes that were written so far.

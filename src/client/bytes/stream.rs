@@ -42,8 +42,16 @@ pub struct ClientStream {
     ready: Bytes,
     /// Pause in reading, because the client sends too fast.
     pause: Option<Pin<Box<Sleep>>>,
+    /// Write that waits for the log.
+    held: Option<HeldWrite>,
     /// This connection's share of the listener's limit. Given back when the descriptor is closed.
     _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// Bytes that may leave when the [commits](crate::client::work::ClientWork::commits) before them are done.
+struct HeldWrite {
+    bytes: usize,
+    committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
 }
 
 impl ClientStream {
@@ -67,6 +75,7 @@ impl ClientStream {
             is_new,
             ready: read,
             pause: None,
+            held: None,
             _permit: permit,
         })
     }
@@ -124,6 +133,18 @@ impl ClientStream {
         }
     }
 
+    /// Waits until a write of so many bytes may begin. Returns how many may leave: the writer may have added frames meanwhile.
+    fn poll_committed(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
+        let commits = self.connection.carries().map(|carries| &carries.work.commits);
+        if let Some(commits) = commits.filter(|commits| self.held.is_none() && !commits.is_idle()) {
+            self.held = Some(HeldWrite { bytes, committed: Box::pin(commits.so_far()) });
+        }
+        if let Some(held) = &mut self.held {
+            ready!(held.committed.as_mut().poll(cx));
+        }
+        Poll::Ready(self.held.take().map_or(bytes, |held| held.bytes.min(bytes)))
+    }
+
     /// Does the work of `poll_write`. The caller holds the lock.
     fn poll_accept(&self, cx: &mut Context<'_>, out: &mut Out, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if !out.phase.is_open() || bytes.is_empty() {
@@ -146,7 +167,8 @@ impl ClientStream {
 }
 
 impl AsyncWrite for ClientStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let bytes = &bytes[..ready!(self.poll_committed(cx, bytes.len()))];
         let result = self.poll_accept(cx, &mut self.connection.lock(), bytes);
         if let Poll::Ready(Err(_)) = &result {
             self.connection.ended();

@@ -4,8 +4,16 @@
 /// A close frame with code 1012, "service restart" (RFC 6455's registry): the client should reconnect.
 pub const CLOSE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
-/// A close frame with code 1009, "message too big".
-pub const CLOSE_TOO_BIG: [u8; 4] = [0x88, 0x02, 0x03, 0xf1];
+/// Reason that a client is given for a packet of more than `max` bytes.
+pub fn too_large(max: usize) -> String {
+    format!("Payload too large: at most {max} bytes")
+}
+
+/// A close frame with code 1009, "message too big", and the reason.
+pub fn close_too_big(max: usize) -> Vec<u8> {
+    let reason = too_large(max);
+    [&[0x88, 2 + reason.len() as u8, 0x03, 0xf1], reason.as_bytes()].concat()
+}
 
 /// First byte of a whole text frame: FIN and opcode 1.
 const TEXT: u8 = 0x81;

@@ -39,6 +39,11 @@ pub enum NoHead {
     Other,
 }
 
+/// True if a packet, or the start of one, is an ack.
+pub fn is_ack(packet: &[u8]) -> bool {
+    PacketHead::read(packet).is_ok_and(|head| head.kind == PacketKind::Ack)
+}
+
 impl<'a> PacketHead<'a> {
     /// Reads the head of a packet, from the packet or from as much of its start as there is.
     pub fn read(packet: &'a [u8]) -> Result<Self, NoHead> {

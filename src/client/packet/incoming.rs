@@ -24,7 +24,7 @@ use self::frame::{ClientFrame, write};
 use super::{
     asked::matters,
     event_name::{self, HEAD_BYTES, Head},
-    head::PacketHead,
+    head::{PacketHead, is_ack},
 };
 
 /// Largest payload of a frame that is passed on. A multiple of four, so that all pieces of a frame have the same mask.
@@ -56,6 +56,8 @@ pub struct IncomingFrames {
     packet_bytes: u64,
     /// Number of packets that have begun since the last call of `take_packets`.
     packets: usize,
+    /// Number of acks that have begun and were not taken by `take_acks`.
+    acks: usize,
     /// True if the client does not speak WebSocket. All bytes then pass unchanged, and tungstenite closes the
     /// connection.
     is_rubbish: bool,
@@ -150,6 +152,11 @@ impl IncomingFrames {
         std::mem::take(&mut self.packets)
     }
 
+    /// Number of acks that have arrived whole since the last call.
+    pub fn take_acks(&mut self) -> usize {
+        if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
+    }
+
     /// True if the next packet is held because it came too early: see [`read`](Self::read).
     pub fn is_early(&self) -> bool {
         self.is_early
@@ -197,6 +204,7 @@ impl IncomingFrames {
                 _ => {}
             }
             self.packets += usize::from(is_text);
+            self.acks += usize::from(is_text && is_ack(&glance[..length]));
             let before = if is_text { 0 } else { self.packet_bytes };
             self.count(before.saturating_add(frame.left), packet_max)?;
         }
@@ -236,6 +244,7 @@ impl IncomingFrames {
             }
         };
         self.packets += 1;
+        self.acks += usize::from(is_ack(&head));
         self.is_unfinished = !frame.header.is_final;
         self.attachments = attachments(&head);
         if matters(&head) {

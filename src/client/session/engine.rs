@@ -49,7 +49,7 @@ use super::{
 use crate::client::{
     accept::{address::ClientAddress, gate::TurnedAway, requests::Relayed, unsupported},
     bytes::connection::Connection,
-    packet::{asked::head, rewrite},
+    packet::{asked::head, head::is_ack, rewrite},
 };
 
 /// WebSocket that a polling client has switched to, with the request that names its session for socketioxide.
@@ -239,8 +239,10 @@ where
         }
         let says_close = rewrite::packets(&body).any(|packet| packet == rewrite::CLOSE);
         let pause = transport.outgoing().pace.read(rewrite::packets(&body).count(), body.len(), Instant::now());
+        let acks = rewrite::packets(&body).filter(|packet| is_ack(packet)).count();
         let body = rewrite::events(body);
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::new(body))).await;
+        transport.work().got_acks(acks);
         if says_close {
             transport.part_with(rewrite::NOOP);
             transport.ended();

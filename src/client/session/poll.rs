@@ -53,6 +53,12 @@ where
                 turn.done();
                 return refused(&transport);
             }
+            if !transport.work().commits.is_idle() {
+                transport.work().commits.so_far().await;
+                if transport.is_closed() {
+                    return closed(turn);
+                }
+            }
             // socketioxide ends a session with a close packet, or answers the poll with an empty body.
             match rewrite::without_close(body).filter(|body| !body.is_empty()) {
                 Some(body) => packets(turn, body),

@@ -8,6 +8,8 @@ use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::client::packet::frame::too_large;
+
 /// Time limits for reading a post.
 pub(super) struct PostPatience {
     /// Longest wait for the next piece.
@@ -77,7 +79,7 @@ impl Unread {
 }
 
 fn too_long(max: usize) -> String {
-    format!(r#"{{"code":3,"message":"Payload too large: at most {max} bytes"}}"#)
+    format!(r#"{{"code":3,"message":"{}"}}"#, too_large(max))
 }
 
 #[cfg(test)]

@@ -244,7 +244,11 @@ impl Relay {
     pub(super) async fn release(&self, transport: Transport) -> Response<Body> {
         match transport.is_websocket() {
             // The leaving node asks again until nothing passes through it any more, but a client is told only once.
-            true if transport.begin_leaving() => (self.0.others.let_go)(transport).await,
+            true if transport.begin_leaving() => {
+                // This is a task, because the client's handlers may take longer than the other node waits for the answer.
+                let let_go = self.0.stop.clone().run_until_cancelled_owned((self.0.others.let_go)(transport));
+                _ = self.0.tasks.spawn(let_go).await;
+            }
             true => {}
             false => transport.release(),
         }

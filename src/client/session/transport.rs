@@ -41,6 +41,7 @@ use crate::{
             connection::{CLOSE_TIMEOUT, Connection},
             outgoing::Outgoing,
         },
+        work::ClientWork,
     },
     limits::{
         seldom::Seldom,
@@ -170,8 +171,7 @@ impl Transport {
         self.lock().user = Some(user.into());
     }
 
-    /// Tells operators that the client has sent a packet of `bytes` bytes, which is more than allowed. The client
-    /// cannot be given an answer.
+    /// Tells operators that the client has sent a packet of `bytes` bytes, which is more than allowed.
     pub(super) fn said_too_much(&self, bytes: u64) {
         let state = self.lock();
         said_too_much(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
@@ -299,6 +299,16 @@ impl Transport {
     /// See [`Outgoing::queued_bytes`].
     pub fn queued_bytes(&self) -> usize {
         self.0.outgoing.queued_bytes()
+    }
+
+    /// See [`Outgoing::has_room`].
+    pub fn has_room(&self, bytes: usize, limit: usize, extra: usize) -> bool {
+        self.0.outgoing.has_room(bytes, limit, extra)
+    }
+
+    /// The work of a team's program for this client.
+    pub fn work(&self) -> &ClientWork {
+        &self.0.outgoing.work
     }
 
     /// Counts an event of the client. Returns false if events come too fast and this one must be refused.
@@ -433,7 +443,7 @@ impl std::fmt::Debug for Transport {
 pub(super) fn said_too_much(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
     static TOLD: Seldom = Seldom::new(Duration::from_secs(60));
     if TOLD.is_due(&format!("{user} at {}", network(peer.ip()))) {
-        tracing::warn!(user, %peer, bytes, max, "a client sent a packet that is too long: its connection is closed");
+        tracing::warn!(user, %peer, bytes, max, "a client sent a packet that is too long: its connection is closed. See limits.packet");
     }
 }
 

@@ -43,6 +43,8 @@ struct Left {
     record: HandoverRecord,
     /// The client port. `None` once it is closed, because the new settings change its address.
     listener: Option<TcpListener>,
+    /// Connections that waited at the client port when it was closed.
+    accepted: Vec<std::net::TcpStream>,
     /// The connections of clients, which are open and at rest, in the order of the record.
     sockets: Vec<OwnedFd>,
     former: Option<FormerProcess>,
@@ -58,7 +60,7 @@ impl Legacy {
         let listener = record.listener.map(take_socket).transpose()?.map(Into::into);
         let sockets = record.clients.iter().map(|client| take_socket(client.fd)).collect::<io::Result<_>>()?;
         let former = record.former.map(FormerProcess::take).transpose()?;
-        Ok(Self(Arc::new(Mutex::new(Some(Left { record, listener, sockets, former })))))
+        Ok(Self(Arc::new(Mutex::new(Some(Left { record, listener, accepted: Vec::new(), sockets, former })))))
     }
 
     /// The client port, if it is the one at this address. If not, it is closed, because the new one may have the same number.
@@ -70,6 +72,24 @@ impl Legacy {
         listener.as_ref()?.try_clone().ok()
     }
 
+    /// Closes the client port, so that it can be opened again. The connections that wait there are kept.
+    pub(crate) fn close_listener(&self) {
+        let mut left = self.0.lock();
+        let Some(Left { listener, accepted, .. }) = left.as_mut() else { return };
+        if let Some(listener) = listener.take().filter(|listener| listener.set_nonblocking(true).is_ok()) {
+            accepted.extend(listener.incoming().map_while(Result::ok));
+        }
+    }
+
+    /// Takes the connections that [`close_listener`](Self::close_listener) has kept.
+    pub(crate) fn accepted(&self) -> Vec<TcpStream> {
+        let accepted = self.0.lock().as_mut().map(|left| std::mem::take(&mut left.accepted)).unwrap_or_default();
+        accepted
+            .into_iter()
+            .filter_map(|tcp| tcp.set_nonblocking(true).and_then(|()| TcpStream::from_std(tcp)).ok())
+            .collect()
+    }
+
     /// True if the process before this one can go on.
     pub fn can_go_back(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|left| left.former.is_some())
@@ -78,13 +98,17 @@ impl Legacy {
     /// Replaces this process by the one before it, which goes on with the clients. `why` is what the operator is told. Returns only
     /// if that fails.
     pub fn go_back(&self, why: &str) -> io::Error {
-        let Some(Left { mut record, listener, sockets, former: Some(former) }) = self.0.lock().take() else {
+        Program::of_this_process().map_or_else(|error| error, |program| self.go_back_as(&program, why))
+    }
+
+    pub(super) fn go_back_as(&self, program: &Program, why: &str) -> io::Error {
+        let Some(Left { mut record, listener, sockets, former: Some(former), .. }) = self.0.lock().take() else {
             return io::Error::other("there is no process to go back to");
         };
         (record.former, record.failed) = (None, Some(why.to_owned()));
         record.listener = listener.as_ref().map(AsRawFd::as_raw_fd);
         let kept: Vec<_> = sockets.iter().map(AsFd::as_fd).chain(listener.as_ref().map(AsFd::as_fd)).collect();
-        let run = || Ok(Program::of_this_process()?.go_back(&former, &record.write()?, &kept));
+        let run = || Ok(program.go_back(&former, &record.write()?, &kept));
         run().unwrap_or_else(|error: io::Error| error)
     }
 }

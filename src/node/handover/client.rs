@@ -6,21 +6,30 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+use futures_util::FutureExt;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout, timeout_at},
+};
 
 use super::record;
 use crate::{
     auth::Rights,
-    chat::{carried::CarriedSeat, seat::Seat, seats::Seats, team::Team},
+    chat::{
+        carried::CarriedSeat,
+        parting,
+        seat::Seat,
+        seats::Seats,
+        team::{Own, Team, handshake::HandshakeAuth},
+    },
     client::{
         Transport,
         bytes::connection::{Connection, MovedConnection},
     },
-    socketio::{Encoded, service},
 };
 
-/// Event that marks the end of all that was written to a client. It is removed before it reaches the client.
-const LAST: &str = "moim:last";
+/// Longest time that clients which cannot be kept get to receive everything that is due to them.
+pub(super) const MOVED_AWAY: Duration = Duration::from_secs(1);
 
 /// A client that may be kept.
 pub(super) struct KeptClient {
@@ -89,14 +98,16 @@ impl KeptClient {
                 rights: Rights::clone(&*all.rights(&seat.holder)?),
                 expires: seat.expires(),
                 key: seat.key(),
+                auth: seat.socket()?.extensions.get::<HandshakeAuth>().and_then(|auth| auth.without_pid()),
             })
         });
-        let (seats, request) = (seats.collect::<Option<Vec<_>>>()?, seat.first_request()?);
-        self.transport.arm(service::bare_event(seat.ns.as_str(), LAST), Vec::new());
-        seat.live(&Encoded::new(LAST, &[])).ok()?;
+        let (seats, request) = (seats.collect::<Option<Vec<_>>>()?, seat.socket()?.req_parts().clone());
+        let handlers: Vec<_> = self.seats.iter().filter_map(|seat| Own::of(&*seat.socket()?)).collect();
         let mut moved = None;
         let written = async {
-            self.transport.unarmed().await;
+            if seat.written().await.is_err() {
+                return;
+            }
             let has_moved = || {
                 moved = self.connection.move_out();
                 moved.is_some()
@@ -105,6 +116,7 @@ impl KeptClient {
         };
         _ = timeout(within, written).await;
         let mut moved = moved?;
+        handlers.iter().for_each(|own| own.hand_over());
         let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
         let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
         let client = record::ClientRecord {
@@ -120,7 +132,19 @@ impl KeptClient {
     }
 }
 
-/// True if a client with these seats can be kept. The tasks of a team's handlers cannot be moved to another process.
+/// True if a client with these seats can be kept. A team has to allow it, because everything that its handlers hold in memory
+/// ends with this process.
 fn can_be_kept(team: &Team, seats: &[Arc<Seat>]) -> bool {
-    !seats.is_empty() && !seats.iter().any(|seat| team.of(seat.ns.as_str()).is_some())
+    !seats.is_empty() && !seats.iter().any(|seat| team.of(seat.ns.as_str()).is_some_and(|of| !of.keeps_connections))
+}
+
+/// Closes the transport of a client that cannot be kept, after its handlers or at `until`. This does not wait for the next poll of a
+/// client that polls: it would only arrive when the next process runs, which answers that the client has to begin a new session.
+pub(super) async fn move_away(transport: Transport, seats: Vec<Arc<Seat>>, step: Duration, until: Instant) {
+    _ = timeout_at(until, parting::finish_work(&transport)).await;
+    let _quiet = match transport.is_websocket() {
+        true => timeout(MOVED_AWAY, parting::close(transport.clone(), seats)).map(|_| Vec::new()).await,
+        false => parting::part(&transport, &seats, step.min(MOVED_AWAY)).await,
+    };
+    transport.cut();
 }

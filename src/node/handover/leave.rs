@@ -13,12 +13,12 @@ use moim_raft::Ticket;
 use tokio::{
     net::TcpListener,
     sync::mpsc,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
     UpgradeAnswer, UpgradeRefused,
-    client::KeptClient,
+    client::{KeptClient, MOVED_AWAY, move_away},
     program::Program,
     record::{self, FormerProcess, HandoverRecord},
 };
@@ -30,14 +30,14 @@ use crate::{
 
 /// Longest time that clients which are connecting get to arrive.
 const ARRIVED: Duration = Duration::from_secs(1);
-/// Longest time that clients which cannot be kept get to receive everything that is due to them.
-const MOVED_AWAY: Duration = Duration::from_secs(1);
 /// Longest time that the log may take for a command. If it takes longer, the clients would be silent for too long.
 const LOG: Duration = Duration::from_secs(2);
 /// Time that each client gets for each step, beside the time that the log takes for two commands.
 const STEP: Duration = Duration::from_millis(250);
 /// Longest time until everything that is applied is also played.
 const PLAYED: Duration = Duration::from_secs(1);
+/// Longest time for the team's handlers and requests. The operator's request waits meanwhile, and so do new clients.
+const WORK: Duration = Duration::from_secs(7);
 const LOOK: Duration = Duration::from_millis(5);
 
 /// A node that has ended, and the connections that it leaves open for its successor.
@@ -109,9 +109,10 @@ impl<'a> Resting<'a> {
     /// # Errors
     /// When the node cannot be upgraded now. Its clients are served as before then.
     async fn begin(node: &'a Node, program: &Program, listener: Arc<TcpListener>) -> Result<Self, UpgradeRefused> {
+        let until = Instant::now() + WORK;
         node.handover.has_arrived().await;
         must_be_ready(node)?;
-        let next = program.check(node.store.read(|state| state.level())).await?;
+        let next = program.check(node, node.store.read(|state| state.level())).await?;
         if let Some(next) = &next {
             next.try_out(node).await?;
             node.handover.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
@@ -133,15 +134,22 @@ impl<'a> Resting<'a> {
         let asked = Instant::now();
         timeout(LOG, take_token(node)).await.unwrap_or_else(|_| Err(too_slow()))?;
         resting.step += asked.elapsed() * 2;
+        // Clients that poll get their answers only while connections are accepted.
+        let mut working = node.chat.transports.all();
+        working.retain(|transport| !transport.work().handlers.is_idle());
+        finish(until, join_all(working.iter().map(parting::finish_work))).await?;
         node.handover.accepts.send_replace(false);
         resting.all_arrived().await;
-        resting.move_others_away().await;
+        finish(until, node.drain.routes.requests.idle()).await?;
+        resting.move_others_away(until).await;
+        finish(until, node.drain.handlers_returned()).await?;
         resting.silent_since = SystemTime::now();
         tracing::info!(
             clients = resting.clients.len(),
             "upgrading in place: waiting until the answers to all clients are written"
         );
         resting.rest().await;
+        finish(until, node.drain.handlers_returned()).await?;
         // The node may have lost its quorum meanwhile. Then no command is answered, and the next process would not get its clients
         // back.
         must_be_ready(node)?;
@@ -169,14 +177,14 @@ impl<'a> Resting<'a> {
     }
 
     /// Sorts the clients into those that are kept and the others, which are closed as in a drain.
-    async fn move_others_away(&mut self) {
+    async fn move_others_away(&mut self, until: Instant) {
         let Node { chat, relay, .. } = self.node;
         let (mut seated, mut closing) = (seated(chat), Vec::new());
         for transport in chat.transports.all() {
             let seats = seated.remove(&transport.id()).unwrap_or_default();
             match KeptClient::new(&chat.team, &transport, &seats) {
                 Some(client) => self.clients.push(client),
-                None => closing.push(move_away(transport, seats, self.step)),
+                None => closing.push(move_away(transport, seats, self.step, until)),
             }
         }
         self.closed = closing.len() + relay.websockets();
@@ -187,7 +195,7 @@ impl<'a> Resting<'a> {
             }
         };
         // Clients that are still here after that are cut off when the process ends.
-        _ = timeout(MOVED_AWAY, async { tokio::join!(join_all(closing), relayed) }).await;
+        _ = tokio::join!(join_all(closing), timeout(MOVED_AWAY, relayed));
     }
 
     /// Brings the clients to rest.
@@ -257,21 +265,18 @@ impl Drop for Resting<'_> {
     }
 }
 
-/// Closes the transport of a client that cannot be kept. This does not wait for the next poll of a client that polls: it
-/// would only arrive when the next process runs, which answers that the client has to begin a new session.
-async fn move_away(transport: Transport, seats: Vec<Arc<Seat>>, step: Duration) {
-    if transport.is_websocket() {
-        return parting::close(transport, seats).await;
-    }
-    let _quiet = parting::part(&transport, &seats, step).await;
-    transport.cut();
-}
-
 /// The seats of each transport, by its id.
 type Seated = HashMap<u64, Vec<Arc<Seat>>>;
 
 fn seated(chat: &Chat) -> Seated {
     chat.seats.transports().into_iter().map(|(transport, seats)| (transport.id(), seats)).collect()
+}
+
+/// Waits for work of the team's program. Work that is done already never fails, however late it is.
+async fn finish(until: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
+    let why = "handlers or requests of this program are still running; try again later, or restart the node, which waits for \
+               them up to drain.deadline";
+    timeout_at(until, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
 }
 
 fn too_slow() -> UpgradeRefused {

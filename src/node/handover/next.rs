@@ -72,8 +72,9 @@ impl NextSettings {
 /// # Errors
 /// If the node could not go on with them. A program that cannot be run is no error, because the restart may bring another one.
 pub async fn check_settings(node: &Node) -> Result<(), UpgradeRefused> {
-    let Some(program) = &node.handover.program else { return Ok(()) };
-    match program.check(None).await {
+    // A team's program may do anything before it builds its server, so it is run only for an upgrade in place.
+    let Some(program) = node.handover.program.as_ref().filter(|program| !program.is_teams) else { return Ok(()) };
+    match program.check(node, None).await {
         Ok(Some(next)) => next.try_out(node).await,
         Err(wrong @ UpgradeRefused::Settings(_)) => Err(wrong),
         Ok(None) | Err(_) => Ok(()),

@@ -26,15 +26,16 @@ use super::{
     UpgradeRefused,
     next::NextSettings,
     record::{self, FormerProcess},
+    team,
 };
-use crate::config::Config;
+use crate::{config::Config, node::Node};
 
 /// Argument by which a program gets the record of the process before it.
-const TAKE_OVER: &str = "--take-over";
+pub(super) const TAKE_OVER: &str = "--take-over";
 /// Argument by which a program is asked to check the settings and to write what it [`Knows`].
-const CHECK: &str = "--take-over-check";
+pub(super) const CHECK: &str = "--take-over-check";
 /// Argument by which a program gets the settings of the process before it, in place of those that are there now.
-const FORMER_SETTINGS: &str = "--take-over-settings";
+pub(super) const FORMER_SETTINGS: &str = "--take-over-settings";
 /// Longest time that the new program gets for its check.
 const CHECKED_WITHIN: Duration = Duration::from_secs(5);
 
@@ -43,6 +44,8 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(5);
 pub struct Program {
     path: PathBuf,
     arguments: Vec<OsString>,
+    /// True for a [team's program](super::team).
+    pub(super) is_teams: bool,
 }
 
 /// Formats that a program knows. The program that runs compares them with its own before it is replaced.
@@ -93,7 +96,7 @@ impl Program {
             _ => folder()?.join(called),
         };
         let is_ours = |argument: &OsString| argument.to_string_lossy().starts_with(TAKE_OVER);
-        Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect() })
+        Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_teams: false })
     }
 
     /// Checks that the program on the disk starts with the settings that are there now, and can continue the work of this
@@ -101,10 +104,18 @@ impl Program {
     ///
     /// # Errors
     /// Returns the reason if it cannot.
-    pub(super) async fn check(&self, level: Option<Level>) -> Result<Option<NextSettings>, UpgradeRefused> {
-        let mut command = tokio::process::Command::from(self.command(&self.path));
-        command.arg(CHECK).stdin(Stdio::null()).kill_on_drop(true);
+    pub(super) async fn check(
+        &self,
+        node: &Node,
+        level: Option<Level>,
+    ) -> Result<Option<NextSettings>, UpgradeRefused> {
+        if self.is_teams && team::has_several_servers() {
+            return Err(UpgradeRefused::NeedsRestart("this process runs several servers".to_owned()));
+        }
+        let mut command = tokio::process::Command::from(self.command(&self.path, &[CHECK.to_owned()]));
+        command.stdin(Stdio::null()).kill_on_drop(true);
         let answer = match timeout(CHECKED_WITHIN, command.output()).await {
+            Ok(Ok(output)) if self.is_teams => team::understand(output, level, node),
             Ok(Ok(output)) => understand(&output, level),
             Ok(Err(error)) => Err(UpgradeRefused::NotNow(format!("cannot be run: {error}"))),
             Err(_) => Err(UpgradeRefused::NotNow(format!("does not answer within {} s", CHECKED_WITHIN.as_secs()))),
@@ -124,7 +135,7 @@ impl Program {
             return error;
         }
         say_reloading();
-        let run = |program: &Path| self.command(program).arg(format!("{TAKE_OVER}={}", record.as_raw_fd())).exec();
+        let run = |program: &Path| self.command(program, &[format!("{TAKE_OVER}={}", record.as_raw_fd())]).exec();
         let error = run(&self.path);
         eprintln!("moim: {} cannot be run: {error}; the former program goes on", self.path.display());
         run(Path::new("/proc/self/exe"))
@@ -138,15 +149,19 @@ impl Program {
             return error;
         }
         say_reloading();
-        let mut command = self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())));
-        command.arg(format!("{TAKE_OVER}={}", record.as_raw_fd()));
-        command.arg(format!("{FORMER_SETTINGS}={}", settings.as_raw_fd())).exec()
+        let orders =
+            [format!("{TAKE_OVER}={}", record.as_raw_fd()), format!("{FORMER_SETTINGS}={}", settings.as_raw_fd())];
+        self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())), &orders).exec()
     }
 
-    /// The command that runs `program` as this one was called.
-    fn command(&self, program: &Path) -> Command {
+    /// The command that runs `program` as this one was called, with these further arguments.
+    fn command(&self, program: &Path, orders: &[String]) -> Command {
         let mut command = Command::new(program);
         command.arg0(&self.path).args(&self.arguments);
+        match self.is_teams {
+            true => command.env(team::ORDERS, format!("{} {}", std::process::id(), orders.join(" "))),
+            false => command.args(orders),
+        };
         command
     }
 }
@@ -171,7 +186,7 @@ fn folder() -> io::Result<PathBuf> {
 }
 
 /// Reads what the new program has answered to [`CHECK`].
-fn understand(output: &Output, level: Option<Level>) -> Result<Option<NextSettings>, UpgradeRefused> {
+pub(super) fn understand(output: &Output, level: Option<Level>) -> Result<Option<NextSettings>, UpgradeRefused> {
     let said = String::from_utf8_lossy(&output.stderr);
     match (output.status.success(), serde_json::from_slice::<Knows>(&output.stdout)) {
         (true, Ok(knows)) => knows.can_follow(level).map(|()| knows.settings),

@@ -1,7 +1,7 @@
 //! The record that a process leaves for its successor: the descriptors of its clients, and the data of each client.
 //!
 //! The record is a file in memory, whose descriptor the successor gets as an argument. Nobody else can read it: it holds the
-//! headers of the clients' requests. No secret of a session is in it, because the replicated state has all that is
+//! headers and the `auth` of the clients. No secret of a session is in it, because the replicated state has all that is
 //! needed to resume one.
 
 use std::{

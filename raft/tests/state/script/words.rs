@@ -65,6 +65,7 @@ pub fn effect(effect: &Effect) -> String {
         }
         Effect::Down { node, incarnation } => format!("n{node}/{incarnation} is down"),
         Effect::Up { node, incarnation } => format!("n{node}/{incarnation} is up"),
+        Effect::SocketRooms { .. } | Effect::Broadcast { .. } => format!("{effect:?}"),
         Effect::Draining { node, draining: true } => format!("n{node} drains"),
         Effect::Draining { node, draining: false } => format!("n{node} drains no longer"),
         Effect::Presence { user, rooms: told, online, .. } => {

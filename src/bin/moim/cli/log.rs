@@ -5,45 +5,29 @@
 //! separate thread does, and ignores errors.
 
 use std::{
-    io::{self, IsTerminal, Write},
+    io::{self, Write},
     panic,
 };
 
-use moim::config::{Log, LogFormat};
-use tracing::{Level, Metadata};
-use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::{
-    EnvFilter, filter::filter_fn, fmt::format::FmtSpan, layer::SubscriberExt, util::SubscriberInitExt,
+use moim::{
+    config::{Log, LogFormat},
+    observe::log::subscriber,
 };
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::util::SubscriberInitExt;
 
 use super::Failure;
 
 /// Largest number of lines that wait to be written. Further ones are lost.
 const WAITING_MAX: usize = 16_384;
 
-/// Libraries that write whole packets to the log, with tokens and `pid`s in them, at the level debug or trace.
-const PACKET_LOGGERS: [&str; 5] = ["engineioxide", "socketioxide", "tungstenite", "tokio_tungstenite", "hyper"];
-
 /// Starts the log. When the guard is dropped, waiting lines are still written, for at most a second.
 pub fn start(config: &Log) -> Result<WorkerGuard, Failure> {
-    // The store's directives hide lines that the store reports in its own words. A directive for the same target in
-    // `log.filter` overrides them.
-    let filter = EnvFilter::try_new(format!("{},{}", moim_raft::TRACE_FILTER, config.filter))
-        .map_err(|error| Failure::Usage(format!("log.filter \"{}\": {error}", config.filter)))?;
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(WAITING_MAX)
         .thread_name("log writer")
         .finish(Careless(io::stderr()));
-    let silent = filter_fn(|line| !may_hold_secrets(line));
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_span_events(FmtSpan::NONE)
-        .with_writer(writer)
-        .with_ansi(io::stderr().is_terminal());
-    let started = match config.format {
-        LogFormat::Text => log.finish().with(silent).try_init(),
-        LogFormat::Json => log.json().finish().with(silent).try_init(),
-    };
+    let started = subscriber(config, writer).map_err(Failure::Usage)?.try_init();
     // An error means that the log was started before.
     if started.is_ok() && config.format == LogFormat::Json {
         report_panics();
@@ -65,11 +49,6 @@ pub fn last_words(failure: Failure, format: LogFormat) -> Failure {
     let _log = start(&Log { filter: "error".to_owned(), format });
     tracing::error!("{failure}");
     Failure::Told(failure.code())
-}
-
-/// True if a log line, or the context of other lines, is dropped whatever `log.filter` says.
-fn may_hold_secrets(line: &Metadata<'_>) -> bool {
-    *line.level() > Level::WARN && PACKET_LOGGERS.iter().any(|library| line.target().starts_with(library))
 }
 
 /// A writer that never fails.

@@ -126,6 +126,7 @@ impl ClientStream {
             .pace
             .read(self.incoming.take_packets(), bytes.len(), Instant::now())
             .map(|pause| Box::pin(sleep(pause)));
+        carries.work.got_acks(self.incoming.take_acks());
         if !goes_on {
             self.connection.cut();
         }
@@ -137,7 +138,7 @@ impl ClientStream {
             Forwarding::Instead(instead) => Some(instead.into()),
             Forwarding::TooLong(bytes) => {
                 carries.said_too_much(bytes);
-                self.connection.refuse();
+                self.connection.refuse(carries.packet_max());
                 Some(Bytes::new())
             }
         }

@@ -1,0 +1,56 @@
+//! Sockets of a team's own handlers, as commands describe them. These types are stored, so variants may only be added at the
+//! end of an enum.
+//!
+//! A *socket room* is a room that a handler has put a socket into. Its name is any text. It has nothing to do with a room of the
+//! chat that has the same name.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A change that a handler has made to a socket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SocketChange {
+    Join(Vec<String>),
+    Leave(Vec<String>),
+    /// All data of the socket, as a JSON object.
+    Data(String),
+    /// The socket has more rooms or data than are stored, so its session cannot be recovered.
+    Overflow,
+}
+
+/// An event of a handler that is kept for clients that are away.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Broadcast {
+    /// Socket rooms and sids that get the event. Empty: all sessions of the namespace.
+    pub rooms: Vec<String>,
+    /// Socket rooms and sids that do not get it.
+    pub except: Vec<String>,
+    /// `["name", args…]`.
+    pub json: String,
+    pub attachments: Vec<Bytes>,
+}
+
+impl SocketChange {
+    /// Rough size in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Join(rooms) | Self::Leave(rooms) => names_bytes(rooms),
+            Self::Data(json) => json.len(),
+            Self::Overflow => 0,
+        }
+    }
+}
+
+impl Broadcast {
+    /// Rough size in bytes.
+    pub fn bytes(&self) -> usize {
+        let attached: usize = self.attachments.iter().map(Bytes::len).sum();
+        names_bytes(&self.rooms) + names_bytes(&self.except) + self.json.len() + attached
+    }
+}
+
+/// Size of names with the keys of their rows.
+fn names_bytes(names: &[String]) -> usize {
+    const KEY_BYTES: usize = 32;
+    names.iter().map(|name| KEY_BYTES + name.len()).sum()
+}

@@ -1,0 +1,216 @@
+//! Events of a team's handlers that are kept for clients that are away. Known since level 5.
+//!
+//! An *audience* is a socket room, a single sid, or all sessions of a namespace. A broadcast is stored once, and listed under
+//! each of its audiences.
+//!
+//! Invariants:
+//! - The list of an audience is complete above its floor. So a busy room does not keep the clients of a quiet one from recovering.
+//! - An audience has a record only while it has a session.
+//! - Each broadcast, and each end of a session, removes the oldest broadcasts whose time is over or that exceed [`BYTES_MAX`].
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Session, State, decode,
+    replay::{Budget, Incomplete, Replay},
+};
+use crate::{
+    command::{Broadcast, Effect, Namespace, Position, Refusal, Reply, Sid, Stamp},
+    keys::{self, Table},
+};
+
+/// Largest size of all broadcasts that are kept.
+const BYTES_MAX: u64 = 64 << 20;
+/// Rough size of the rows of a broadcast, without its contents.
+const ROW_BYTES: u64 = 64;
+/// Largest number of broadcasts that one command removes because of their age.
+const EXPIRED_MAX: usize = 1000;
+
+/// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
+type Audience<'a> = Option<&'a str>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AudienceRecord {
+    /// Number of sessions that have joined it as a socket room.
+    pub sockets: u64,
+    /// Position of its newest broadcast.
+    pub last: Position,
+    /// Position of its newest broadcast that was removed.
+    pub floor: Position,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptBroadcast {
+    pub position: Position,
+    /// Time on the state's clock after which it is removed.
+    pub until: Stamp,
+    pub ns: Namespace,
+    pub broadcast: Broadcast,
+}
+
+/// All kept broadcasts together. The row exists since the cluster's first one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BroadcastTotals {
+    pub bytes: u64,
+    /// Position of the newest broadcast that was removed.
+    pub floor: Position,
+    /// Time on the state's clock before which no broadcast has to be removed because of its age.
+    pub due: Stamp,
+}
+
+fn audiences(broadcast: &Broadcast) -> impl Iterator<Item = Audience<'_>> {
+    broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(broadcast.rooms.is_empty().then_some(None))
+}
+
+fn stored_bytes(broadcast: &Broadcast) -> u64 {
+    ROW_BYTES + broadcast.bytes() as u64
+}
+
+impl State {
+    pub(super) fn broadcast(
+        &mut self,
+        ns: &Namespace,
+        broadcast: &Broadcast,
+        keep_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let (position, mut is_received) = (self.position, false);
+        for audience in audiences(broadcast) {
+            let record = AudienceRecord { last: position, ..self.audience(ns, audience).unwrap_or_default() };
+            if self.put_audience(ns, audience, &record) {
+                self.put(keys::broadcast_to(ns, audience, position), &position);
+                is_received = true;
+            }
+        }
+        if is_received {
+            let until = self.clock.saturating_add(keep_ms);
+            let kept = KeptBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
+            self.put_new(keys::broadcast(position), &kept);
+            let mut totals = self.broadcast_totals().unwrap_or_default();
+            totals.bytes += stored_bytes(broadcast);
+            self.trim_broadcasts(totals);
+            effects.push(Effect::Broadcast { ns: kept.ns, broadcast: Box::new(kept.broadcast) });
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Removes the oldest broadcasts as far as they are due, and stores the totals.
+    fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
+        let (mut removed, now) = (0, self.clock);
+        let is_due =
+            |totals: &BroadcastTotals, removed| totals.bytes > BYTES_MAX || totals.due < now && removed < EXPIRED_MAX;
+        while totals.bytes > 0 && is_due(&totals, removed) {
+            let Some(oldest) = self.broadcast_after(totals.floor) else { break };
+            totals.due = oldest.until;
+            if is_due(&totals, removed) {
+                self.remove_broadcast(&oldest);
+                totals.bytes -= stored_bytes(&oldest.broadcast);
+                totals.floor = oldest.position;
+                removed += 1;
+            }
+        }
+        self.put(keys::meta("broadcasts"), &totals);
+    }
+
+    fn broadcast_after(&self, position: Position) -> Option<KeptBroadcast> {
+        let mut later = self.kv.scan_from(&[Table::Broadcasts as u8], Bound::Excluded(&keys::broadcast(position)));
+        later.next().map(|(_, value)| decode(&value))
+    }
+
+    fn remove_broadcast(&mut self, KeptBroadcast { position, ns, broadcast, .. }: &KeptBroadcast) {
+        self.kv.delete(&keys::broadcast(*position));
+        for audience in audiences(broadcast) {
+            self.kv.delete(&keys::broadcast_to(ns, audience, *position));
+            if let Some(record) = self.audience(ns, audience) {
+                self.put(keys::audience(ns, audience), &AudienceRecord { floor: *position, ..record });
+            }
+        }
+    }
+
+    /// Deletes the records of audiences that have ended with this session.
+    pub(super) fn forget_receiver(&mut self, session: &Session) {
+        let totals = self.broadcast_totals();
+        // The record of a whole namespace is made only by a broadcast.
+        let all = totals.is_some().then_some(None);
+        for audience in [Some(session.sid.as_str())].into_iter().chain(all) {
+            if let Some(record) = self.audience(&session.ns, audience) {
+                self.put_audience(&session.ns, audience, &record);
+            }
+        }
+        if let Some(totals) = totals {
+            self.trim_broadcasts(totals);
+        }
+    }
+
+    /// Adds the broadcasts in `(offset, seam]` that are due to a session to its replay.
+    pub(super) fn replay_broadcasts(
+        &self,
+        session: &Session,
+        (offset, seam): (Position, Position),
+        budget: &mut Budget,
+        replay: &mut Replay,
+    ) -> Result<(), Incomplete> {
+        if self.broadcast_totals().is_none() {
+            return Ok(());
+        }
+        let mut rooms: BTreeMap<String, Position> = self.socket_rooms(&session.sid);
+        rooms.insert(session.sid.to_string(), session.first);
+        let mut positions = BTreeSet::new();
+        for (audience, since) in rooms.iter().map(|(room, since)| (Some(room.as_str()), *since)).chain([(None, offset)])
+        {
+            let Some(record) = self.audience(&session.ns, audience) else { continue };
+            let from = offset.max(since);
+            if record.floor > from {
+                return Err(Incomplete::Trimmed);
+            }
+            let (list, from) =
+                (keys::broadcasts_to_prefix(&session.ns, audience), keys::broadcast_to(&session.ns, audience, from));
+            let listed = self.kv.scan_from(&list, Bound::Excluded(&from)).map(|(_, value)| decode::<Position>(&value));
+            for position in listed.take_while(|position| *position <= seam) {
+                if positions.insert(position) {
+                    budget.spend(1, 0)?;
+                }
+            }
+        }
+        for position in positions {
+            let KeptBroadcast { broadcast, .. } = self.get(&keys::broadcast(position)).ok_or(Incomplete::Trimmed)?;
+            budget.spend(0, broadcast.bytes())?;
+            match broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position)) {
+                true => replay.skipped = Some(position),
+                false => replay.broadcasts.push((position, broadcast)),
+            }
+        }
+        Ok(())
+    }
+
+    fn broadcast_totals(&self) -> Option<BroadcastTotals> {
+        self.get(&keys::meta("broadcasts"))
+    }
+
+    pub(super) fn audience(&self, ns: &Namespace, audience: Audience) -> Option<AudienceRecord> {
+        self.get(&keys::audience(ns, audience))
+    }
+
+    /// Stores the record of an audience, or deletes it if the audience has no session. Returns true if it was stored.
+    pub(super) fn put_audience(&mut self, ns: &Namespace, audience: Audience, record: &AudienceRecord) -> bool {
+        let has_receivers = self.has_receivers(ns, audience, record);
+        match has_receivers {
+            true => self.put(keys::audience(ns, audience), record),
+            false => _ = self.kv.delete(&keys::audience(ns, audience)),
+        }
+        has_receivers
+    }
+
+    pub(super) fn has_receivers(&self, ns: &Namespace, audience: Audience, record: &AudienceRecord) -> bool {
+        let is_session = |sid: Sid| self.session(&sid).is_some_and(|session| session.ns == *ns);
+        match audience {
+            Some(room) => record.sockets > 0 || Sid::parse(room).is_some_and(is_session),
+            None => self.kv.scan(&keys::in_namespace(Table::OfUser, ns)).next().is_some(),
+        }
+    }
+}

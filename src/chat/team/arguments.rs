@@ -1,0 +1,105 @@
+//! Reads the arguments of an event as JavaScript passes them to a function: further ones are ignored, and missing ones are `null`.
+//! Clients of two versions are normal in a deploy.
+
+use std::fmt;
+
+use serde::{
+    Deserializer,
+    de::{self, DeserializeOwned, Visitor},
+    forward_to_deserialize_any,
+};
+use serde_json::value::RawValue;
+use socketioxide::{ParserError, handler::Value};
+use socketioxide_core::parser::Parse;
+use socketioxide_parser_common::CommonParser;
+
+/// Reads the arguments of `["name", args…]`. A tuple is several arguments, and any other type is the first one.
+///
+/// # Errors
+/// If an argument has another type, or is missing and cannot be `null`.
+pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
+    CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| match resized(event, arity::<T>()) {
+        Some(mut resized) => CommonParser.decode_value(&mut resized, true),
+        None => Err(wrong),
+    })
+}
+
+/// The event with exactly `count` arguments; `None` if it has that many already.
+fn resized(event: &Value, count: usize) -> Option<Value> {
+    let Value::Str(json, attachments) = event else { return None };
+    let mut parts = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|parts| parts.len() != 1 + count)?;
+    parts.resize(1 + count, RawValue::NULL);
+    Some(Value::Str(serde_json::to_string(&parts).ok()?.into(), attachments.clone()))
+}
+
+/// Number of arguments that a type takes.
+fn arity<T: DeserializeOwned>() -> usize {
+    T::deserialize(ArityProbe).err().map_or(1, |Arity(count)| count)
+}
+
+/// A deserializer that fails at once, with the length of the tuple that it was asked for.
+struct ArityProbe;
+
+#[derive(Debug)]
+struct Arity(usize);
+
+impl<'de> Deserializer<'de> for ArityProbe {
+    type Error = Arity;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Arity> {
+        Err(Arity(1))
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, _: V) -> Result<V::Value, Arity> {
+        Err(Arity(count))
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, count: usize, _: V) -> Result<V::Value, Arity> {
+        Err(Arity(count))
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq map struct enum identifier ignored_any
+    }
+}
+
+impl de::Error for Arity {
+    fn custom<T: fmt::Display>(_: T) -> Self {
+        Self(1)
+    }
+}
+
+impl fmt::Display for Arity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} arguments", self.0)
+    }
+}
+
+impl std::error::Error for Arity {}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn args<T: DeserializeOwned>(json: &'static str) -> Option<T> {
+        read(&Value::Str(json.into(), Some([Bytes::from_static(b"png")].into()))).ok()
+    }
+
+    #[test]
+    fn further_arguments_are_ignored_and_missing_ones_are_null() {
+        assert_eq!(args(r#"["a",1,2,{"new":[3]},4]"#), Some((1, 2)));
+        assert_eq!(args(r#"["a",1]"#), Some((1, None::<u8>, serde_json::Value::Null)));
+        assert_eq!(args(r#"["a"]"#), Some(None::<u8>));
+        assert_eq!(args(r#"["a",[1,2],3]"#), Some(vec![1, 2]));
+        assert_eq!(args(r#"["a",1,{"_placeholder":true,"num":0},2]"#), Some((1, Bytes::from_static(b"png"))));
+    }
+
+    #[test]
+    fn a_wrong_argument_is_not_taken_for_a_missing_one() {
+        assert_eq!(args::<(u8, Option<u8>)>(r#"["a",1,"two",3]"#), None);
+        assert_eq!(args::<(u8, u8)>(r#"["a",1]"#), None);
+    }
+}

@@ -1,0 +1,164 @@
+//! Work in progress that something else has to wait for: handlers before a planned stop, a commit before the next packet.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool,
+            Ordering::{Acquire, Release},
+        },
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+/// A set of jobs. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Work(Arc<WorkInner>);
+
+#[derive(Default)]
+struct WorkInner {
+    jobs: Mutex<Jobs>,
+    /// True if a job runs. It is read for each write to a client, without the lock.
+    is_busy: AtomicBool,
+    ended: Notify,
+}
+
+#[derive(Default)]
+struct Jobs {
+    begun: u64,
+    running: BTreeSet<u64>,
+}
+
+/// One job, which runs until this value is dropped.
+pub struct Job(Work, u64);
+
+impl Work {
+    pub fn begin(&self) -> Job {
+        let mut jobs = self.0.jobs.lock();
+        let number = jobs.begun;
+        jobs.begun += 1;
+        jobs.running.insert(number);
+        self.0.is_busy.store(true, Release);
+        Job(self.clone(), number)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        !self.0.is_busy.load(Acquire)
+    }
+
+    /// Waits for the jobs that run at the time of this call. Later ones do not make the wait longer.
+    pub fn so_far(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
+        self.clone().until_ended(self.0.jobs.lock().begun)
+    }
+
+    /// Waits for a moment at which no job runs.
+    pub async fn idle(&self) {
+        self.clone().until_ended(u64::MAX).await;
+    }
+
+    async fn until_ended(self, below: u64) {
+        loop {
+            let ended = self.0.ended.notified();
+            if self.0.jobs.lock().running.first().is_none_or(|first| *first >= below) {
+                return;
+            }
+            ended.await;
+        }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        let Self(Work(work), number) = self;
+        let mut jobs = work.jobs.lock();
+        jobs.running.remove(number);
+        work.is_busy.store(!jobs.running.is_empty(), Release);
+        drop(jobs);
+        work.ended.notify_waiters();
+    }
+}
+
+/// The work of a team's program for one client.
+#[derive(Default)]
+pub struct ClientWork {
+    /// Events of the client until their handlers have returned, and acks that the client owes.
+    pub handlers: Work,
+    /// Changes of its sockets that are not in the log yet. Packets that were emitted after one wait for it.
+    pub commits: Work,
+    /// Acks that the client owes, in the order of their time limits.
+    acks: Mutex<Vec<(Instant, Job)>>,
+    is_closing: AtomicBool,
+}
+
+impl ClientWork {
+    /// Notes that the client is asked for an ack.
+    pub fn expect_ack(&self, within: Duration) {
+        const DAY: Duration = Duration::from_secs(86_400);
+        let now = Instant::now();
+        self.expire_acks(now);
+        let (mut acks, until) = (self.acks.lock(), now + within.min(DAY));
+        let place = acks.partition_point(|(other, _)| *other <= until);
+        acks.insert(place, (until, self.handlers.begin()));
+    }
+
+    /// Notes acks of the client. socketioxide alone knows their ids, so they count for those with the nearest time limits.
+    pub(in crate::client) fn got_acks(&self, count: usize) {
+        if count > 0 {
+            self.expire_acks(Instant::now());
+            let mut acks = self.acks.lock();
+            let count = count.min(acks.len());
+            acks.drain(..count);
+        }
+    }
+
+    /// Forgets the acks whose time limit is over.
+    pub fn expire_acks(&self, now: Instant) {
+        let mut acks = self.acks.lock();
+        let over = acks.partition_point(|(until, _)| *until <= now);
+        acks.drain(..over);
+    }
+
+    /// Notes that the connection is about to be closed, so that no further event can be answered.
+    pub fn close(&self) {
+        self.is_closing.store(true, Release);
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.is_closing.load(Acquire)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn later_jobs_do_not_make_a_wait_longer() {
+        let work = Work::default();
+        let (first, second) = (work.begin(), work.begin());
+        let mut so_far = Box::pin(work.so_far());
+        let _later = work.begin();
+        drop(second);
+        assert_eq!((&mut so_far).now_or_never(), None);
+        drop(first);
+        assert_eq!((so_far.now_or_never(), work.idle().now_or_never()), (Some(()), None));
+    }
+
+    #[test]
+    fn an_ack_is_owed_until_it_comes_or_its_time_is_over() {
+        const HOUR: Duration = Duration::from_secs(3600);
+        let work = ClientWork::default();
+        [HOUR * 3, HOUR].into_iter().for_each(|within| work.expect_ack(within));
+        work.got_acks(1);
+        work.expire_acks(Instant::now() + HOUR * 2);
+        assert!(!work.handlers.is_idle());
+        work.expire_acks(Instant::now() + HOUR * 3);
+        assert!(work.handlers.is_idle());
+    }
+}

@@ -1,0 +1,60 @@
+//! A socket of any node, with its data.
+
+use std::{collections::HashMap, net::IpAddr, ops::Deref};
+
+use serde::de::DeserializeOwned;
+use socketioxide::socket::{RemoteActionError, RemoteSocket, Sid};
+
+use crate::socketio::{Hub, PeerAdapter, SocketData, adapter::Unsendable, wire::SocketDescription};
+
+/// A socket as it was when it was [fetched](super::BroadcastOperators::fetch_sockets_with_data). It also has the functions of
+/// socketioxide's [`RemoteSocket`], such as `emit`, `join` and `leave`.
+#[derive(Clone, Debug)]
+pub struct FetchedSocket {
+    pub id: Sid,
+    pub user: String,
+    pub address: IpAddr,
+    /// The rooms that handlers have put it into, and the room of its id.
+    pub rooms: Vec<String>,
+    data: SocketData,
+    socket: RemoteSocket<PeerAdapter>,
+}
+
+impl FetchedSocket {
+    /// Asks the nodes of these sockets about them. A socket that has ended meanwhile is left out.
+    pub(super) async fn describe(
+        hub: &Hub,
+        ns: &str,
+        sockets: Vec<RemoteSocket<PeerAdapter>>,
+    ) -> Result<Vec<Self>, Unsendable> {
+        let mut sockets: HashMap<String, _> =
+            sockets.into_iter().map(|socket| (socket.data().id.to_string(), socket)).collect();
+        let described = hub.describe(ns, sockets.keys().cloned().collect()).await?;
+        let fetched = described.into_iter().filter_map(|SocketDescription { sid, user, address, rooms, data }| {
+            let socket = sockets.remove(&sid)?;
+            Some(Self { id: socket.data().id, user, address, rooms, data: SocketData::parse(&data), socket })
+        });
+        Ok(fetched.collect())
+    }
+
+    /// A value of the socket's [data](super::SocketRef::set_data); `None` if there is none, or if it is no `T`.
+    pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        self.data.get(name)
+    }
+
+    /// Disconnects the client from the namespace. A stock client does not come back by itself.
+    ///
+    /// # Errors
+    /// If more waits for the client than may.
+    pub async fn disconnect(self) -> Result<(), RemoteActionError> {
+        self.socket.disconnect().await
+    }
+}
+
+impl Deref for FetchedSocket {
+    type Target = RemoteSocket<PeerAdapter>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.socket
+    }
+}

@@ -1,0 +1,53 @@
+//! The filter and the format of a node's log.
+
+use std::io::{self, IsTerminal};
+
+use tracing::{Dispatch, Level, Metadata, dispatcher};
+use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt::MakeWriter, layer::SubscriberExt};
+
+use crate::config::{Log, LogFormat};
+
+/// Libraries that write whole packets to the log, with tokens and `pid`s in them, at the level debug or trace.
+const PACKET_LOGGERS: [&str; 5] = ["engineioxide", "socketioxide", "tungstenite", "tokio_tungstenite", "hyper"];
+
+/// Makes a subscriber that writes the log to `writer`.
+///
+/// # Errors
+/// If `log.filter` cannot be read.
+pub fn subscriber(
+    config: &Log,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) -> Result<Dispatch, String> {
+    // The store's directives hide lines that the store reports in its own words. A directive for the same target in
+    // `log.filter` overrides them.
+    let filter = EnvFilter::try_new(format!("{},{}", moim_raft::TRACE_FILTER, config.filter))
+        .map_err(|error| format!("log.filter \"{}\": {error}", config.filter))?;
+    let silent = filter_fn(|line| !may_hold_secrets(line));
+    // A line that cannot be written is not reported, because that would panic if standard error is closed.
+    let log = tracing_subscriber::fmt().log_internal_errors(false);
+    let log = log.with_env_filter(filter).with_writer(writer).with_ansi(io::stderr().is_terminal());
+    Ok(match config.format {
+        LogFormat::Text => log.finish().with(silent).into(),
+        LogFormat::Json => log.json().finish().with(silent).into(),
+    })
+}
+
+/// Starts the log of a team's program, unless the program has set a subscriber, or `log.filter` is `off`.
+///
+/// # Errors
+/// The same as for [`subscriber`].
+pub(crate) fn start_unless_set(
+    config: &Log,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) -> Result<(), String> {
+    if config.filter != "off" && !dispatcher::has_been_set() {
+        // An error means that another server of this process was faster.
+        _ = dispatcher::set_global_default(subscriber(config, writer)?);
+    }
+    Ok(())
+}
+
+/// True if a log line, or the context of other lines, is dropped whatever `log.filter` says.
+fn may_hold_secrets(line: &Metadata<'_>) -> bool {
+    *line.level() > Level::WARN && PACKET_LOGGERS.iter().any(|library| line.target().starts_with(library))
+}

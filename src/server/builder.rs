@@ -1,0 +1,133 @@
+//! The builder of a [`Server`].
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{Error, Server, port};
+use crate::{
+    config::Config,
+    handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef},
+    node::{handover::team::TeamUpgrade, prepared::Prepared},
+};
+
+/// Handlers and settings of a [`Server`].
+#[derive(Clone, Default)]
+#[must_use = "a builder does nothing before `build`"]
+pub struct Builder {
+    pub(super) config: Config,
+    pub(super) handlers: Handlers,
+}
+
+impl Builder {
+    /// Runs `handler` for each connection to a namespace: see [`Handlers::on`].
+    pub fn on<H, T>(self, ns: &str, handler: H) -> Self
+    where
+        H: ConnectHandler<T>,
+        T: 'static,
+    {
+        self.with(|handlers| handlers.on(ns, handler))
+    }
+
+    /// Registers the handler of an event for each socket of a namespace: see [`Handlers::event`].
+    pub fn event<H, T>(self, ns: &str, event: &str, handler: H) -> Self
+    where
+        H: EventHandler<T>,
+        T: 'static,
+    {
+        self.with(|handlers| handlers.event(ns, event, handler))
+    }
+
+    /// Asks `judge` about each event of a namespace before it is handled: see [`Handlers::middleware`].
+    pub fn middleware<F, Fut, E>(self, ns: &str, judge: F) -> Self
+    where
+        F: Fn(SocketRef, Event) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: std::fmt::Display,
+    {
+        self.with(|handlers| handlers.middleware(ns, judge))
+    }
+
+    /// Asks `decide` about each client that connects to a namespace: see [`Handlers::admit`].
+    pub fn admit<F, Fut>(self, ns: &str, decide: F) -> Self
+    where
+        F: Fn(Handshake) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        self.with(|handlers| handlers.admit(ns, decide))
+    }
+
+    /// Gives all handlers a value, which they take as [`State<T>`](crate::State): see [`Handlers::state`].
+    pub fn state<T: Clone + Send + Sync + 'static>(self, value: T) -> Self {
+        self.with(|handlers| handlers.state(value))
+    }
+
+    /// Switches the chat off in a namespace: see [`Handlers::without_chat`].
+    pub fn without_chat(self, ns: &str) -> Self {
+        self.with(|handlers| handlers.without_chat(ns))
+    }
+
+    /// Keeps the broadcasts of a namespace for clients that are away: see [`Handlers::keep_events`].
+    pub fn keep_events(self, ns: &str) -> Self {
+        self.with(|handlers| handlers.keep_events(ns))
+    }
+
+    /// Keeps the WebSockets of a namespace open through an upgrade in place: see [`Handlers::keep_connections`].
+    pub fn keep_connections(self, ns: &str) -> Self {
+        self.with(|handlers| handlers.keep_connections(ns))
+    }
+
+    /// Tells `handler` of each session of a namespace that ends for good: see [`Handlers::on_session_end`].
+    pub fn on_session_end<F, Fut>(self, ns: &str, handler: F) -> Self
+    where
+        F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.with(|handlers| handlers.on_session_end(ns, handler))
+    }
+
+    /// Answers an event that any node asks all servers: see [`Handlers::on_server_side`].
+    pub fn on_server_side<D, A, F, Fut>(self, event: &str, handler: F) -> Self
+    where
+        D: DeserializeOwned,
+        A: Serialize,
+        F: Fn(D) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = A> + Send + 'static,
+    {
+        self.with(|handlers| handlers.on_server_side(event, handler))
+    }
+
+    fn with(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {
+        Self { config: self.config, handlers: add(self.handlers) }
+    }
+
+    /// Adds handlers that were put together elsewhere: see [`Handlers::merge`].
+    pub fn handlers(self, others: Handlers) -> Self {
+        self.with(|handlers| handlers.merge(others))
+    }
+
+    /// Checks the settings, and opens the ports. An [upgrade in place](crate::handlers#restarts-and-upgrades) first runs the new
+    /// program up to this call, which then ends that process.
+    ///
+    /// # Errors
+    /// The error names the setting that is missing or wrong, and says what to do about it.
+    pub fn build(self) -> Result<Server, Error> {
+        let Self { mut config, handlers } = self;
+        let upgrade = TeamUpgrade::begin(&mut config)?;
+        let mut open = || -> Result<_, Error> {
+            config.check_for_program()?;
+            let prepared = Prepared::new(&config, &handlers)?;
+            upgrade.answer_check(&config)?;
+            let client = (config.client.port() == 0).then(|| port("client", config.client)).transpose()?;
+            Ok((prepared, client, port("admin", config.admin)?, port("peer", config.peer)?))
+        };
+        let (prepared, client, admin, peer) = open().inspect_err(|error| upgrade.go_back(&error.to_string()))?;
+        if let Some(client) = &client {
+            config.client = client.local_addr()?;
+        }
+        // The next process would get another port, at which nobody looks for it.
+        let program = upgrade.program.clone().filter(|_| config.admin.port() != 0 && config.peer.port() != 0);
+        (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
+        upgrade.legacy.iter().for_each(|legacy| legacy.close_listener());
+        let upgrade = upgrade.into();
+        Ok(Server { config, handlers, prepared, client, admin, peer, shutdown: None, program, upgrade })
+    }
+}

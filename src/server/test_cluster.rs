@@ -1,0 +1,136 @@
+//! Nodes for the tests of a team's program.
+
+use std::{net::SocketAddr, time::Duration};
+
+use futures_util::future::try_join_all;
+use tempfile::TempDir;
+use tokio::{task::JoinHandle, time::timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing_subscriber::fmt::TestWriter;
+
+use super::{Addresses, Builder, Error, Server};
+use crate::{
+    config::{Auth, Config},
+    handlers::Cluster,
+    observe::log,
+};
+
+/// Longest time until all nodes have started.
+const START: Duration = Duration::from_secs(60);
+
+/// Nodes in this process, on free ports and in a temporary folder, so that tests can run side by side. They believe every
+/// client unless `auth` is set, and their log is shown when a test fails. Dropping this value tells them to stop.
+///
+/// ```
+/// use moim::{SocketRef, TestCluster};
+///
+/// # #[tokio::main] async fn main() -> Result<(), moim::Error> {
+/// let nodes = TestCluster::start(3, |server| server.on("/", async |socket: SocketRef| socket.join("table"))).await?;
+/// println!("clients connect to {}", nodes.url(0));
+/// nodes.stop().await
+/// # }
+/// ```
+pub struct TestCluster {
+    nodes: Vec<TestNode>,
+}
+
+struct TestNode {
+    addresses: Addresses,
+    cluster: Cluster,
+    /// `None` once the node was stopped.
+    running: Option<(DropGuard, JoinHandle<Result<(), Error>>)>,
+}
+
+impl TestCluster {
+    /// Starts `count` nodes, and waits until they take clients. `register` adds the handlers of each.
+    ///
+    /// # Errors
+    /// The reason if a node cannot start.
+    pub async fn start(count: usize, register: impl FnMut(Builder) -> Builder) -> Result<Self, Error> {
+        Self::start_with(Config::default(), count, register).await
+    }
+
+    /// The same as [`start`](Self::start), with these settings. Names, folders and addresses are replaced, and a node that
+    /// stops moves its clients at once.
+    ///
+    /// # Errors
+    /// The reason if a node cannot start.
+    pub async fn start_with(
+        mut config: Config,
+        count: usize,
+        mut register: impl FnMut(Builder) -> Builder,
+    ) -> Result<Self, Error> {
+        log::start_unless_set(&config.log, TestWriter::new()).map_err(Error::Settings)?;
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        (config.client, config.admin, config.peer) = (any, any, any);
+        (config.drain.delay, config.drain.window) = (Duration::ZERO, Duration::ZERO);
+        config.auth.get_or_insert(Auth::Open);
+        let built = (1..=count).map(|nth| {
+            let folder = tempfile::tempdir()?;
+            let config = Config { name: format!("node{nth}"), data: folder.path().join("data"), ..config.clone() };
+            Ok((register(Server::builder(config)).build()?, folder))
+        });
+        let built = built.collect::<Result<Vec<_>, Error>>()?;
+        let peers: Vec<String> = built.iter().map(|(server, _)| server.addresses().peer.to_string()).collect();
+        let nodes: Vec<TestNode> =
+            built.into_iter().map(|(server, folder)| TestNode::run(server, folder, &peers)).collect();
+        let started = timeout(START, try_join_all(nodes.iter().map(|node| node.cluster.try_started()))).await;
+        let late = |_| {
+            Error::Unavailable(format!(
+                "the nodes have not formed a cluster within {} s; see their log",
+                START.as_secs()
+            ))
+        };
+        started.map_err(late)?.map_err(|why| Error::Failed(why.message))?;
+        Ok(Self { nodes })
+    }
+
+    /// The URL for the clients of a node. The first node is 0.
+    pub fn url(&self, node: usize) -> String {
+        format!("http://{}", self.addresses(node).client)
+    }
+
+    pub fn addresses(&self, node: usize) -> Addresses {
+        self.nodes[node].addresses
+    }
+
+    /// The cluster, as a node sees it.
+    pub fn cluster(&self, node: usize) -> Cluster {
+        self.nodes[node].cluster.clone()
+    }
+
+    /// Stops one node as a deploy does, and waits for its end.
+    ///
+    /// # Errors
+    /// The reason if the node has failed.
+    pub async fn stop_node(&mut self, node: usize) -> Result<(), Error> {
+        self.nodes[node].stop().await
+    }
+
+    /// Stops all nodes, and waits for their end.
+    ///
+    /// # Errors
+    /// The reason if a node has failed.
+    pub async fn stop(mut self) -> Result<(), Error> {
+        try_join_all(self.nodes.iter_mut().map(TestNode::stop)).await.map(drop)
+    }
+}
+
+impl TestNode {
+    fn run(mut server: Server, folder: TempDir, peers: &[String]) -> Self {
+        (server.config.join, server.config.expect) = (peers.to_vec(), Some(peers.len()));
+        let (addresses, cluster, stop) = (server.addresses(), server.cluster(), CancellationToken::new());
+        let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
+        let task = tokio::spawn(async move {
+            let _folder = folder;
+            server.run().await
+        });
+        Self { addresses, cluster, running: Some((stop.drop_guard(), task)) }
+    }
+
+    async fn stop(&mut self) -> Result<(), Error> {
+        let Some((stop, task)) = self.running.take() else { return Ok(()) };
+        drop(stop);
+        task.await.unwrap_or_else(|panic| Err(Error::Failed(panic.to_string())))
+    }
+}

@@ -1,0 +1,69 @@
+//! Sockets of this node whose disconnect handlers have not returned yet.
+//!
+//! A client that changes its network is back before its old connection is found dead, and both sockets have the same id. The connect
+//! handlers of the new one wait for the end of the old one, on whichever node that is. So a list of ids that a program fills on connect
+//! and empties on disconnect stays right.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use moim_raft::{NodeId, command::Holder};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Hub, Reach, adapter::ANSWER, wire::PeerQuestion};
+use crate::client::Transport;
+
+/// Each socket's transport, and the sign of its end. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Lifetimes(Arc<Mutex<BTreeMap<Holder, (Transport, CancellationToken)>>>);
+
+/// The life of one socket, which ends when this value is dropped.
+pub struct Lifetime {
+    all: Lifetimes,
+    holder: Holder,
+    _ended: DropGuard,
+}
+
+impl Lifetimes {
+    pub fn begin(&self, holder: Holder, transport: Transport) -> Lifetime {
+        let ended = CancellationToken::new();
+        self.0.lock().insert(holder.clone(), (transport, ended.clone()));
+        Lifetime { all: self.clone(), holder, _ended: ended.drop_guard() }
+    }
+
+    /// Waits for the end of the earlier sockets of this session, for at most [`ANSWER`].
+    pub(super) async fn ended_before(&self, holder: &Holder) {
+        let first = Holder { generation: 0, ..holder.clone() };
+        let earlier = self.0.lock().range(&first..holder).map(|(_, (_, ended))| ended.clone()).collect();
+        if timeout(ANSWER, all(earlier)).await.is_err() {
+            tracing::warn!(sid = %holder.sid, "a client is back, and a connect or disconnect handler of its former socket still runs. The new socket does not wait any longer");
+        }
+    }
+
+    /// Waits for the end of all sockets whose transport is closed now.
+    pub async fn disconnected(&self) {
+        let closed = self.0.lock().values().filter(|(of, _)| of.is_closed()).map(|(_, ended)| ended.clone()).collect();
+        all(closed).await;
+    }
+}
+
+async fn all(ends: Vec<CancellationToken>) {
+    for ended in ends {
+        ended.cancelled().await;
+    }
+}
+
+impl Drop for Lifetime {
+    fn drop(&mut self) {
+        self.all.0.lock().remove(&self.holder);
+    }
+}
+
+impl Hub {
+    /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
+    pub async fn ended_before(&self, holder: &Holder, last: Option<NodeId>) {
+        let reach = last.filter(|node| self.others().contains(node)).map_or(Reach::Here, Reach::On);
+        tokio::join!(self.lifetimes().ended_before(holder), self.ask(reach, PeerQuestion::EndedBefore(holder.clone())));
+    }
+}
