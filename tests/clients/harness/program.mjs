@@ -16,6 +16,15 @@ export function withProgram(name, { settings } = {}, body) {
   });
 }
 
+/// A test body that gets nodes of `tests/library/port.rs`. `keep` is "events", "connections" or empty.
+export function withPort({ nodes, settings, keep = "" }, body) {
+  return withCluster({ program: `${BUILT}/port`, nodes, settings: { ...QUICK, ...settings }, start: false }, async (given) => {
+    for (const node of given.cluster.nodes) Object.assign(node, { env: { KEEP: keep } }).start();
+    await given.cluster.allReady();
+    await body(given);
+  });
+}
+
 /// Restarts one node after another.
 export async function restartEach({ cluster, balancer }, nodes = cluster.nodes) {
   for (const node of nodes) await cluster.restart(node, [balancer]);
