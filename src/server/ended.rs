@@ -46,3 +46,11 @@ impl Ended {
         }
     }
 }
+
+/// Maps an error of the store: what it refuses needs an operator's decision and is no failure.
+pub(super) fn ended(error: Error) -> Result<Ended> {
+    match error {
+        Error::Refused(why) => Ok(Ended::Exit(ExitReason::Unsafe(why))),
+        error => Err(error),
+    }
+}

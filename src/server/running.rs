@@ -25,7 +25,7 @@ use tokio_util::{
 };
 
 use super::{
-    ended::{Ended, ExitReason},
+    ended::{Ended, ExitReason, ended},
     supervisor::{self, tell},
 };
 use crate::{
@@ -294,13 +294,5 @@ async fn drain(node: &Node) {
                 "moving the clients took longer than drain.deadline. The remaining ones are disconnected"
             ),
         }
-    }
-}
-
-/// Maps an error of the store: what it refuses needs an operator's decision and is no failure.
-fn ended(error: Error) -> Result<Ended> {
-    match error {
-        Error::Refused(why) => Ok(Ended::Exit(ExitReason::Unsafe(why))),
-        error => Err(error),
     }
 }
