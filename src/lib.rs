@@ -191,7 +191,7 @@ pub use socketioxide::{
 };
 
 pub use self::{
-    config::{Auth, Config},
+    config::{Ability, Auth, Config},
     handlers::{
         CallError, Cluster, Data, Event, FetchedSocket, Handlers, Handshake, Namespace, Refusal, SessionEnd, SocketIo,
         SocketRef, State, TryData,

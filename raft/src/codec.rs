@@ -61,6 +61,12 @@ pub fn from_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     }
 }
 
+/// Decodes the first fields of a bare body, and leaves the rest unread.
+pub fn from_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    let decoded = bincode::serde::decode_from_slice(bytes, config());
+    decoded.map(|(value, _)| value).map_err(|e| Error::refused(format!("cannot decode: {e}")))
+}
+
 /// Encodes a value with its envelope.
 pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>> {
     let mut start = Vec::with_capacity(HEADER_BYTES + USUAL_BYTES);

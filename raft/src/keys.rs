@@ -7,7 +7,7 @@
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]), last trimmed entry of all deleted rooms, size of all broadcasts |
+//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, level, drain token, last deploy ([`crate::state::Deploy`]), last trimmed entry of all emptied rooms, last deletion of a room, size of all broadcasts |
 //! | nodes | node | [`crate::state::Node`] |
 //! | sessions | sid | [`crate::state::Session`] |
 //! | pids | pid hash | sid |
@@ -27,9 +27,21 @@
 //! | silenced | ns, room, sid | |
 //! | rooms | ns, room | [`crate::state::RoomRecord`] |
 //! | entered | ns, room, sid | |
-//! | history | ns, room, position | [`crate::command::RoomEntry`]: a message, or that one was deleted; in rooms that have not changed since level 2 also a join or leave |
+//! | history | ns, room, position | [`crate::command::RoomEntry`]: a message, or below level 6 that one was deleted; in rooms that have not changed since level 2 also a join or leave |
 //! | member events | ns, room, position | [`crate::command::RoomEntry`]: a join or leave |
 //! | member events of | ns, room | [`crate::state::MemberEvents`]: their counts |
+//! | changed | ns, room, message | [`crate::state::MessageChanges`]: the last edit and the reactions |
+//! | changes | ns, room, position | the position, and the message that was edited or reacted to there |
+//! | deletions | ns, room, position | [`crate::command::RoomEntry`]: that a message was deleted |
+//! | changes of | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
+//! | marks | ns, user, room | [`crate::state::KeptMark`] |
+//! | conversations | ns, room | [`crate::state::Conversation`]: the two users |
+//! | pairs | ns, user, other user | the room of their conversation |
+//! | conversations of | ns, user | the conversations that the user is a member of, in the order of joining |
+//! | blocks | ns, user | [`crate::state::NameSet`]: the users that it has blocked |
+//! | profiles | ns, user | [`crate::state::Profile`] |
+//! | returns | ns, room, sid | marks a session that may join a granted room again |
+//! | returns of | sid | [`crate::state::NameSet`]: these rooms |
 //! | mids | user, mid | [`crate::state::Mid`] |
 //! | mid order | user, position | mid |
 //! | mids of | user | [`crate::state::MidsOf`] |
@@ -43,8 +55,11 @@
 //! | broadcasts | position | [`crate::state::KeptBroadcast`] |
 //! | broadcasts to | ns, digest of the audience, position | position |
 
+mod parts;
+
 use sha2::{Digest, Sha256};
 
+pub use self::parts::*;
 use crate::{
     command::{Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User},
     disk::kv::KeyBytes,
@@ -69,6 +84,7 @@ pub enum Table {
     Notes = 0x17,
     Awaited = 0x18,
     Ends = 0x19,
+    ReturnsOf = 0x1a,
     Members = 0x20,
     Left = 0x21,
     Past = 0x22,
@@ -78,13 +94,24 @@ pub enum Table {
     Joined = 0x26,
     Silenced = 0x27,
     Granted = 0x28,
+    Marks = 0x29,
+    Pairs = 0x2a,
+    Conversations = 0x2b,
+    ConversationsOf = 0x2c,
+    Blocks = 0x2d,
+    Returns = 0x2e,
     History = 0x30,
     MemberEvents = 0x31,
     MemberEventsOf = 0x32,
+    Changed = 0x33,
+    Changes = 0x34,
+    ChangesOf = 0x35,
+    Deletions = 0x36,
     Mids = 0x40,
     MidOrder = 0x41,
     MidsOf = 0x42,
     Present = 0x50,
+    Profiles = 0x51,
     Bans = 0x60,
     BanEnds = 0x61,
     Sockets = 0x70,
@@ -150,7 +177,7 @@ pub fn in_namespace(table: Table, ns: &Namespace) -> KeyBytes {
 }
 
 pub fn of_user(ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(Table::OfUser).text(ns.as_str()).text(user.as_str()).done()
+    per_user(Table::OfUser, ns, user)
 }
 
 pub fn of_incarnation_prefix(node: NodeId, incarnation: Incarnation) -> KeyBytes {
@@ -190,11 +217,11 @@ pub fn member(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
 }
 
 pub fn joined(ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(Table::Joined).text(ns.as_str()).text(user.as_str()).done()
+    per_user(Table::Joined, ns, user)
 }
 
 pub fn left_prefix(ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(Table::Left).text(ns.as_str()).text(user.as_str()).done()
+    per_user(Table::Left, ns, user)
 }
 
 pub fn left(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
@@ -218,7 +245,7 @@ pub fn entered_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
 }
 
 pub fn entered(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    TableKey(entered_prefix(ns, room)).text(sid.as_str()).done()
+    sid_in_room(Table::Entered, ns, room, sid)
 }
 
 pub fn silences(sid: &Sid) -> KeyBytes {
@@ -230,11 +257,11 @@ pub fn silenced_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
 }
 
 pub fn silenced(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    TableKey(silenced_prefix(ns, room)).text(sid.as_str()).done()
+    sid_in_room(Table::Silenced, ns, room, sid)
 }
 
 pub fn dropped(ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(Table::Dropped).text(ns.as_str()).text(user.as_str()).done()
+    per_user(Table::Dropped, ns, user)
 }
 
 /// Prefix of all rows of a room, for tables whose keys continue with a position.
@@ -244,12 +271,6 @@ pub fn entries(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
 
 pub fn entry(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
     TableKey(in_room(table, ns, room)).number(position.0).done()
-}
-
-/// The room of an entry, from the entry's key.
-pub fn room_of_entry(key: &[u8]) -> Option<(Namespace, Room)> {
-    let (ns, rest) = cut(key.get(1..)?)?;
-    Namespace::new(ns).zip(Room::new(cut(rest)?.0))
 }
 
 pub fn member_events_of(ns: &Namespace, room: &Room) -> KeyBytes {
@@ -276,11 +297,11 @@ pub fn mids_of(user: &User) -> KeyBytes {
 }
 
 pub fn present(ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(Table::Present).text(ns.as_str()).text(user.as_str()).done()
+    per_user(Table::Present, ns, user)
 }
 
 pub fn granted(ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(Table::Granted).text(ns.as_str()).text(user.as_str()).done()
+    per_user(Table::Granted, ns, user)
 }
 
 pub fn ban(user: &User) -> KeyBytes {
@@ -289,12 +310,6 @@ pub fn ban(user: &User) -> KeyBytes {
 
 pub fn ban_end(until: Stamp, user: &User) -> KeyBytes {
     TableKey::new(Table::BanEnds).number(until).text(user.as_str()).done()
-}
-
-/// End and user of a ban, from its key among the ban ends.
-pub fn read_ban_end(key: &[u8]) -> Option<(Stamp, User)> {
-    let (until, user) = key.get(1..)?.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*until), User::new(last_text(&[], user)?)?))
 }
 
 pub fn socket(sid: &Sid) -> KeyBytes {
@@ -325,66 +340,28 @@ pub fn broadcast_to(ns: &Namespace, audience: Option<&str>, position: Position) 
     TableKey(broadcasts_to_prefix(ns, audience)).number(position.0).done()
 }
 
-fn in_room(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+/// Key of a room's row, or prefix of its rows.
+pub fn in_room(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
     TableKey::new(table).text(ns.as_str()).text(room.as_str()).done()
 }
 
-/// The text at the end of a key, after a prefix.
-pub fn last_text<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
-    let (text, rest) = cut(key.get(prefix.len()..)?)?;
-    rest.is_empty().then_some(text)
+/// Key of a user's row, or prefix of its rows.
+pub fn per_user(table: Table, ns: &Namespace, user: &User) -> KeyBytes {
+    TableKey::new(table).text(ns.as_str()).text(user.as_str()).done()
 }
 
-/// The text right after a prefix, whatever follows it.
-pub fn first_text<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
-    Some(cut(key.get(prefix.len()..)?)?.0)
+pub fn sid_in_room(table: Table, ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    TableKey(in_room(table, ns, room)).text(sid.as_str()).done()
 }
 
-/// The two texts that a key, or its part after a prefix, consists of.
-pub fn two_texts(key: &[u8]) -> Option<(&str, &str)> {
-    let (first, rest) = cut(key)?;
-    Some((first, last_text(&[], rest)?))
+pub fn mark(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKey(per_user(Table::Marks, ns, user)).text(room.as_str()).done()
 }
 
-fn cut(bytes: &[u8]) -> Option<(&str, &[u8])> {
-    let end = bytes.iter().position(|byte| *byte == END)?;
-    Some((std::str::from_utf8(&bytes[..end]).ok()?, &bytes[end + 1..]))
+pub fn pair(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
+    TableKey(per_user(Table::Pairs, ns, user)).text(other.as_str()).done()
 }
 
-/// The lowest key after all keys that have this text right after the prefix.
-pub fn after_text(prefix: &[u8], text: &str) -> KeyBytes {
-    let mut key = KeyBytes::from_slice(prefix);
-    key.extend_from_slice(text.as_bytes());
-    key.push(END + 1);
-    key
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn key_order_is_name_order_and_no_name_is_the_beginning_of_another() {
-        let names = ["!", "a", "a b", "ab", "aé", "b", "방"];
-        let ns = Namespace::new("/").expect("a name");
-        let keys = names.map(|name| room(&ns, &Room::new(name).expect("a name")));
-        assert!(keys.is_sorted());
-        let prefix = rooms_prefix(&ns);
-        for (name, key) in names.iter().zip(&keys) {
-            assert_eq!(last_text(&prefix, key), Some(*name));
-            assert_eq!(keys.iter().filter(|other| other.starts_with(key)).count(), 1);
-            let after = after_text(&prefix, name);
-            assert!(keys.iter().all(|other| (other > key) == (*other >= after)), "{name}");
-        }
-    }
-
-    #[test]
-    fn a_cut_key_names_nothing() {
-        let key = in_namespace(Table::Rooms, &Namespace::new("/").expect("a name"));
-        assert_eq!(two_texts(b"one\0two\0"), Some(("one", "two")));
-        for cut in [&b"one\0two"[..], b"one\0", b"one", b"", b"one\0two\0three\0"] {
-            assert_eq!(two_texts(cut), None);
-        }
-        assert_eq!((last_text(&key, &key), first_text(&key, b"\x23")), (None, None));
-    }
+pub fn returns_of(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::ReturnsOf).text(sid.as_str()).done()
 }

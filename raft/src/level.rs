@@ -22,6 +22,7 @@
 //! | 3 | joins and leaves are kept apart from messages, and not at all in large rooms; a message has fields of its own (`PublishObject`); sessions have notes (`Note`); the end of a session can be handled once in the cluster (`AwaitEnd`, `TakeEnds`, `ForgetEnds`); operators disconnect and ban users, and give and take memberships (`Disconnect`, `Ban`, `Unban`, `Grant`, `Revoke`), post messages (`Post`), and delete messages, rooms and users (`DeleteEntries`, `DeleteRoom`, `DeleteUser`); one session can leave a room that its user stays in; sessions are kept with their connection (`Keep`); attached sessions are not bounded; a clock that was ahead is set back; the last deploy is recorded; nodes encrypt their connections |
 //! | 4 | the time of day is kept apart from the state's clock (`Shift`), so that a wrong wall clock deletes nothing |
 //! | 5 | a session keeps the rooms and data that a team's handlers gave its socket (`ChangeSocket`), and their events can be replayed (`Broadcast`) |
+//! | 6 | authors edit and delete messages, and members react to them (`Edit`, `Delete`, `React`, `DeleteReactions`); deletions are kept apart from messages; read marks (`Read`); direct conversations (`Direct`, `Block`); profiles (`Describe`); a session may return to a granted room that it has left (`Rejoin`); a room with a member keeps its newest message |
 //!
 //! The version of the peer protocol ([`crate::net::handshake::VERSIONS`]) is independent of this. Two nodes agree on it
 //! for each connection.
@@ -43,6 +44,8 @@ pub const THIRD: Level = 3;
 pub const FOURTH: Level = 4;
 /// See the table above.
 pub const FIFTH: Level = 5;
+/// See the table above.
+pub const SIXTH: Level = 6;
 
 /// A range of levels, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +55,7 @@ pub struct Levels {
 }
 
 /// Levels that this program knows.
-pub const KNOWN: Levels = Levels { min: FIRST, max: FIFTH };
+pub const KNOWN: Levels = Levels { min: FIRST, max: SIXTH };
 
 impl Default for Levels {
     fn default() -> Self {

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    command::{Command, Position, Reply, User},
-    state::RoomName,
+    command::{Command, Position, Reply},
+    state::{EntryPlace, RoomName, State as Replicated},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -44,10 +44,7 @@ pub async fn room(
     let room = users::room(&node, &ns, &name)?;
     node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
     let members = node.store.read(|state| state.room(&ns, &room)).map_or(0, |record| record.members);
-    let command = Command::DeleteRoom { ns, room };
-    while let Reply::Unfinished = carry_out(&node, command.clone()).await?.reply {
-        yield_now().await;
-    }
+    finish(&node, Command::DeleteRoom { ns, room }).await?;
     Ok(Done::new(RoomDeleted { members, note: REMAINS }))
 }
 
@@ -62,7 +59,7 @@ pub struct UserDeleted {
     note: &'static str,
 }
 
-/// `DELETE /v1/users/{user}`: the user's sessions, memberships and messages in all namespaces. A ban stays.
+/// `DELETE /v1/users/{user}`: the user's sessions, memberships, messages and reactions in all namespaces. A ban stays.
 pub async fn user(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
@@ -70,36 +67,52 @@ pub async fn user(
     let user = users::user(&node, &name)?;
     let sessions = users::sessions(&node, &user).await?.len();
     let rooms = node.store.read(|state| state.namespaces().iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
-    carry_out(&node, Command::DeleteUser { user: user.clone() }).await?;
-    let Entries { messages, all } = delete_entries(&node, &user).await?;
-    if sessions + rooms + all == 0 {
+    finish(&node, Command::DeleteUser { user: user.clone() }).await?;
+    // This node has played the end of the user's sessions, so nothing can be added unless the user connects again.
+    let mut messages = 0;
+    let entries = delete_found(
+        &node,
+        |state, after| {
+            let (found, next) = state.entries_of(&user, after, LOOK);
+            messages += found.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
+            (found.into_iter().map(|(room, entry)| (room, entry.position)).collect(), next)
+        },
+        |(ns, room), entries| Command::DeleteEntries { ns, room, entries },
+    );
+    let entries = entries.await?;
+    let reactions = delete_found(
+        &node,
+        |state, after| state.reactions_of(&user, after, LOOK),
+        |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
+    );
+    if sessions + rooms + entries + reactions.await? == 0 {
         return Err(AdminFailure::not_found("nothing is stored for this user"));
     }
     Ok(Done::new(UserDeleted { sessions, rooms, messages, note: REMAINS }))
 }
 
-/// Numbers of deleted entries.
-#[derive(Default)]
-struct Entries {
-    messages: usize,
-    /// Messages, joins and leaves.
-    all: usize,
+/// Repeats a command until nothing is left for it to do.
+async fn finish(node: &Node, command: Command) -> Result<(), AdminFailure> {
+    while let Reply::Unfinished = carry_out(node, command.clone()).await?.reply {
+        yield_now().await;
+    }
+    Ok(())
 }
 
-/// Deletes the user's entries in all rooms. This node has played the end of the user's sessions, so no entry can follow
-/// unless the user connects again.
-async fn delete_entries(node: &Node, user: &User) -> Result<Entries, AdminFailure> {
-    let (mut deleted, mut after) = (Entries::default(), None);
+/// Searches all rooms in parts, and carries out one command for the positions that a part has in a room. Returns their number.
+async fn delete_found(
+    node: &Node,
+    mut find: impl FnMut(&Replicated, Option<&EntryPlace>) -> (Vec<(RoomName, Position)>, Option<EntryPlace>),
+    delete: impl Fn(RoomName, Vec<Position>) -> Command,
+) -> Result<usize, AdminFailure> {
+    let (mut deleted, mut after) = (0, None);
     loop {
-        let (found, next) = node.store.read(|state| state.entries_of(user, after.as_ref(), LOOK));
+        let (found, next) = node.store.read(|state| find(state, after.as_ref()));
+        deleted += found.len();
         let mut by_room: BTreeMap<RoomName, Vec<Position>> = BTreeMap::new();
-        for (room, entry) in found {
-            deleted.all += 1;
-            deleted.messages += usize::from(entry.what.message().is_some());
-            by_room.entry(room).or_default().push(entry.position);
-        }
-        for ((ns, room), entries) in by_room {
-            match carry_out(node, Command::DeleteEntries { ns, room, entries }).await {
+        found.into_iter().for_each(|(room, position)| by_room.entry(room).or_default().push(position));
+        for (room, positions) in by_room {
+            match carry_out(node, delete(room, positions)).await {
                 // The entries may have been trimmed meanwhile.
                 Err(failure) if failure.status != StatusCode::NOT_FOUND => return Err(failure),
                 _ => {}

@@ -11,7 +11,7 @@ use futures_util::stream::unfold;
 use http::{HeaderMap, StatusCode, header};
 use moim_raft::{
     NodeId,
-    command::{Position, RoomEntry, Unseated, What as Entry},
+    command::{MessageChange, Position, RoomEntry, Unseated, What as Entry},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -193,12 +193,16 @@ impl EventReader {
 fn data(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.to_string());
     let at = event.at;
+    // Messages and their changes have the form in which clients get them, with the namespace in front.
+    let in_ns = |ns, body: &str| format!("{{\"ns\":{},{}", json!(ns), body.trim_start_matches('{'));
     match &event.what {
         Happening::Entry { ns, room, entry } if entry.what.message().is_some() => {
-            // The message has the form in which clients get it, with the namespace in front.
-            let message = event::message(room, entry);
-            format!("{{\"ns\":{},{}", json!(ns), message.get().trim_start_matches('{'))
+            in_ns(ns, event::message(room, entry).get())
         }
+        Happening::Changed { ns, room, change } => match (&**change, event::change(room, change, false).1) {
+            (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
+            (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
+        },
         Happening::Entry { ns, room, entry: RoomEntry { what: Entry::Deleted { message }, .. } } => {
             json!({ "at": at, "ns": ns, "room": room, "id": message.to_string() }).to_string()
         }

@@ -84,6 +84,9 @@ struct RoomRow {
     sids: usize,
     /// Number of entries in its history.
     entries: u64,
+    /// The users of a direct conversation. Left out for any other room.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    direct: Option<Vec<User>>,
 }
 
 impl RoomRow {
@@ -94,8 +97,9 @@ impl RoomRow {
         let silent = in_parts(store, |state, after| state.count_silent_sids(ns, &room, after, PART));
         // Sessions may come and go between these counts, so the subtraction must not underflow.
         let sids = (sids + entered.await).saturating_sub(silent.await);
-        let entries = store.read(|state| state.count_entries(ns, &room, record));
-        Self { room, members: record.members, sids, entries }
+        let (entries, direct) =
+            store.read(|state| (state.count_entries(ns, &room, record), state.conversation(ns, &room)));
+        Self { room, members: record.members, sids, entries, direct: direct.map(|conversation| conversation.users) }
     }
 }
 

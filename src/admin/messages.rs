@@ -1,11 +1,11 @@
 //! Messages of a room: reading them, and posting and deleting them from outside.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::State;
 use moim_raft::{
-    command::{Command, Position, Room, RoomEntry, Stamp, User, What},
-    state::read::EntryKind,
+    command::{Command, Namespace, Position, Reactions, Room, RoomEntry, Stamp, User, What},
+    state::{State as Replicated, read::EntryKind},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -52,12 +52,23 @@ pub struct Entry {
     /// Id of the message that was deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<String>,
+    /// Time of the last edit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    edited: Option<Stamp>,
+    /// Number of users for each emoji. Left out if there are no reactions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reactions: Option<BTreeMap<String, u64>>,
 }
 
-impl From<RoomEntry> for Entry {
-    fn from(entry: RoomEntry) -> Self {
+fn with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: RoomEntry) -> (RoomEntry, Reactions) {
+    let reactions = state.reactions(ns, room, &entry, None);
+    (entry, reactions)
+}
+
+impl From<(RoomEntry, Reactions)> for Entry {
+    fn from((entry, Reactions { counts, .. }): (RoomEntry, Reactions)) -> Self {
         let (what, deleted) = match entry.what {
-            What::Message { .. } | What::Object { .. } => ("message", None),
+            What::Message { .. } | What::Object { .. } | What::Changed { .. } => ("message", None),
             What::Joined => ("joined", None),
             What::Left => ("left", None),
             What::Deleted { message } => ("deleted", Some(message.to_string())),
@@ -74,6 +85,8 @@ impl From<RoomEntry> for Entry {
             user: Some(entry.user).filter(|user| *user != User::SERVER),
             what,
             deleted,
+            edited: entry.what.edited(),
+            reactions: Some(counts.into_iter().collect::<BTreeMap<_, _>>()).filter(|counts| !counts.is_empty()),
         }
     }
 }
@@ -90,11 +103,12 @@ pub async fn list(NameInPath(name): NameInPath, read: ReadRequest) -> FoundAnswe
     let entries = read.found("room", |state| {
         let room = state.room_meant(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
-        Some(state.history(&ns, &room, after, before, limit, EntryKind::Any))
+        let (entries, more) = state.history(&ns, &room, after, before, limit, EntryKind::Any);
+        Some((entries.into_iter().map(|entry| with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(), more))
     })?;
     Ok(entries.map(|(entries, more)| {
         let end = if after.is_some() { entries.last() } else { entries.first() };
-        let next = end.filter(|_| more).map(|entry| entry.position.to_string());
+        let next = end.filter(|_| more).map(|(entry, _)| entry.position.to_string());
         History { messages: entries.into_iter().map(Entry::from).collect(), more, next }
     }))
 }
@@ -103,7 +117,9 @@ pub async fn list(NameInPath(name): NameInPath, read: ReadRequest) -> FoundAnswe
 pub async fn one(NameInPath((name, id)): NameInPath<(String, String)>, read: ReadRequest) -> FoundAnswer<Entry> {
     let (ns, id) = (read.ns()?, position(&id)?);
     let room = room(&read.node, &ns, &name)?;
-    Ok(read.found("message", |state| state.message(&ns, &room, id))?.map(Entry::from))
+    Ok(read
+        .found("message", |state| Some(with_reactions(state, &ns, &room, state.message(&ns, &room, id)?)))?
+        .map(Entry::from))
 }
 
 #[derive(Deserialize, JsonSchema)]

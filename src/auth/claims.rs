@@ -6,7 +6,10 @@ use moim_raft::command::User;
 use serde_json::Value;
 
 use super::{Rights, key::KeyPrint, rights::ClaimedRights, token::TokenRefusal};
-use crate::json::Object;
+use crate::json::{self, Object};
+
+/// Largest size of the data that others may see of a user, as JSON.
+const INFO_BYTES_MAX: usize = 1024;
 
 /// Requirements for the claims of all tokens.
 #[derive(Clone, Debug, Default)]
@@ -29,12 +32,14 @@ pub struct ClaimNames {
     pub namespaces: String,
     pub rooms: String,
     pub read: String,
+    /// Claim that other users may see.
+    pub info: Option<String>,
 }
 
 impl Default for ClaimNames {
     fn default() -> Self {
         let [user, namespaces, rooms, read] = ["sub", "namespaces", "rooms", "read"].map(str::to_owned);
-        Self { user, namespaces, rooms, read }
+        Self { user, namespaces, rooms, read, info: None }
     }
 }
 
@@ -58,6 +63,8 @@ pub struct Identity {
     pub rights: Arc<Rights>,
     /// The key that has signed the token, if it stands in a file.
     pub key: Option<KeyPrint>,
+    /// JSON that other users may see.
+    pub info: Option<String>,
 }
 
 /// All claims of a token.
@@ -152,7 +159,7 @@ impl Rules {
             Some(audience) if self.is_for_us(&audience) => {}
             _ => return Err(TokenRefusal::Audience),
         }
-        let ClaimNames { user, namespaces, rooms, read } = &self.names;
+        let ClaimNames { user, namespaces, rooms, read, info: published } = &self.names;
         let [namespaces, rooms, read] = [claims.right(namespaces)?, claims.right(rooms)?, claims.right(read)?];
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
         let rights = self.rights.claimed(claimed).map_err(TokenRefusal::Claim)?;
@@ -166,7 +173,7 @@ impl Rules {
             "sub is not 1 to 128 bytes without control characters",
             "the one of jwt.user-claim is not 1 to 128 bytes without control characters",
         ))?;
-        Ok(Identity { user, expires: Some(expires), rights, key: *key })
+        Ok(Identity { user, expires: Some(expires), rights, key: *key, info: info(&claims.0, published.as_deref()) })
     }
 
     fn is_for_us(&self, aud: &Value) -> bool {
@@ -185,6 +192,13 @@ pub fn time(value: &Value) -> Option<Duration> {
     let number = value.as_f64()?.max(0.0);
     let seconds = if number < MILLISECONDS_FROM { number } else { number / 1000.0 };
     Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
+}
+
+/// Reads the member `name` as the data that others may see of a user: an object or a text. Any other value counts as none, because
+/// a picture or a status must not keep its user out.
+pub fn info(of: &Object, name: Option<&str>) -> Option<String> {
+    let info = json::shortest(of.given(name?)?);
+    (info.starts_with(['{', '"']) && info.len() <= INFO_BYTES_MAX && !json::is_too_deep(&info)).then_some(info)
 }
 
 /// Reads a user's name. A whole number counts as its digits, because ids from a database are numbers: `42` and `"42"`

@@ -28,12 +28,13 @@ use tokio::time::timeout;
 
 use super::{
     Identity, Rights,
-    claims::{name, time},
+    claims::{info, name, time},
     fetch::Fetcher,
     rights::ClaimedRights,
 };
 use crate::{
     config::{Config, service},
+    json::Object,
     limits::{
         seldom::Seldom,
         shares::{Shares, network},
@@ -59,6 +60,8 @@ pub struct Backend {
     timeout: Duration,
     keep: Duration,
     rights: Arc<Rights>,
+    /// Name of the field that other users may see.
+    info: Option<String>,
     fetcher: Fetcher,
     slots: Shares,
     silence: Mutex<Silence>,
@@ -143,6 +146,9 @@ struct HookAnswer {
     read: Option<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires: Option<Value>,
+    /// JSON of the field that `user-info` names. It is stored under a name that no backend uses.
+    #[serde(default, rename = "moim:info", skip_serializing_if = "Option::is_none")]
+    info: Option<String>,
 }
 
 /// Reads a field that may be `null`, which is not the same as one that is missing.
@@ -172,6 +178,7 @@ impl Backend {
             timeout: config.hook.timeout,
             keep: config.hook.keep,
             rights,
+            info: config.user_info.clone(),
             slots: Shares::new(QUESTIONS_MAX),
             silence: Mutex::default(),
             told: Seldom::new(REPEAT),
@@ -269,8 +276,10 @@ impl Backend {
             // Some frameworks answer every POST with 201.
             StatusCode::OK | StatusCode::CREATED => {
                 let unclear = |why: String| Failure::Unclear(format!("status {status} {why}"));
-                let answer: HookAnswer = serde_json::from_slice(body)
+                let mut answer: HookAnswer = serde_json::from_slice(body)
                     .map_err(|_| unclear("without { \"user\": … } lets nobody in".to_owned()))?;
+                let fields = std::str::from_utf8(body).ok().and_then(Object::read);
+                answer.info = fields.and_then(|fields| info(&fields, self.info.as_deref()));
                 let identity = self.identity(&answer, now).map_err(|why| unclear(format!("lets nobody in: {why}")))?;
                 Ok(Ok((identity, answer)))
             }
@@ -316,7 +325,7 @@ impl Backend {
         let HookAnswer { namespaces, rooms, read, .. } = answer;
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
         let rights = self.rights.claimed(claimed)?;
-        Ok(Identity { user, expires, rights, key: None })
+        Ok(Identity { user, expires, rights, key: None, info: answer.info.clone() })
     }
 
     /// True if the backend has answered nobody lately, about clients of two addresses or more.

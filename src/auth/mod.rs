@@ -29,6 +29,7 @@ use std::{
 
 use http::{HeaderMap, header::AUTHORIZATION};
 
+pub(crate) use claims::info;
 pub use claims::{ClaimNames, Identity, Rules};
 pub use hook::Backend;
 pub use key::{KeyPrint, TokenKey};
@@ -55,6 +56,8 @@ pub struct Authenticator {
     pub mode: Mode,
     /// Default rights: for clients without a token, and for all that a token does not say.
     pub rights: Arc<Rights>,
+    /// Name of the claim or field that other users may see. `None` if nothing is published about users.
+    pub info: Option<String>,
     /// Time for which an identity stays valid after it has expired, because clocks differ.
     leeway: Duration,
 }
@@ -98,12 +101,12 @@ impl Authenticator {
             Some(Auth::Hook) => Mode::Hook(Box::new(Backend::open(config, rights.clone())?)),
         };
         let leeway = if let Mode::Tokens(tokens) = &mode { tokens.rules.leeway } else { Duration::ZERO };
-        Ok(Self { mode, rights, leeway })
+        Ok(Self { mode, rights, info: config.user_info.clone(), leeway })
     }
 
     /// Identity of a client without a token: one that is believed, or a guest.
     pub fn without_token(&self, user: User) -> Identity {
-        Identity { user, expires: None, rights: self.rights.clone(), key: None }
+        Identity { user, expires: None, rights: self.rights.clone(), key: None, info: None }
     }
 
     /// Time from `now` until a client is refused whose token, or whose answer from the backend, expires at `expires`.
@@ -154,6 +157,7 @@ impl Tokens {
                 namespaces: settings.namespaces_claim.clone(),
                 rooms: settings.rooms_claim.clone(),
                 read: settings.read_claim.clone(),
+                info: config.user_info.clone(),
             },
         };
         let any_page = AllowedOrigins::new(&config.origins)? == AllowedOrigins::Any;

@@ -61,12 +61,17 @@ impl Rights {
         self.rooms.cover(room)
     }
 
-    /// True if a client may send this event for this room.
+    /// True if a client may begin a direct conversation with this user.
+    pub fn may_begin_with(&self, user: &str) -> bool {
+        self.may_write(&format!("@{user}"))
+    }
+
+    /// True if a client may send this event of the chat for this room.
     pub fn may_send(&self, event: &str, room: &str) -> bool {
         match event {
-            // These two events concern no room, whatever else is in the payload.
-            "rooms" | "moim:token" => true,
-            "join" | "leave" | "history" | "users" => self.may_read(room),
+            // These events concern no room, whatever else is in the payload.
+            "rooms" | "block" | "blocks" | "moim:token" => true,
+            "join" | "leave" | "history" | "users" | "read" => self.may_read(room),
             _ => self.may_write(room),
         }
     }
@@ -138,11 +143,11 @@ mod tests {
             rooms: Patterns::new(["team-*"]),
             read: Patterns::new(["news", "team-1"]),
         };
-        for event in ["join", "leave", "history", "users"] {
+        for event in ["join", "leave", "history", "users", "read"] {
             let may = ["team-1", "news", "other"].map(|room| rights.may_send(event, room));
             assert_eq!(may, [true, true, false], "{event}");
         }
-        for event in ["message", "typing", "cursor"] {
+        for event in ["message", "edit", "delete", "react", "typing", "cursor"] {
             let may = ["team-1", "news", "other"].map(|room| rights.may_send(event, room));
             assert_eq!(may, [true, false, false], "{event}");
         }

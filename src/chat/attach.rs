@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use moim_raft::{
-    command::{Command, Holder, NodeId, PidHash, Position, Refusal, Reply, Room, Sid, User},
+    command::{Command, Holder, NodeId, PidHash, Position, Refusal, Reply, Sid, User},
     state::{Applied, Session, State, replay::Replay},
 };
 use sha2::{Digest, Sha256};
 
 use super::{
-    Chat, event,
+    Chat,
     gap::TransportLoss,
     seat::{Played, Seat},
     who::{IdentifiedClient, PID_CHARS, random, random_text},
@@ -42,8 +42,8 @@ pub struct Attachment {
     pub has: Position,
     /// Entries that the client missed.
     pub replay: Vec<Played>,
-    /// A `moim:members` event for each room whose member events cannot be replayed.
-    pub members: Vec<Played>,
+    /// An event for each room whose member events or changes cannot be replayed.
+    pub gaps: Vec<Played>,
     /// Time and cause of the loss of its transport. `None` if there was none.
     pub resumed: Option<TransportLoss>,
     /// True if the client has kept its connection through an upgrade of the node, and must not notice it.
@@ -120,14 +120,14 @@ impl Chat {
         match applied.reply {
             Reply::Seated { generation, .. } => {
                 let seat = self.seat(Holder { sid, generation }, client, transport)?;
-                let (has, replay, members, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
+                let (has, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
                 Ok(Attachment {
                     seat,
                     pid,
                     has,
                     resumed: None,
                     replay,
-                    members,
+                    gaps,
                     is_carried: false,
                     former,
                     last_node: None,
@@ -245,17 +245,7 @@ impl Chat {
             Ok(missed) => {
                 let offset = client.offset.as_deref().and_then(|offset| self.encoder.position(offset));
                 let has = offset.unwrap_or(Position(0));
-                let granted = self.seats.granted(&seat.holder);
-                let may_read = |room: &Room| granted.contains(room) || client.rights.may_read(room.as_str());
-                let readable = missed.entries.iter().filter(|(room, _)| may_read(room));
-                let entries = readable.map(|(room, entry)| (entry.position, self.encoder.played(room, entry)));
-                let broadcasts = missed.broadcasts.iter().map(|(at, event)| (*at, self.encoder.broadcast(*at, event)));
-                let skipped = missed.skipped.filter(|_| client.recovery).map(|at| (at, self.encoder.skipped(at)));
-                let mut replay: Vec<(Position, Played)> = entries.chain(broadcasts).chain(skipped).collect();
-                replay.sort_by_key(|(position, _)| *position);
-                let replay = replay.into_iter().map(|(_, event)| event).collect();
-                let untold = missed.untold.iter().filter(|room| seat.rooms.contains(room));
-                let members = untold.map(|room| self.members(&seat, room)).collect();
+                let (replay, gaps) = (self.replayed(&seat, client, &missed), self.gaps(&seat, &missed));
                 let resumed = Some(self.away(&seat, before, client.came));
                 let pid = pid.to_owned();
                 let (is_carried, former) = (false, FormerSession::None);
@@ -264,7 +254,7 @@ impl Chat {
                     pid,
                     has,
                     replay,
-                    members,
+                    gaps,
                     resumed,
                     is_carried,
                     former,
@@ -295,12 +285,6 @@ impl Chat {
             let session = Some(session).filter(|session| session.generation == holder.generation);
             state.replay(&session.ok_or(MOVED)?, offset, seam, limit).map_err(|why| why.as_str())
         })
-    }
-
-    fn members(&self, seat: &Seat, room: &Room) -> Played {
-        let count = self.store.read(|state| state.room(&seat.ns, room).map_or(0, |record| record.members));
-        let event = event::members(room, count);
-        Played { with_offset: event.clone(), plain: event }
     }
 
     /// Returns the seat that the player made, and binds it to the client's transport.

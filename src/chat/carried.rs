@@ -114,6 +114,7 @@ impl Chat {
             rights: Arc::new(rights),
             expires,
             key,
+            info: None,
             note: None,
             pid: None,
             offset: Some(self.encoder.offset(played)),

@@ -42,6 +42,8 @@ impl fmt::Display for NotDone {
             Self::Refused(Refusal::MidReused) => {
                 "this mid was used for another message; make a new one for each message"
             }
+            Self::Refused(Refusal::Forbidden) => "this room is a direct conversation of other users",
+            Self::Refused(Refusal::Blocked) => "one user of this direct conversation has blocked the other",
             Self::Refused(_) => "the state has changed meanwhile; try again",
             Self::NotKnown(nodes) if nodes.is_empty() => {
                 "the cluster does not know yet whether all of its nodes support this; try again"

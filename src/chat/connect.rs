@@ -17,7 +17,7 @@
 use std::{convert::Infallible, fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use moim_raft::command::Sid;
+use moim_raft::{command::Sid, level};
 use parking_lot::Mutex;
 use serde_json::{json, value::RawValue};
 use socketioxide::{
@@ -219,6 +219,7 @@ impl Chat {
             return Err(Final::Cut);
         }
         self.note(&attachment.seat.holder, client.note.as_ref());
+        self.describe(&attachment.seat, client.info.as_deref(), client.guest).await;
         let sid = attachment.seat.holder.sid.as_str();
         let reply = match client.recovery {
             true => service::our_reply(socket.ns(), sid, &attachment.pid),
@@ -277,7 +278,7 @@ impl Chat {
     async fn connected(&self, Connected(connected): Connected) {
         let (own, socket) = (Own::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = own.clone().and_then(Own::connecting);
-        let Attachment { seat, resumed, mut replay, members, is_carried, former, last_node, .. } =
+        let Attachment { seat, resumed, mut replay, gaps, is_carried, former, last_node, .. } =
             match socket.extensions.get::<WaitingSocket>().and_then(WaitingSocket::take) {
                 Some(Admission::Seat(attachment)) => attachment,
                 Some(Admission::TurnedAway(refused)) => return self.turn_away(socket, &refused).await,
@@ -309,13 +310,14 @@ impl Chat {
         let ready = event::ready(&event::Ready {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
-            rooms: seat.rooms.iter().map(|room| room.as_str()).collect(),
+            rooms: self.without_conversations(&seat.ns, &seat.rooms),
             recovered: resumed.is_some(),
             node: &self.settings.node_name,
+            can: (self.store.proposes_level() >= level::SIXTH).then(|| self.settings.abilities()),
         });
         let has_chat = own.is_none_or(|own| !own.of.without_chat);
         let replayed = replay.len();
-        replay.extend(members);
+        replay.extend(gaps);
         match (seat.take(outlet, Some(&ready).filter(|_| !is_carried && has_chat), replay).await, resumed) {
             (Err(Gone), _) => return self.turn_out(&seat, socket),
             (Ok(()), Some(away)) => self.metrics.resumed(away.cause, away.since.elapsed(), replayed),

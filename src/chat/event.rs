@@ -1,16 +1,20 @@
 //! Wire format of the chat: the events that clients send and receive. They have their own structs, so replicated types
 //! never reach a client.
 //!
-//! Only entries of a room's history carry an offset, and no other event of the chat ends in a string. A stock client
+//! Only events that can be replayed carry an offset, and no other event of the chat ends in a string. A stock client
 //! remembers the last argument of *any* event as its offset if it is a string. Volatile packets overtake others, so with an offset on
 //! them, a returning client would miss some events and get others twice.
 
+mod changed;
+
 use std::sync::{Arc, OnceLock};
 
-use moim_raft::command::{Broadcast, Position, Room, RoomEntry, Said, Stamp, User, What};
+use moim_raft::command::{Broadcast, Position, Reactions, Room, RoomEntry, Said, Stamp, User, What};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
+use self::changed::Added;
+pub use self::changed::{Counts, ReactionCounts, change, missed};
 use super::{
     refused::{Refused, cut},
     seat::Played,
@@ -28,6 +32,8 @@ pub struct Message<'a> {
     pub at: Stamp,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mid: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moim: Option<Added<'a>>,
 }
 
 #[derive(Serialize)]
@@ -38,7 +44,7 @@ struct MemberMoved<'a> {
 }
 
 #[derive(Serialize)]
-struct Deleted<'a> {
+struct MessageId<'a> {
     room: &'a str,
     id: String,
 }
@@ -50,12 +56,23 @@ pub struct Ready<'a> {
     pub rooms: Vec<&'a str>,
     pub recovered: bool,
     pub node: &'a str,
+    /// `None` while the cluster has nodes that know no abilities.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can: Option<Vec<&'a str>>,
 }
 
 #[derive(Serialize)]
 struct UserInRoom<'a> {
     room: &'a str,
     user: &'a str,
+}
+
+#[derive(Serialize)]
+struct PresenceEvent<'a> {
+    room: &'a str,
+    user: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seen: Option<Stamp>,
 }
 
 #[derive(Serialize)]
@@ -75,26 +92,6 @@ struct ErrorEvent<'a> {
 #[derive(Serialize)]
 struct DrainNotice {
     within: u64,
-}
-
-/// The answer to `history`.
-#[derive(Serialize)]
-pub struct HistoryPage {
-    pub messages: Vec<Box<RawValue>>,
-    pub more: bool,
-    /// True if some entries after `after` are not stored any more. Left out if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub trimmed: bool,
-}
-
-/// A user in the answer to `users`.
-#[derive(Serialize)]
-pub struct PresentUser {
-    pub user: String,
-    pub online: bool,
-    /// Names of the nodes that the user is connected to, when they were asked for.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub nodes: Option<Vec<String>>,
 }
 
 /// Builds `{ ok: true, … }` with the fields of an object. The fields are inserted as text, so that JSON from clients
@@ -167,18 +164,28 @@ impl Encoder {
     /// Encodes an entry of a room for its receivers.
     pub fn played(&self, room: &Room, entry: &RoomEntry) -> Played {
         let (name, body) = match &entry.what {
-            What::Message { .. } | What::Object { .. } => ("message", message(room, entry)),
+            What::Message { .. } | What::Object { .. } | What::Changed { .. } => ("message", message(room, entry)),
             What::Joined => ("joined", moved(room, entry)),
             What::Left => ("left", moved(room, entry)),
-            What::Deleted { message } => (DELETED, raw(&Deleted { room: room.as_str(), id: message.to_string() })),
+            What::Deleted { message } => (DELETED, raw(&MessageId { room: room.as_str(), id: message.to_string() })),
         };
-        let offset = self.offset(entry.position);
-        Played { with_offset: Encoded::with_offset(name, &body, &offset), plain: Encoded::new(name, &[&body]) }
+        self.stored(name, &body, entry.position)
+    }
+
+    /// Encodes an event that has a position in the log.
+    fn stored(&self, name: &str, body: &RawValue, position: Position) -> Played {
+        let with_offset = Encoded::with_offset(name, body, &self.offset(position));
+        Played { with_offset, plain: Encoded::new(name, &[body]) }
     }
 }
 
-/// Encodes a message entry as JSON. Returns `null` for any other entry.
+/// Encodes a message entry as JSON, without its reactions. Returns `null` for any other entry.
 pub fn message(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
+    message_with(room, entry, &Reactions::default())
+}
+
+/// The same as [`message`], with these reactions.
+pub fn message_with(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
     let Some(Said { text, fields, mid }) = entry.what.message() else { return raw(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
     let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return raw(&()) };
@@ -189,6 +196,7 @@ pub fn message(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
         id: entry.position.to_string(),
         at: entry.at,
         mid,
+        moim: Added::of(entry, reactions),
     };
     with_members(&message, fields)
 }
@@ -233,9 +241,9 @@ pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
 
 /// Reports that a member of the room came online or went offline. This is no entry of the room, so it has no offset,
 /// and does not end in a string.
-pub fn presence(room: &Room, user: &User, online: bool) -> Encoded {
+pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> Encoded {
     let name = if online { "online" } else { "offline" };
-    Encoded::new(name, &[&raw(&UserInRoom { room: room.as_str(), user: user.as_str() })])
+    Encoded::new(name, &[&raw(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])
 }
 
 /// Reports the number of members of a room, to a client that missed some `joined` and `left` events.
@@ -270,10 +278,8 @@ mod tests {
     #[test]
     fn an_ok_answer_keeps_what_it_carries() {
         assert_eq!(ok(&serde_json::json!({})).get(), r#"{"ok":true}"#);
-        let messages = vec![RawValue::from_string("1.0".to_owned()).unwrap()];
-        let page = |trimmed| HistoryPage { messages: messages.clone(), more: false, trimmed };
-        assert_eq!(ok(&page(false)).get(), r#"{"ok":true,"messages":[1.0],"more":false}"#);
-        assert_eq!(ok(&page(true)).get(), r#"{"ok":true,"messages":[1.0],"more":false,"trimmed":true}"#);
+        let page = std::collections::BTreeMap::from([("messages", [RawValue::from_string("1.0".to_owned()).unwrap()])]);
+        assert_eq!(ok(&page).get(), r#"{"ok":true,"messages":[1.0]}"#);
     }
 
     #[test]

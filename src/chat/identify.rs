@@ -11,6 +11,7 @@ use super::{
     Chat,
     attach::pid_hash,
     connect::Final,
+    seat::Seat,
     who::{ConnectRequest, IdentifiedClient},
 };
 use crate::{
@@ -69,6 +70,17 @@ impl Chat {
             Denied::Passing => Final::Cut,
         })?;
         Ok(IdentifiedClient { note, ..connect.client(&self.auth, Some(identity))? })
+    }
+
+    /// Stores the data that others may see of a seat's user, if the state has something else. A failure is ignored: the user's
+    /// next connection tries again.
+    pub(super) async fn describe(&self, seat: &Seat, info: Option<&str>, is_guest: bool) {
+        let info = self.auth.info.as_ref().filter(|_| !is_guest).map(|_| info.unwrap_or("null").to_owned());
+        let stored = self.store.read(|state| state.profile(&seat.ns, &seat.user)).map(|profile| profile.info);
+        if stored != info {
+            // Boxed, because otherwise every task would reserve memory for this future.
+            _ = Box::pin(self.store.call(Command::Describe { by: seat.holder.clone(), info })).await;
+        }
     }
 
     /// Stores the backend's note with a session. If there is none when the client comes back, the backend is asked

@@ -1,5 +1,7 @@
 #![doc = include_str!("README.md")]
 //!
+#![doc = include_str!("recipes.md")]
+//!
 //! # Implementation
 //!
 //! The chat translates between Socket.IO events and replicated commands.
@@ -9,8 +11,9 @@
 //! | CONNECT | identifies the client (`who`), proposes `Open` or `Resume` (`attach`), gives the new seat its socket ([`connect`]) |
 //! | any event | queues it behind the client's earlier ones (`inbox`) |
 //! | an event that a team handles | calls the team's handler ([`team`]) |
-//! | `join`, `leave`, `message` | reads the payload (`payload`), proposes a command, answers when it is played (`request`) |
-//! | `rooms`, `users`, `history` | reads this node's state when the client's own commands have been played (`view`) |
+//! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | reads the payload (`payload`), proposes a command (`command`), answers when it is played (`request`) |
+//! | `read` | answers at once, and proposes the marks of all clients together ([`marks`]) |
+//! | `rooms`, `users`, `history`, `blocks` | reads this node's state when the client's own commands have been played (`view`) |
 //! | `typing`, relayed events | sends them straight to the sockets of all nodes ([`volatile`]) |
 //! | DISCONNECT | proposes `Close`, after everything that the client sent before |
 //! | nothing, because its transport is gone | proposes `Lost` ([`loss`]) |
@@ -20,6 +23,7 @@ pub(crate) mod ask;
 mod attach;
 pub(crate) mod carried;
 mod change;
+mod command;
 pub mod connect;
 mod crowd;
 pub mod emit;
@@ -28,7 +32,10 @@ mod gap;
 pub mod growth;
 mod identify;
 mod inbox;
+mod kind;
 pub mod loss;
+pub mod marks;
+mod missed;
 pub(crate) mod name;
 pub(crate) mod parting;
 mod pattern;
@@ -60,11 +67,12 @@ use std::{sync::Arc, time::Duration};
 use moim_raft::{
     Store,
     command::{Namespace, Room, User},
+    state::Conversation,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{seats::Seats, team::Team};
-use crate::{auth::Authenticator, client::Transports, observe::metrics::Metrics, socketio::Hub};
+use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
 
 /// State that all handlers of the chat share. Cheap to clone.
 #[derive(Clone)]
@@ -77,6 +85,7 @@ pub struct Shared {
     pub growth: growth::HistoryGrowth,
     pub transports: Transports,
     pub losses: loss::Losses,
+    pub marks: marks::Marks,
     pub encoder: event::Encoder,
     pub hub: Hub,
     /// The handlers of a team's program.
@@ -100,6 +109,7 @@ pub struct ChatSettings {
     pub queue_bytes_max: usize,
     pub replay: moim_raft::state::replay::ReplayLimit,
     pub relay: Vec<String>,
+    pub can: Vec<Ability>,
     pub connections_per_user: usize,
     pub handshakes: usize,
 }
@@ -119,7 +129,14 @@ impl Shared {
         }
     }
 
-    /// The same for a user.
+    /// Names of those rooms that are no direct conversations. Clients of earlier versions get these lists, and show each name.
+    fn without_conversations<'a>(&self, ns: &Namespace, rooms: &'a [Room]) -> Vec<&'a str> {
+        let is_direct =
+            |room| Conversation::may_be(room) && self.store.read(|state| state.conversation(ns, room)).is_some();
+        rooms.iter().filter(|room| !is_direct(room)).map(Room::as_str).collect()
+    }
+
+    /// The user that somebody means with this name.
     pub fn user_meant(&self, user: User) -> User {
         match user.usual() {
             Some(_) => self.store.read(|state| state.user_meant(user)),

@@ -2,17 +2,21 @@
 
 use std::fmt::Display;
 
-use moim_raft::command::{MID_CHARS_MAX, Position, Room, User};
+use moim_raft::command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, Position, Room, User};
+
+use serde_json::value::RawValue;
 
 use super::refused::Refused;
 use crate::json::{self, Object, shortest};
 
 /// Number of entries or users in one answer, if the client names no limit.
 const PAGE_DEFAULT: usize = 100;
-const PAGE_MAX: usize = 1000;
+pub const PAGE_MAX: usize = 1000;
+/// Largest number of users that one request names.
+const NAMES_MAX: usize = 100;
 
 /// Members of a message that the server writes itself.
-const SERVERS: [&str; 6] = ["room", "user", "text", "id", "at", "mid"];
+const SERVERS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
 /// Prefix of all other names that are reserved for the server.
 const SERVERS_PREFIX: &str = "moim";
 
@@ -29,7 +33,6 @@ pub struct EventPayload<'a> {
 /// A message as its sender wrote it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SentMessage {
-    pub room: Room,
     /// Any JSON value.
     pub text: String,
     /// The other members of the object, as JSON without its braces.
@@ -78,6 +81,33 @@ impl<'a> EventPayload<'a> {
         user.map(Some).ok_or_else(|| self.wrong(format_args!("{name} is no user's name")))
     }
 
+    /// The users in the member `names`.
+    pub fn names(&self) -> Result<Option<Vec<User>>, Refused> {
+        let Some(json) = self.given("names") else { return Ok(None) };
+        let names = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= NAMES_MAX);
+        let users = names.and_then(|names| names.iter().map(|name| User::new(json::text(name.get()).ok()?)).collect());
+        users.map(Some).ok_or_else(|| self.wrong(format_args!("names is no array of up to {NAMES_MAX} users' names")))
+    }
+
+    /// True if the request names a user with `to`, and no room.
+    pub fn is_direct(&self) -> bool {
+        self.given("to").is_some() && self.given("room").is_none()
+    }
+
+    /// The members `room` and `id`.
+    pub fn message_in_room(&self) -> Result<(Room, Position), Refused> {
+        Ok((self.room()?, self.id("id")?.ok_or_else(|| self.wrong("id is missing"))?))
+    }
+
+    /// The member `emoji`.
+    pub fn emoji(&self) -> Result<String, Refused> {
+        let json = self.given("emoji").ok_or_else(|| self.wrong("emoji is missing"))?;
+        let is_emoji = |text: &String| (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
+        let wrong =
+            || self.wrong(format_args!("emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters"));
+        serde_json::from_str(json).ok().filter(is_emoji).ok_or_else(wrong)
+    }
+
     /// Reads the member `name` as the id of a message.
     pub fn id(&self, name: &str) -> Result<Option<Position>, Refused> {
         let Some(json) = self.given(name) else { return Ok(None) };
@@ -93,9 +123,14 @@ impl<'a> EventPayload<'a> {
 
     /// Number of entries or users that the client asks for, reduced to `PAGE_MAX` if it is larger.
     pub fn limit(&self) -> Result<usize, Refused> {
+        self.limit_or(PAGE_DEFAULT)
+    }
+
+    /// The same as [`Self::limit`], with another default.
+    pub fn limit_or(&self, default: usize) -> Result<usize, Refused> {
         let limit = self.given("limit").map(|json| json::text(json).ok().and_then(|digits| digits.parse().ok()));
         match limit {
-            None => Ok(PAGE_DEFAULT),
+            None => Ok(default),
             Some(Some(limit @ 1..)) => Ok(PAGE_MAX.min(limit)),
             Some(_) => Err(self.wrong("limit is not a whole number above 0")),
         }
@@ -106,14 +141,40 @@ impl<'a> EventPayload<'a> {
         self.given(name) == Some("true")
     }
 
+    /// Reads the member `name` as `true` or `false`. Another value is refused, because a guess could do the opposite of what the
+    /// client wants.
+    pub fn switch(&self, name: &str) -> Result<bool, Refused> {
+        let wrong = |_| self.wrong(format_args!("{name} is neither true nor false"));
+        self.given(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
+    }
+
+    /// True if there is a member `name`, even one that is `null`.
+    pub fn has(&self, name: &str) -> bool {
+        self.object.as_ref().is_some_and(|object| object.get(name).is_some())
+    }
+
     /// Reads a message of at most `bytes_max` bytes: see [`SentMessage::within`].
-    pub fn message(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
-        let Some(object) = &self.object else { return Err(self.wrong("room and text are missing")) };
-        let room = self.room()?;
+    pub fn message(&self, bytes_max: usize) -> Result<(Room, SentMessage), Refused> {
+        self.object.as_ref().ok_or_else(|| self.wrong("room and text are missing"))?;
+        Ok((self.room()?, self.said(None, bytes_max)?))
+    }
+
+    /// Reads a message to a user. `to` is none of its fields.
+    pub fn direct_message(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
+        self.said(Some("to"), bytes_max)
+    }
+
+    /// Reads the new text and fields of a message. A `mid` is that of the message, and does not count.
+    pub fn new_text(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
+        self.said(Some("mid"), bytes_max)
+    }
+
+    fn said(&self, ignored: Option<&str>, bytes_max: usize) -> Result<SentMessage, Refused> {
+        let object = self.object.as_ref().ok_or_else(|| self.wrong("text is missing"))?;
         let text = object.get("text").ok_or_else(|| self.wrong("text is missing"))?;
-        let mid = mid(object).map_err(|wrong| self.wrong(wrong))?;
-        let fields = fields(object).map_err(|wrong| self.wrong(wrong))?;
-        SentMessage { room, text: text.to_owned(), fields, mid }.within(bytes_max)
+        let mid = if ignored == Some("mid") { None } else { mid(object).map_err(|wrong| self.wrong(wrong))? };
+        let fields = fields(object.members().filter(|(name, _)| Some(*name) != ignored));
+        SentMessage { text: text.to_owned(), fields: fields.map_err(|wrong| self.wrong(wrong))?, mid }.within(bytes_max)
     }
 
     /// All members except `room` and `user`, as JSON without braces. A relayed event carries them.
@@ -164,10 +225,11 @@ pub fn mid(object: &Object) -> Result<Option<String>, String> {
 }
 
 /// The members of a message's object that the server only passes on, or what is wrong with one of them.
-pub fn fields(object: &Object) -> Result<String, String> {
-    match object.members().find(|(name, _)| name.starts_with(SERVERS_PREFIX)) {
+pub fn fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
+    let own: Vec<_> = members.filter(|(name, _)| !SERVERS.contains(name)).collect();
+    match own.iter().find(|(name, _)| name.starts_with(SERVERS_PREFIX)) {
         Some((name, _)) => Err(format!("{name} is a name for the server's own use, as are all that begin with moim")),
-        None => Ok(joined(object.members().filter(|(name, _)| !SERVERS.contains(name)))),
+        None => Ok(joined(own.into_iter())),
     }
 }
 
@@ -182,75 +244,4 @@ pub fn joined<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn message(json: &str, bytes_max: usize) -> Result<SentMessage, Refused> {
-        EventPayload::new("message", Some(json), &|room| room).message(bytes_max)
-    }
-
-    fn refusal(refused: Result<SentMessage, Refused>) -> (&'static str, String) {
-        let refused = refused.unwrap_err();
-        (refused.code, refused.message.into_owned())
-    }
-
-    #[test]
-    fn a_message_keeps_what_its_sender_wrote_beside_the_text() {
-        let json = r#"{"type": "note", "user": "forged", "text": 1.50, "room": 7, "\u0061": [ 1 ], "id": 1, "at": 2, "mid": null}"#;
-        let expected = SentMessage {
-            room: Room::new("7").unwrap(),
-            text: "1.50".to_owned(),
-            fields: r#""type":"note","a":[ 1 ]"#.to_owned(),
-            mid: None,
-        };
-        assert_eq!(message(json, 100), Ok(expected));
-    }
-
-    #[test]
-    fn the_bound_counts_text_and_fields_without_needless_escapes() {
-        let escaped = r#"{"room":"r","text":"\uac00\uac00","a":"\u0041"}"#;
-        let short = message(escaped, 15).unwrap();
-        assert_eq!((short.text.as_str(), short.fields.as_str()), (r#""가가""#, r#""a":"A""#));
-        assert_eq!(message(escaped, 100).unwrap().text, r#""\uac00\uac00""#, "as it came where it fits");
-        let (code, why) = refusal(message(escaped, 14));
-        assert_eq!(code, "too_large");
-        assert!(why.contains("has 15 bytes") && why.contains("takes 14"), "{why}");
-    }
-
-    #[test]
-    fn a_refusal_names_the_member_that_is_wrong() {
-        for (json, wrong) in [
-            (r#""hello""#, "room and text are missing"),
-            ("null", "room and text are missing"),
-            (r#"{"text":1}"#, "room is missing"),
-            (r#"{"room":"r"}"#, "text is missing"),
-            (r#"{"room":null,"text":1}"#, "room is missing"),
-            (r#"{"room":true,"text":1}"#, "room is a boolean instead of text"),
-            (r#"{"room":"r","text":1,"mid":""}"#, "mid is not a string of 1 to 64 characters"),
-            (r#"{"room":"r","text":1,"moim:x":1}"#, "moim:x is a name for the server's own use"),
-        ] {
-            let (code, why) = refusal(message(json, 100));
-            assert_eq!(code, "bad_request");
-            assert!(why.starts_with(wrong) && why.contains(r#"{ room: "lobby", text: "hello" }"#), "{json}: {why}");
-        }
-    }
-
-    #[test]
-    fn a_room_is_named_alone_or_in_an_object() {
-        for json in [r#""42""#, "42", r#"{"room":42}"#, r#"{"room":"42","only":"session"}"#] {
-            assert_eq!(EventPayload::new("join", Some(json), &|room| room).room().unwrap().as_str(), "42", "{json}");
-        }
-        assert_eq!(EventPayload::new("join", Some(r#""""#), &|room| room).room().unwrap_err().code, "room_name");
-    }
-
-    #[test]
-    fn pages_have_a_limit() {
-        let limit = |json: &str| EventPayload::new("users", Some(json), &|room| room).limit().ok();
-        let limits =
-            [r#"{}"#, r#"{"limit":null}"#, r#"{"limit":7}"#, r#"{"limit":"7"}"#, r#"{"limit":5000}"#].map(limit);
-        assert_eq!(limits, [Some(100), Some(100), Some(7), Some(7), Some(1000)]);
-        for wrong in ["0", "-1", "1.5", r#""many""#, "[]"] {
-            assert_eq!(limit(&format!(r#"{{"limit":{wrong}}}"#)), None, "{wrong}");
-        }
-    }
-}
+mod tests;

@@ -8,7 +8,7 @@
 //! - The ack of a command is written when the player comes to it, so acks and events of one socket have one order.
 //! - A seat that cannot take a packet is let go. The player does not wait for clients that do not read. It only gives
 //!   socket writers a short time to catch up (`pace`).
-//! - `joined`, `left`, `online` and `offline` may be held for `HOLD` in a crowded room. Their place among a socket's
+//! - Events that are no messages may be held for `HOLD` in a crowded room. Their place among a socket's
 //!   packets stays the same.
 //! - When the node's incarnation is over, or its state skipped entries, every seat is let go.
 

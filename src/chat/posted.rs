@@ -29,7 +29,7 @@ impl Posted<'_> {
             return Err(Refused::wrong(format!("mid has 1 to {MID_CHARS_MAX} characters")));
         }
         let fields = fields.map_or(Ok(String::new()), members)?;
-        post(ns, user, SentMessage { room, text: text.to_owned(), fields, mid }, bytes_max)
+        post(ns, room, user, SentMessage { text: text.to_owned(), fields, mid }, bytes_max)
     }
 }
 
@@ -38,7 +38,7 @@ impl Posted<'_> {
 pub fn said(ns: Namespace, room: Room, user: User, json: &str, bytes_max: usize) -> Result<Command, Refused> {
     let Some(object) = Object::read(json) else {
         let (text, fields) = (json.to_owned(), String::new());
-        return post(ns, user, SentMessage { room, text, fields, mid: None }, bytes_max);
+        return post(ns, room, user, SentMessage { text, fields, mid: None }, bytes_max);
     };
     let text = object.get("text").ok_or_else(|| {
         Refused::wrong(
@@ -46,12 +46,12 @@ pub fn said(ns: Namespace, room: Room, user: User, json: &str, bytes_max: usize)
         )
     })?;
     let mid = payload::mid(&object).map_err(Refused::wrong)?;
-    let fields = payload::fields(&object).map_err(Refused::wrong)?;
-    post(ns, user, SentMessage { room, text: text.to_owned(), fields, mid }, bytes_max)
+    let fields = payload::fields(object.members()).map_err(Refused::wrong)?;
+    post(ns, room, user, SentMessage { text: text.to_owned(), fields, mid }, bytes_max)
 }
 
-fn post(ns: Namespace, user: User, message: SentMessage, bytes_max: usize) -> Result<Command, Refused> {
-    let SentMessage { room, text, fields, mid } = message.within(bytes_max)?;
+fn post(ns: Namespace, room: Room, user: User, message: SentMessage, bytes_max: usize) -> Result<Command, Refused> {
+    let SentMessage { text, fields, mid } = message.within(bytes_max)?;
     if [&text, &fields].into_iter().any(|json| is_too_deep(json)) {
         return Err(Refused::wrong(TOO_DEEP));
     }

@@ -4,7 +4,10 @@ use std::{borrow::Cow, fmt::Display};
 
 use moim_raft::command::Refusal;
 
-use crate::socketio::{name_rule, reserved};
+use crate::{
+    config::Ability,
+    socketio::{name_rule, reserved},
+};
 
 /// Largest number of characters that a refusal repeats of a text from the client.
 const QUOTED_MAX: usize = 64;
@@ -21,6 +24,26 @@ pub struct Refused {
 
 pub const NOT_MEMBER: Refused = fixed("not_member", "join the room first", false);
 pub const FORBIDDEN: Refused = fixed("forbidden", "this client has no right to do this in this room", false);
+pub const NOT_OF_THIS_USER: Refused =
+    fixed("forbidden", "this client has no right to write to this user, or to join this room", false);
+pub const NOT_AUTHOR: Refused = fixed("forbidden", "only its author can edit or delete a message", false);
+pub const BLOCKED: Refused = fixed("blocked", "one of the two users has blocked the other", false);
+pub const NOT_FOUND: Refused =
+    fixed("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
+pub const EDIT_TOO_LARGE: Refused = fixed(
+    "too_large",
+    "edits have made this room's history twice as large as history.bytes; send a new message instead",
+    false,
+);
+pub const TOO_MANY_REACTIONS: Refused = fixed(
+    "too_many_reactions",
+    "this message has as many emojis or reactions as it can take, or is too old for them",
+    false,
+);
+pub const TOO_MANY_BLOCKS: Refused =
+    fixed("too_many_blocks", "this user has blocked 1000 others; remove a block first", false);
+pub const OLDER_NODES: Refused =
+    fixed("unavailable", "this can be used when all nodes of the cluster run a version that knows it", true);
 pub const TOO_MANY_ROOMS: Refused = fixed("too_many_rooms", "leave a room first", false);
 pub const MID_REUSED: Refused =
     fixed("mid_reused", "this mid was used for another message; make a new one for each message", false);
@@ -65,6 +88,10 @@ impl Refused {
             "join" | "leave" | "users" => format!(r#"socket.emit("{event}", "lobby")"#),
             "message" => r#"socket.emit("message", { room: "lobby", text: "hello" })"#.to_owned(),
             "history" => r#"socket.emit("history", { room: "lobby", limit: 50 })"#.to_owned(),
+            "edit" => r#"socket.emit("edit", { room: "lobby", id: "000000000mk", text: "hello" })"#.to_owned(),
+            "delete" | "read" => format!(r#"socket.emit("{event}", {{ room: "lobby", id: "000000000mk" }})"#),
+            "react" => r#"socket.emit("react", { room: "lobby", id: "000000000mk", emoji: "👍" })"#.to_owned(),
+            "block" => r#"socket.emit("block", { user: "mallory" })"#.to_owned(),
             "rooms" => r#"socket.emit("rooms")"#.to_owned(),
             "moim:token" => r#"socket.emit("moim:token", { token: "…" })"#.to_owned(),
             _ => format!(r#"socket.emit({}, {{ room: "lobby" }})"#, quoted(event)),
@@ -112,6 +139,14 @@ impl Refused {
         Self::new("too_large", message)
     }
 
+    /// Refuses an event that the setting `can` does not allow.
+    pub fn switched_off(ability: Ability) -> Self {
+        Self::new(
+            "unknown_event",
+            format!("this is switched off; the server's operator can add {ability} to the setting \"can\""),
+        )
+    }
+
     pub fn unknown_event(event: &str) -> Self {
         let message = match reserved::is_ours(event) {
             true => format!("only the server sends an event with the name {}; choose another name", quoted(event)),
@@ -134,8 +169,14 @@ impl From<Refusal> for Refused {
             Refusal::NotMember => NOT_MEMBER,
             Refusal::TooManyRooms => TOO_MANY_ROOMS,
             Refusal::MidReused => MID_REUSED,
-            Refusal::NotFound
-            | Refusal::Moved
+            Refusal::NotFound => NOT_FOUND,
+            Refusal::Forbidden => NOT_OF_THIS_USER,
+            Refusal::NotAuthor => NOT_AUTHOR,
+            Refusal::Blocked => BLOCKED,
+            Refusal::TooLarge => EDIT_TOO_LARGE,
+            Refusal::TooManyReactions => TOO_MANY_REACTIONS,
+            Refusal::TooManyBlocks => TOO_MANY_BLOCKS,
+            Refusal::Moved
             | Refusal::UnknownSession
             | Refusal::OtherUser
             | Refusal::TooManySessions

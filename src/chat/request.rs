@@ -7,33 +7,27 @@
 use std::{sync::Arc, time::Instant};
 
 use moim_raft::{
-    Store, Ticket,
-    command::{Command, Namespace, Refusal, Reply, Room, User},
+    Ticket,
+    command::{Command, Mark, Room},
     level::{self, Level},
-    state::Applied,
+    state::{Conversation, State},
 };
 use serde_json::{Value, json, value::RawValue};
 
 use super::{
     Chat,
     answer::AnswerWriter,
+    command::Subject,
     event,
     inbox::{ClientEvent, parts},
-    payload::{EventPayload, SentMessage},
-    refused::{FORBIDDEN, HISTORY_FULL, NOT_MEMBER, Refused, SESSION_MOVED, SESSION_ONLY, UNAVAILABLE},
+    kind::Kind,
+    payload::EventPayload,
+    refused::{BLOCKED, FORBIDDEN, NOT_MEMBER, OLDER_NODES, Refused, UNAVAILABLE},
     seat::Seat,
     team::Own,
     trace,
 };
-use crate::{
-    auth::Rights,
-    json,
-    limits::reached::Limit,
-    socketio::{Ack, reserved},
-};
-
-/// Largest number of members that the ack of a `join` names.
-const MEMBERS_IN_ACK: usize = 100;
+use crate::{auth::Rights, json, socketio::Ack};
 
 /// Carries out the events of one socket.
 pub struct Worker {
@@ -60,19 +54,26 @@ impl Worker {
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
         let meant = |room| chat.room_meant(&ns, room);
         let payload = EventPayload::new(&name, payload, &meant);
-        let act = match name.as_str() {
-            _ if !self.has_chat() && name != "moim:token" => Err(Refused::no_handler(&name)),
-            _ if !self.knows(&name) => Err(Refused::unknown_event(&name)),
-            _ if payload.is_too_deep() => Err(payload.wrong(json::TOO_DEEP)),
-            _ if is_binary => Err(payload.wrong("binary data is not taken, but any JSON is")),
-            _ if !self.may_send(&payload) => Err(FORBIDDEN),
-            "rooms" | "users" | "history" => return self.show(&payload, ack).await,
-            "join" => self.join(&payload).map(Act::Propose),
-            "leave" => self.leave(&payload).map(Act::Propose),
-            "message" => self.message(&payload).map(Act::Propose),
-            "moim:token" => self.renew(&payload).await.map(Act::Done),
-            "typing" => self.typing(&payload).await.map(|()| Act::Done(json!({}))),
-            _ => self.relay(&payload).await.map(|()| Act::Done(json!({}))),
+        let kind = match self.check(&payload, is_binary).await {
+            Ok(kind) => kind,
+            Err(refused) => return self.answer(&name, ack, Err(refused)).await,
+        };
+        let act = match kind {
+            Kind::Rooms | Kind::Users | Kind::History | Kind::DirectHistory | Kind::Blocks => {
+                return self.show(kind, &payload, ack).await;
+            }
+            Kind::Join => self.join(&payload).map(Act::Propose),
+            Kind::Leave => self.leave(&payload).map(Act::Propose),
+            Kind::Message => self.message(&payload).map(Act::Propose),
+            Kind::Direct => self.direct(&payload).map(Act::Propose),
+            Kind::Edit => self.edit(&payload).map(Act::Propose),
+            Kind::Delete => self.delete(&payload).map(Act::Propose),
+            Kind::React => self.react(&payload).map(Act::Propose),
+            Kind::Block => self.block(&payload).map(Act::Propose),
+            Kind::Read => self.mark(&payload).await.map(Act::Done),
+            Kind::Token => self.renew(&payload).await.map(Act::Done),
+            Kind::Typing => self.typing(&payload).await.map(|()| Act::Done(json!({}))),
+            Kind::Relay => self.relay(&payload).await.map(|()| Act::Done(json!({}))),
         };
         match act {
             Ok(Act::Propose(command)) => self.propose(command, name, ack).await,
@@ -81,12 +82,39 @@ impl Worker {
         }
     }
 
-    /// True if the event is allowed: by the session's rights, or because an operator made its user a member of the
-    /// room. An event that names no valid room passes: it needs no right, or is refused later because of its room.
-    fn may_send(&self, payload: &EventPayload) -> bool {
-        let is_granted = |room: &Room| self.chat.seats.granted(&self.seat.holder).contains(room);
-        let may = |room: Room| self.rights.may_send(payload.event(), room.as_str()) || is_granted(&room);
-        payload.room().map_or(true, may)
+    /// Returns the kind of a request that the server takes from this client.
+    async fn check(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<Kind, Refused> {
+        if !self.has_chat() && payload.event() != "moim:token" {
+            return Err(Refused::no_handler(payload.event()));
+        }
+        match Kind::of(payload, &self.chat.settings)? {
+            _ if payload.is_too_deep() => Err(payload.wrong(json::TOO_DEEP)),
+            _ if is_binary => Err(payload.wrong("binary data is not taken, but any JSON is")),
+            kind if kind.ability().is_some() && !self.is_at(level::SIXTH) => Err(OLDER_NODES),
+            kind if self.may_send(kind, payload).await => Ok(kind),
+            _ => Err(FORBIDDEN),
+        }
+    }
+
+    /// True if the event is allowed: by the session's rights, or because its user needs no right for the room. An event that
+    /// names no valid room passes: it needs no right, or is refused later because of its room.
+    async fn may_send(&self, kind: Kind, payload: &EventPayload<'_>) -> bool {
+        let Ok(room) = payload.room() else { return true };
+        let has_right = match kind {
+            Kind::Relay => self.rights.may_write(room.as_str()),
+            _ => self.rights.may_send(payload.event(), room.as_str()),
+        };
+        let is_granted = || self.chat.seats.is_granted(&self.seat.holder, &room);
+        if has_right || is_granted() {
+            return true;
+        }
+        // An earlier command of this client may be the `join` that restores its grant.
+        drop(self.seat.quiet().await);
+        // A session that only enters a room gets no grant, unless the room is a conversation.
+        let only_enters = payload.is_for_session() == Ok(true) && !Conversation::may_be(&room);
+        let may_rejoin =
+            |state: &State| state.session(&self.seat.holder.sid).is_some_and(|it| state.may_rejoin(&it, &room));
+        is_granted() || (kind == Kind::Leave || kind == Kind::Join && !only_enters) && self.chat.store.read(may_rejoin)
     }
 
     /// False if the team's program has switched the chat off in this namespace.
@@ -94,73 +122,22 @@ impl Worker {
         self.own.as_ref().is_none_or(|own| !own.of.without_chat)
     }
 
-    fn knows(&self, event: &str) -> bool {
-        reserved::is_asked(event) || self.chat.settings.relay.iter().any(|relayed| relayed == event)
-    }
-
-    fn join(&self, payload: &EventPayload) -> Result<Command, Refused> {
-        let (by, room) = (self.seat.holder.clone(), payload.room()?);
-        Ok(match self.is_for_session(payload)? {
-            true => Command::Enter { by, room },
-            false => Command::Join { by, room },
-        })
-    }
-
-    fn leave(&self, payload: &EventPayload) -> Result<Command, Refused> {
-        let (by, room) = (self.seat.holder.clone(), payload.room()?);
-        Ok(match self.is_for_session(payload)? {
-            true => Command::Exit { by, room },
-            false => Command::Leave { by, room },
-        })
-    }
-
-    /// True if the request is for this session alone. Refused while the cluster has nodes of an older version, which
-    /// cannot take one session out of a room in which its user stays.
-    fn is_for_session(&self, payload: &EventPayload) -> Result<bool, Refused> {
-        match payload.is_for_session()? {
-            true if !self.is_at(level::THIRD) => Err(SESSION_ONLY),
-            only => Ok(only),
-        }
-    }
-
-    fn message(&self, payload: &EventPayload) -> Result<Command, Refused> {
-        let SentMessage { room, text, fields, mid } = payload.message(self.chat.settings.text_bytes_max)?;
-        let (by, bytes) = (self.seat.holder.clone(), text.len() + fields.len());
-        let grows = || self.chat.store.read(|state| state.grows(&self.seat.ns, &room, bytes));
-        if !self.chat.growth.take(&self.seat.user, bytes, Instant::now(), grows) {
-            if let Some(refused) = self.chat.metrics.reached.count(Limit::HistoryPerUser) {
-                let user = self.seat.user.as_str();
-                tracing::warn!(
-                    user,
-                    refused,
-                    "a user fills more history than limits.history-per-user allows; messages are refused"
-                );
-            }
-            return Err(HISTORY_FULL);
-        }
-        // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
-        Ok(match fields.is_empty() || !self.is_at(level::THIRD) {
-            true => Command::Publish { by, room, text, mid },
-            false => Command::PublishObject { by, room, text, fields, mid },
-        })
-    }
-
     /// True if all nodes of the cluster understand this level.
-    fn is_at(&self, level: Level) -> bool {
-        self.chat.store.read(|state| state.level()).is_some_and(|now| now >= level)
+    pub(super) fn is_at(&self, level: Level) -> bool {
+        self.chat.store.proposes_level() >= level
     }
 
     /// Proposes a command to the log. Its answer follows when the command is played.
     async fn propose(&self, command: Command, event: String, ack: Ack) {
         let turn = self.seat.begin_command().await;
         let (answers, ns, chat) = (self.answers.clone(), self.seat.ns.clone(), self.chat.clone());
-        let (room, sid, came) = (room_of(&command), self.seat.holder.sid.clone(), Instant::now());
+        let (subject, sid, came) = (Subject::of(&command), self.seat.holder.sid.clone(), Instant::now());
         let ticket = Ticket::new(move |outcome| {
             let answer = match outcome {
                 Ok(applied) => {
                     chat.metrics.applied(applied);
                     trace::acknowledged(applied, sid.as_str(), came);
-                    answer(&chat.store, &ns, room.as_ref(), applied)
+                    subject.answer(&chat.store, &ns, &applied.reply)
                 }
                 Err(_) => Err(UNAVAILABLE),
             };
@@ -176,33 +153,35 @@ impl Worker {
         }
     }
 
-    /// Answers from this node's state, after everything that the client sent before has been played. The answer may be
-    /// large, so the state is read only when the client has taken most of what was written to it.
-    async fn show(&self, payload: &EventPayload<'_>, ack: Ack) {
-        // These waits come before the state is read. Otherwise events that happen during the waits would be missing
-        // from the answer, but reach the client before it.
-        self.seat.settled().await;
-        self.seat.eased().await;
-        let quiet = self.seat.quiet().await;
-        match self.view(payload) {
-            Ok(view) => _ = self.seat.page(ack, &view),
-            Err(refused) => {
-                drop(quiet);
-                self.answer(payload.event(), ack, Err(refused)).await;
-            }
+    /// Takes a read mark. An id beyond the room's newest message stands for that message, and not for those that follow.
+    async fn mark(&self, payload: &EventPayload<'_>) -> Result<Value, Refused> {
+        let (room, id) = payload.message_in_room()?;
+        let (room, ns, user) = (self.receiving(room).await?, self.seat.ns.clone(), self.seat.user.clone());
+        let answer = json!({ "room": room });
+        if let Some(newest) = self.chat.store.read(|state| state.newest_message(&ns, &room)) {
+            self.chat.marks.add(Mark { ns, user, room, message: id.min(newest) });
         }
+        Ok(answer)
     }
 
     async fn typing(&self, payload: &EventPayload<'_>) -> Result<(), Refused> {
-        let room = self.receiving(payload.room()?).await?;
+        let room = self.writing(payload.room()?).await?;
         self.chat.typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }
 
     /// Relays an event to its room as the client sent it, but with the user's name as the server knows it.
     async fn relay(&self, payload: &EventPayload<'_>) -> Result<(), Refused> {
-        let room = self.receiving(payload.room()?).await?;
+        let room = self.writing(payload.room()?).await?;
         let body = event::relayed(&room, &self.seat.user, &payload.others());
         self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event(), &body)
+    }
+
+    /// Returns the room if this client receives in it, and no block stops it from writing there.
+    async fn writing(&self, room: Room) -> Result<Room, Refused> {
+        let room = self.receiving(room).await?;
+        let is_stopped =
+            Conversation::may_be(&room) && self.chat.store.read(|state| state.is_stopped(&self.seat.ns, &room));
+        if is_stopped { Err(BLOCKED) } else { Ok(room) }
     }
 
     /// Returns the room if this client receives in it. If it does not, the client's earlier commands are awaited first,
@@ -215,39 +194,6 @@ impl Worker {
     }
 
     pub fn receives_in(&self, room: &Room) -> bool {
-        self.chat.seats.rooms(&self.seat.holder).contains(room)
-    }
-}
-
-/// Translates the reply to a command into the answer for the client.
-fn answer(store: &Store, ns: &Namespace, room: Option<&Room>, applied: &Applied) -> Result<Box<RawValue>, Refused> {
-    let name = room.map_or("", Room::as_str);
-    match &applied.reply {
-        Reply::Done => Ok(event::ok(&json!({ "room": name }))),
-        // Only a `leave` names a room and is refused for this reason. The client is where it wants to be: it may have sent
-        // the event again, because it got no answer to the first one.
-        Reply::Refused(Refusal::NotMember) if room.is_some() => Ok(event::ok(&json!({ "room": name }))),
-        Reply::Joined { count } => {
-            // The members are read from the current state, which may be newer than this join. Later changes to the room
-            // are played after this answer. So the client may be told that a user joined whom it knows already, or that
-            // a user left whom it does not know.
-            let now = |room| store.read(|state| state.members(ns, room, None, MEMBERS_IN_ACK));
-            let users = room.map_or_else(Vec::new, now);
-            let users: Vec<&str> = users.iter().map(User::as_str).collect();
-            Ok(event::ok(&json!({ "room": name, "count": count, "users": users })))
-        }
-        Reply::Published { position, at } => Ok(event::ok(&json!({ "id": position.to_string(), "at": at }))),
-        Reply::Seated { .. } | Reply::Unfinished => Err(SESSION_MOVED),
-        Reply::Refused(refusal) => Err((*refusal).into()),
-    }
-}
-
-fn room_of(command: &Command) -> Option<Room> {
-    match command {
-        Command::Join { room, .. }
-        | Command::Leave { room, .. }
-        | Command::Enter { room, .. }
-        | Command::Exit { room, .. } => Some(room.clone()),
-        _ => None,
+        self.chat.seats.receives_in(&self.seat.holder, room)
     }
 }

@@ -93,7 +93,7 @@ pub struct Seat {
     pub user: User,
     /// Position at which the session was attached. Entries up to it are replayed, later ones are played.
     pub seam: Position,
-    /// The rooms at the seam, for `ready`.
+    /// The rooms at the seam, in name order.
     pub rooms: Vec<Room>,
     pub made: Instant,
     /// Time that the session was without a transport before this seat, if the log knows it.

@@ -6,6 +6,7 @@
 //! - Only the [player](crate::chat::player) adds, moves and removes seats. All other code only reads.
 
 mod broadcast;
+mod changes;
 mod play;
 mod tables;
 
@@ -22,15 +23,18 @@ use moim_raft::{
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 
-use self::tables::{Expectation, SeatTables};
+use self::tables::{Expectation, SeatRooms, SeatTables};
 use super::{
     event::Encoder,
-    seat::{Fill, Gone, Seat},
+    seat::{Fill, Gone, Played, Seat},
 };
 use crate::{auth::Rights, client::Transport, observe::metrics::Metrics, socketio::Encoded};
 
 /// Time that a seat waits for its socket.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Smallest number of this node's seats in a room with which they get everything but messages in batches. These events are the
+/// largest cost of a large room if they are written one at a time.
+const CROWD: usize = 32;
 
 /// The seats of this node, and the rooms of each.
 pub struct Seats {
@@ -62,6 +66,12 @@ impl Touched {
                 Ok(Fill::Unchanged) | Err(Gone) => {}
             }
         }
+    }
+
+    /// Writes an event that is no message. The seats of a crowd hold it for a moment.
+    fn write_minor(&mut self, seats: Vec<Arc<Seat>>, event: &Played) {
+        let write = if seats.len() >= CROWD { Seat::event_soon } else { Seat::event };
+        self.write(seats, |seat| write(seat, event));
     }
 
     /// Writes the events that the seats hold.
@@ -104,11 +114,26 @@ impl Seats {
         self.len() == 0
     }
 
-    /// Rooms of a seat at the played position.
+    /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
+    fn read<T>(&self, holder: &Holder, read: impl FnOnce(&SeatRooms) -> T) -> Option<T> {
+        self.tables.lock().seats.get(&holder.sid).filter(|place| place.seat.holder == *holder).map(read)
+    }
+
+    /// Rooms in which a seat receives.
     pub fn rooms(&self, holder: &Holder) -> HashSet<Room> {
-        let tables = self.tables.lock();
-        let place = tables.seats.get(&holder.sid).filter(|place| place.seat.holder == *holder);
-        place.map(|place| place.rooms().cloned().collect()).unwrap_or_default()
+        self.read(holder, |place| place.rooms().cloned().collect()).unwrap_or_default()
+    }
+
+    pub fn receives_in(&self, holder: &Holder, room: &Room) -> bool {
+        self.read(holder, |place| place.receives_in(room)).unwrap_or(false)
+    }
+
+    /// The same as [`Seats::rooms`], with the rooms of its user that the seat has left for itself.
+    pub fn readable(&self, holder: &Holder) -> Vec<Room> {
+        let readable = |place: &SeatRooms| {
+            place.member_of.union(&place.entered).filter(|room| place.may_read(room)).cloned().collect()
+        };
+        self.read(holder, readable).unwrap_or_default()
     }
 
     /// Sets the rights of a session that is about to be attached to this node. Keep the returned value until it is.
@@ -123,16 +148,12 @@ impl Seats {
 
     /// Rights of a seat's session.
     pub fn rights(&self, holder: &Holder) -> Option<Arc<Rights>> {
-        let tables = self.tables.lock();
-        let place = tables.seats.get(&holder.sid).filter(|place| place.seat.holder == *holder)?;
-        Some(place.rights.clone())
+        self.read(holder, |place| place.rights.clone())
     }
 
-    /// Rooms that a seat's session needs no right for.
-    pub fn granted(&self, holder: &Holder) -> HashSet<Room> {
-        let tables = self.tables.lock();
-        let place = tables.seats.get(&holder.sid).filter(|place| place.seat.holder == *holder);
-        place.map(|place| place.granted.clone()).unwrap_or_default()
+    /// True if a seat's session needs no right for the room.
+    pub fn is_granted(&self, holder: &Holder, room: &Room) -> bool {
+        self.read(holder, |place| place.granted.contains(room)).unwrap_or(false)
     }
 
     /// Changes the rights of a seat's session, and with them the rooms that it receives in.

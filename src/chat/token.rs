@@ -53,6 +53,7 @@ impl Worker {
         self.chat.seats.limit(&self.seat.holder, identity.rights.clone());
         self.rights = identity.rights;
         self.seat.is_proved(identity.expires, identity.key);
+        self.chat.describe(&self.seat, identity.info.as_deref(), false).await;
         Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
     }
 

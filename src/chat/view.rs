@@ -1,71 +1,48 @@
 //! Requests that read this node's state: the client's rooms, their users and their history.
 
-use std::collections::BTreeSet;
+mod history;
+mod rooms;
+mod users;
 
-use moim_raft::{
-    command::{Namespace, NodeId, Room, User},
-    state::{State, read::EntryKind},
-};
-use serde_json::{json, value::RawValue};
+use moim_raft::command::Room;
+use serde_json::value::RawValue;
 
 use super::{
-    event::{self, HistoryPage, PresentUser},
+    kind::Kind,
     payload::EventPayload,
     refused::{NOT_MEMBER, Refused},
     request::Worker,
 };
+use crate::socketio::Ack;
 
 impl Worker {
-    /// The answer to `rooms`, `users` or `history`.
-    pub(super) fn view(&self, payload: &EventPayload) -> Result<Box<RawValue>, Refused> {
-        match payload.event() {
-            "rooms" => Ok(self.rooms()),
-            "users" => self.users(payload),
-            _ => self.history(payload),
+    /// Answers from this node's state, after everything that the client sent before has been played. The answer may be
+    /// large, so the state is read only when the client has taken most of what was written to it.
+    pub(super) async fn show(&self, kind: Kind, payload: &EventPayload<'_>, ack: Ack) {
+        // These waits come before the state is read. Otherwise events that happen during the waits would be missing
+        // from the answer, but reach the client before it.
+        self.seat.settled().await;
+        self.seat.eased().await;
+        let quiet = self.seat.quiet().await;
+        // Boxed, because otherwise every task would reserve memory for this future.
+        match Box::pin(self.view(kind, payload)).await {
+            Ok(view) => _ = self.seat.page(ack, &view),
+            Err(refused) => {
+                drop(quiet);
+                self.answer(payload.event(), ack, Err(refused)).await;
+            }
         }
     }
 
-    fn rooms(&self) -> Box<RawValue> {
-        let mut rooms: Vec<Room> = self.chat.seats.rooms(&self.seat.holder).into_iter().collect();
-        rooms.sort_unstable();
-        event::ok(&json!({ "rooms": rooms.iter().map(Room::as_str).collect::<Vec<_>>() }))
-    }
-
-    fn users(&self, payload: &EventPayload) -> Result<Box<RawValue>, Refused> {
-        let (room, after, limit) = (self.room(payload)?, payload.user("after")?, payload.limit()?);
-        let (ns, wants_nodes) = (&self.seat.ns, payload.asks_for("nodes"));
-        let (users, more) = self.chat.store.read(|state| {
-            let mut names = state.members(ns, &room, after.as_ref(), limit + 1);
-            let more = names.len() > limit;
-            names.truncate(limit);
-            let present = |user: User| PresentUser {
-                online: state.is_online(ns, &user),
-                nodes: wants_nodes.then(|| nodes_of(state, ns, &user)),
-                user: user.as_str().to_owned(),
-            };
-            (names.into_iter().map(present).collect::<Vec<_>>(), more)
-        });
-        let next = users.last().filter(|_| more).map(|last| last.user.clone());
-        let mut fields = json!({ "users": users });
-        if let Some(next) = next {
-            fields["next"] = json!(next);
+    async fn view(&self, kind: Kind, payload: &EventPayload<'_>) -> Result<Box<RawValue>, Refused> {
+        match kind {
+            Kind::Rooms if payload.asks_for("details") => self.room_details(payload).await,
+            Kind::Rooms => Ok(self.rooms()),
+            Kind::Users => self.users(payload),
+            Kind::Blocks => Ok(self.blocks()),
+            Kind::DirectHistory => self.direct_history(payload).await,
+            _ => self.history(payload).await,
         }
-        Ok(event::ok(&fields))
-    }
-
-    fn history(&self, payload: &EventPayload) -> Result<Box<RawValue>, Refused> {
-        let (room, limit) = (self.room(payload)?, payload.limit()?);
-        let (before, after) = (payload.id("before")?, payload.id("after")?);
-        let ns = &self.seat.ns;
-        let (entries, more, trimmed) = self.chat.store.read(|state| {
-            let (entries, more) = state.history(ns, &room, after, before, limit, EntryKind::Message);
-            let floor = state.room(ns, &room).map(|record| record.floor);
-            // Clients may have ids of messages that are missing from a restored backup.
-            let trimmed = |after| floor.is_some_and(|floor| floor > after) || state.is_left_out(after);
-            (entries, more, after.is_some_and(trimmed))
-        });
-        let messages = entries.iter().map(|entry| event::message(&room, entry)).collect();
-        Ok(event::ok(&HistoryPage { messages, more, trimmed }))
     }
 
     /// Returns the room if this client receives in it.
@@ -73,11 +50,4 @@ impl Worker {
         let room = payload.room()?;
         if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER) }
     }
-}
-
-/// Names of the nodes that a user is connected to.
-fn nodes_of(state: &State, ns: &Namespace, user: &User) -> Vec<String> {
-    let sessions = state.sessions_of(ns, user);
-    let ids: BTreeSet<NodeId> = sessions.iter().filter(|each| state.is_attached(each)).map(|each| each.node).collect();
-    ids.into_iter().filter_map(|id| state.node(id)).map(|node| node.info.name).collect()
 }

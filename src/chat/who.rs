@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::connect::Final;
 use crate::{
-    auth::{Authenticator, Identity, KeyPrint, Rights, TokenRefusal, Tokens, hook::HookQuestion},
+    auth::{self, Authenticator, Identity, KeyPrint, Rights, TokenRefusal, Tokens, hook::HookQuestion},
     client::session::ask,
     json::{self, Object},
     limits::seldom::Seldom,
@@ -41,6 +41,8 @@ pub struct IdentifiedClient {
     pub expires: Option<Duration>,
     /// The key that has signed its token, if it stands in a file.
     pub key: Option<KeyPrint>,
+    /// JSON that other users may see.
+    pub info: Option<String>,
     /// Note of the team's backend that has to be stored with the session.
     pub note: Option<Vec<u8>>,
     /// The secret of the earlier session.
@@ -88,7 +90,8 @@ impl<'a> ConnectRequest<'a> {
                 "a client is a guest because its auth has `{name}` and no `user`. Others are not logged for an hour"
             );
         }
-        Ok(user.map(|user| by.without_token(user)))
+        let info = self.auth.as_ref().and_then(|auth| auth::info(auth, by.info.as_deref()));
+        Ok(user.map(|user| Identity { info, ..by.without_token(user) }))
     }
 
     /// Identity of the user that the client's token names at this time. The token is in its `auth`, or else in a header.
@@ -137,7 +140,7 @@ impl<'a> ConnectRequest<'a> {
     /// If the client has no right to be in this namespace.
     pub fn client(self, by: &Authenticator, identity: Option<Identity>) -> Result<IdentifiedClient, Final> {
         let guest = identity.is_none();
-        let Identity { user, expires, rights, key } = match identity {
+        let Identity { user, expires, rights, key, info } = match identity {
             Some(identity) => identity,
             None => by.without_token(named(&format!("guest-{}", random_text::<GUEST_CHARS>()))?),
         };
@@ -155,6 +158,7 @@ impl<'a> ConnectRequest<'a> {
             rights,
             expires,
             key,
+            info,
             note: None,
             pid,
             offset,
@@ -204,7 +208,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        auth::{self, Mode},
+        auth::Mode,
         config::{Auth, Config, Jwt},
     };
 

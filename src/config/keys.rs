@@ -98,7 +98,7 @@ macro_rules! keys {
             default: $default,
             kind: $shown,
             help: $help,
-            many: matches!(stringify!($kind).as_bytes(), b"list" | b"host_ports" | b"networks" | b"paths_or_none"),
+            many: matches!(stringify!($kind).as_bytes(), b"list" | b"abilities" | b"host_ports" | b"networks" | b"paths_or_none"),
             set: |config, text| {
                 config.$($field).+ = value::$kind::parse(text)?;
                 Ok(())
@@ -127,6 +127,8 @@ keys! {
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME": "Header to which these balancers add a client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false": "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
     "relay" = "", relay as list "EVENT,…": "Events that are passed on to a room unchanged and are not stored";
+    "can" = "react,read", can as abilities "WORD,…": "Further things that clients may do: some of edit, delete, react, read and direct, or none";
+    "user-info" = "", user_info as claim_or_none "NAME": "Claim of a token, or field of your backend's answer, that other members may see; they then also see when the user was last online";
     "tls.cert" = "", tls.cert as path_or_none "FILE": "Certificate of the client port in PEM, with those that signed it; read again when it changes";
     "tls.key" = "", tls.key as path_or_none "FILE": "Its private key";
     "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE": "Certificate of the admin port";
@@ -173,7 +175,7 @@ keys! {
     "ping.timeout" = "20s", ping.timeout as duration "TIME": "Longest time that a client may take to answer a ping";
     "limits.text" = "64KiB", limits.text as bytes "SIZE": "Size of one message: its text and other fields, as JSON";
     "limits.packet" = "", limits.packet as bytes_or_none "SIZE": "Size of one packet of a client, like maxHttpBufferSize; if not set, 1MB or as much as limits.text needs";
-    "limits.rooms-per-user" = "128", limits.rooms_per_user as count "N": "Rooms that one user is a member of";
+    "limits.rooms-per-user" = "1000", limits.rooms_per_user as count "N": "Rooms that one user is a member of; direct conversations do not count";
     "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N": "Sessions of one user that wait for a client to come back; if there are more, the oldest ends";
     "limits.connections-per-user" = "1000", limits.connections_per_user as count "N": "Connections of one user to one namespace; further ones are refused";
     "limits.connections" = "20000", limits.connections as count "N": "Connections to one node; further clients are turned away";
@@ -209,6 +211,8 @@ pub(super) fn defaults() -> Config {
         auth: None,
         namespaces: Vec::new(),
         relay: Vec::new(),
+        can: Vec::new(),
+        user_info: None,
         jwt: Jwt {
             keys: Vec::new(),
             plain_http: false,

@@ -5,6 +5,7 @@
 //! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
+mod ability;
 mod check;
 pub mod keys;
 pub(crate) mod service;
@@ -21,6 +22,7 @@ use crate::{
     tls::{Tls, peer::PeerTls},
 };
 
+pub use ability::Ability;
 pub use source::{Origin, Origins, Problem, Settings};
 
 /// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.
@@ -58,6 +60,11 @@ pub struct Config {
     pub namespaces: Vec<String>,
     /// Names of events that are passed on to a room unchanged and are not stored.
     pub relay: Vec<String>,
+    /// Parts of the chat that clients may use besides rooms and messages.
+    pub can: Vec<Ability>,
+    /// Name of the claim, or of the field in the backend's answer, that other members of a room may see. `None`: nothing is
+    /// published about a user, not even when it was last seen.
+    pub user_info: Option<String>,
     pub jwt: Jwt,
     pub hook: Hook,
     pub rights: Rights,

@@ -250,9 +250,9 @@ fn line_column(text: &str, offset: usize) -> String {
     format!("{line}:{column}")
 }
 
-/// Settings that limit who may connect.
-const GUARDS: [&str; 6] =
-    ["jwt.issuer", "origins", "peer-tls.ca", "peer-tls.names", "rights.namespaces", "rights.rooms"];
+/// Settings that limit who may connect, and what clients may do.
+const GUARDS: [&str; 7] =
+    ["can", "jwt.issuer", "origins", "peer-tls.ca", "peer-tls.names", "rights.namespaces", "rights.rooms"];
 
 /// Variables that are not settings. The first names the configuration file, scripts and container files use the next three, and
 /// commands that ask a node read the others.

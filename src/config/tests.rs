@@ -12,6 +12,7 @@ fn other(key: &Key) -> &'static str {
         "expect" => "1",
         "cluster-secret-file" => "old,new",
         "auth" => "open",
+        "can" => "edit,direct",
         "namespaces" => "/a,/t/{tenant}/chat",
         "origins" => "https://chat.example,http://localhost:5173",
         "trusted-proxies" => "10.0.0.0/8,192.0.2.1,2001:db8::/32",

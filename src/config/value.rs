@@ -230,6 +230,36 @@ pub mod claim {
     }
 }
 
+/// Name of a claim, or nothing.
+pub mod claim_or_none {
+    pub fn parse(text: &str) -> Result<Option<String>, String> {
+        Ok(super::claim::parse(text).ok())
+    }
+
+    pub fn show(value: &Option<String>) -> String {
+        value.clone().unwrap_or_default()
+    }
+}
+
+/// Abilities of clients: `edit,delete`, or `none`.
+pub mod abilities {
+    use crate::config::Ability;
+
+    pub fn parse(text: &str) -> Result<Vec<Ability>, String> {
+        match text.trim() {
+            "none" => Ok(Vec::new()),
+            text => super::list::parse(text)?.iter().map(|word| word.parse()).collect(),
+        }
+    }
+
+    pub fn show(value: &[Ability]) -> String {
+        match value {
+            [] => "none".to_owned(),
+            some => some.iter().map(|ability| ability.as_str()).collect::<Vec<_>>().join(","),
+        }
+    }
+}
+
 /// Filter for log lines in tracing's syntax: `info`, or `warn,moim=debug`.
 pub mod log_filter {
     /// Levels of other programs. tracing would take such a word for the name of a module, and log nothing else.

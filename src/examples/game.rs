@@ -1,7 +1,9 @@
 //! A quiz on three nodes: the first player who answers a sum gets a point.
 //!
 //! The state of the game is the newest message in its room. So it is the same on all nodes, survives the death of any of
-//! them, and needs no database. Start a node with `MOIM_AUTH=open cargo run --example game`, then connect a stock client.
+//! them, and needs no database. A room keeps that message as long as it has a member.
+//!
+//! Start a node with `MOIM_AUTH=open cargo run --example game`, then connect a stock client.
 //! Its option `retries` sends an answer again that a dying node has lost:
 //!
 //! ```js

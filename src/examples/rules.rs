@@ -1,7 +1,7 @@
 //! A chat with own rules: only editors write in the room `news`, and nobody writes rude words.
 //!
-//! Everything else is moim's ordinary chat. Start it with `MOIM_AUTH=open cargo run --example rules`, then connect a stock
-//! client:
+//! The rules hold for messages, direct messages and edits, and rude words are no reactions either. Everything else is moim's ordinary
+//! chat. Start it with `MOIM_AUTH=open cargo run --example rules`, then connect a stock client:
 //!
 //! ```js
 //! const bob = io("http://127.0.0.1:3000", { auth: { user: "bob" } });
@@ -10,7 +10,7 @@
 //! // { ok: false, error: { code: "refused", message: "only editors write here", … } }
 //! ```
 
-use moim::{Config, Event, Handlers, Server, SocketRef};
+use moim::{Ability, Config, Event, Handlers, Server, SocketRef};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -20,30 +20,43 @@ const RUDE: [&str; 2] = ["darn", "heck"];
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
     let handlers = Handlers::default().middleware("/", judge);
-    let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
+    let config = Config { can: Ability::ALL.to_vec(), ..Config::from_env()? };
+    let server = Server::builder(config).handlers(handlers).build()?;
     println!("The chat is at http://{}", server.addresses().client);
     server.run().await
 }
 
-/// Payload of a client's event `message`.
+/// Payload of a client's events `message` and `edit`.
 #[derive(Deserialize)]
 struct Message {
-    room: String,
+    /// A direct message has none.
+    room: Option<String>,
     /// Any JSON.
     text: Value,
 }
 
+/// Payload of a client's event `react`.
+#[derive(Deserialize)]
+struct Reaction {
+    emoji: String,
+}
+
 /// Checks each event before the chat gets it. An error refuses the event, and the client is told the reason.
 async fn judge(socket: SocketRef, event: Event) -> Result<(), &'static str> {
-    if event.name != "message" {
-        return Ok(());
-    }
-    // A message that cannot be read is refused. The chat may read it in another way, so it could get around the rules.
-    let Ok(Message { room, text }) = event.data() else { return Err("a message has a room and a text") };
-    if room == "news" && !EDITORS.contains(&socket.user()) {
-        return Err("only editors write here");
-    }
-    let text = text.to_string().to_lowercase();
+    // A payload that cannot be read is refused. The chat may read it in another way, so it could get around the rules.
+    let text = match event.name.as_str() {
+        "message" | "edit" => {
+            let Ok(Message { room, text }) = event.data() else { return Err("a message has a room and a text") };
+            // The chat ignores blanks at the ends of a name.
+            if room.is_some_and(|room| room.trim() == "news") && !EDITORS.contains(&socket.user()) {
+                return Err("only editors write here");
+            }
+            text.to_string()
+        }
+        "react" => event.data::<Reaction>().map_err(|_| "a reaction has an emoji")?.emoji,
+        _ => return Ok(()),
+    };
+    let text = text.to_lowercase();
     let mut words = text.split(|c: char| !c.is_alphanumeric());
     if words.any(|word| RUDE.contains(&word)) {
         return Err("say it in a friendly way");

@@ -70,6 +70,8 @@ impl From<NotDone> for CallError {
             NotDone::Refused(Refusal::TooManyRooms) => Self::refused("too_many_rooms", why),
             NotDone::Refused(Refusal::MidReused) => Self::refused("mid_reused", why),
             NotDone::Refused(Refusal::NotFound) => Self::refused("not_found", why),
+            NotDone::Refused(Refusal::Forbidden) => Self::refused("forbidden", why),
+            NotDone::Refused(Refusal::Blocked) => Self::refused("blocked", why),
             NotDone::Refused(_) | NotDone::NotKnown(_) | NotDone::Unavailable(_) => Self::passing(why),
         }
     }

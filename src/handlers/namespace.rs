@@ -249,11 +249,12 @@ impl Namespace {
         let Some(room) = room else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
         let read = |state: &State, ns: &command::Namespace| {
-            state.history(ns, &room, None, before, limit.clamp(1, READ), EntryKind::Message).0
+            let (entries, _) = state.history(ns, &room, None, before, limit.clamp(1, READ), EntryKind::Message);
+            entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
-        let entries = self.read(read).unwrap_or_default();
-        let message = |entry| serde_json::from_str(event::message(&room, entry).get()).ok();
-        entries.iter().filter_map(message).collect()
+        let messages = self.read(read).unwrap_or_default();
+        let messages = messages.iter().map(|(reactions, entry)| event::message_with(&room, entry, reactions));
+        messages.filter_map(|message| serde_json::from_str(message.get()).ok()).collect()
     }
 
     fn read<T>(&self, read: impl FnOnce(&State, &command::Namespace) -> T) -> Option<T> {

@@ -90,7 +90,7 @@ impl SocketRef {
         let (Some(own), Some(name)) = (&self.own, command::Room::new(room)) else { return false };
         let (seats, holder) = (&own.chat.seats, &own.seat.holder);
         let name = own.chat.room_meant(&own.seat.ns, name);
-        seats.rights(holder).is_some_and(|rights| right(&rights, room)) || seats.granted(holder).contains(&name)
+        seats.rights(holder).is_some_and(|rights| right(&rights, room)) || seats.is_granted(holder, &name)
     }
 
     /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.

@@ -179,6 +179,7 @@ impl Drainer {
         self.noticed().await;
         self.health.close_door();
         self.close_all(until).await;
+        self.chat.marks.flush(self.store()).await;
         self.chat.losses.settled().await;
     }
 

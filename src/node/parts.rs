@@ -59,6 +59,7 @@ impl Node {
             queue_bytes_max: config.limits.queue_bytes,
             replay: ReplayLimit { entries: config.replay.limit, bytes: config.replay.bytes },
             relay: config.relay.clone(),
+            can: config.can.clone(),
             connections_per_user: config.limits.connections_per_user,
             handshakes: config.limits.handshakes,
         };
@@ -71,6 +72,7 @@ impl Node {
             growth,
             transports: Transports::new(allowed),
             losses: Losses::default(),
+            marks: Default::default(),
             encoder,
             hub,
             team: handlers.team().clone(),

@@ -13,7 +13,7 @@ mod kept;
 
 use moim_raft::{
     NodeId,
-    command::{Effect, Namespace, Position, Room, RoomEntry, Sid, Stamp, Unseated, User, What as Entry},
+    command::{Effect, MessageChange, Namespace, Position, Room, RoomEntry, Sid, Stamp, Unseated, User, What as Entry},
 };
 
 pub use self::kept::{Cursor, Events, ReadEvents, Scope};
@@ -45,11 +45,17 @@ pub enum Happening {
         sid: Sid,
         why: Unseated,
     },
-    /// A message, a join or a leave.
+    /// A message, a deletion, a join or a leave.
     Entry {
         ns: Namespace,
         room: Room,
         entry: RoomEntry,
+    },
+    /// An edit or a reaction.
+    Changed {
+        ns: Namespace,
+        room: Room,
+        change: Box<MessageChange>,
     },
     Up(NodeId),
     Down(NodeId),
@@ -82,6 +88,9 @@ impl Happening {
             Effect::Entry { ns, room, entry } | Effect::RoomDeleted { ns, room, entry } => {
                 Self::Entry { ns: ns.clone(), room: room.clone(), entry: entry.clone() }
             }
+            Effect::Changed { ns, room, change, .. } => {
+                Self::Changed { ns: ns.clone(), room: room.clone(), change: change.clone() }
+            }
             Effect::Up { node, .. } => Self::Up(*node),
             Effect::Down { node, .. } => Self::Down(*node),
             Effect::Draining { node, draining } => Self::Draining(*node, *draining),
@@ -101,7 +110,11 @@ impl Happening {
                 Entry::Joined => "joined",
                 Entry::Left => "left",
                 Entry::Deleted { .. } => "deleted",
-                Entry::Message { .. } | Entry::Object { .. } => "message",
+                Entry::Message { .. } | Entry::Object { .. } | Entry::Changed { .. } => "message",
+            },
+            Self::Changed { change, .. } => match **change {
+                MessageChange::Edited { .. } => "edited",
+                MessageChange::Reacted { .. } => "reacted",
             },
             Self::Up(_) => "up",
             Self::Down(_) => "down",
@@ -119,13 +132,14 @@ impl Happening {
     fn bytes(&self) -> usize {
         match self {
             Self::Entry { entry, .. } => entry.what.message().map_or(0, |said| said.bytes()),
+            Self::Changed { change, .. } => change.bytes(),
             _ => 0,
         }
     }
 }
 
 /// Names of all types. The last ones are events of nodes.
-pub const NAMES: [&str; 14] = [
+pub const NAMES: [&str; 16] = [
     "opened",
     "resumed",
     "lost",
@@ -135,6 +149,8 @@ pub const NAMES: [&str; 14] = [
     "left",
     "message",
     "deleted",
+    "edited",
+    "reacted",
     "up",
     "down",
     "draining",

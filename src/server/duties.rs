@@ -85,9 +85,10 @@ impl Node {
         };
         let forever = CancellationToken::new();
         let losses = self.chat.losses.run(&self.store, &forever);
+        let marks = self.chat.marks.run(&self.store);
         let timeline = admin::watch_clients(&self);
         let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.watch_keys()) };
-        tokio::join!(play, volatile, losses, self.health.watch(), self.tend(), keys, timeline);
+        tokio::join!(play, volatile, losses, marks, self.health.watch(), self.tend(), keys, timeline);
         Error::fatal("the store has closed its feed")
     }
 

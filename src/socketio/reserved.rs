@@ -19,7 +19,7 @@ const SENT: [&str; 15] = [
     "typing",
     "moim:drain",
 ];
-/// Names of the events by which clients send requests to the chat.
+/// Names of requests to the chat that cannot be relayed. Later requests, such as `edit`, give way to the setting `relay`.
 const ASKED: [&str; 8] = ["join", "leave", "message", "history", "rooms", "users", "typing", "moim:token"];
 
 /// True if only Socket.IO or the chat may send an event of this name to clients.
@@ -27,14 +27,9 @@ pub fn is_sent(name: &str) -> bool {
     SENT.contains(&name)
 }
 
-/// True if an event of this name is a request to the chat.
-pub fn is_asked(name: &str) -> bool {
-    ASKED.contains(&name)
-}
-
 /// True if an event of this name may not be relayed (setting `relay`). Names that begin with `moim:` may be relayed,
 /// except `moim:drain`, which was always reserved. So a cluster that relays such a name still starts after an upgrade
 /// that gives the name a meaning.
 pub fn is_ours(name: &str) -> bool {
-    is_sent(name) || is_asked(name) && !name.starts_with("moim:")
+    is_sent(name) || ASKED.contains(&name) && !name.starts_with("moim:")
 }

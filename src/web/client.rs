@@ -24,7 +24,17 @@ type File = (&'static [u8], bool);
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
 /// first.
 pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new().route("/socket.io/{file}", get(answer))
+    Router::new().route("/socket.io/{file}", get(answer)).route("/socket.io/moim.d.ts", get(types))
+}
+
+/// Serves the TypeScript types of the chat's events. They change with moim's version, and not with the client's.
+async fn types() -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, include_str!("../chat/moim.d.ts")).into_response()
 }
 
 fn file(name: &str) -> Option<File> {

@@ -20,11 +20,11 @@ use crate::{
     error::{Error, Result},
     keys::{self, Table},
     level::Level,
-    state::{MemberEvents, Predecessor, RoomRecord, Session, Shifts, read_value, write_value},
+    state::{MemberEvents, Predecessor, RoomChanges, RoomRecord, Session, Shifts, read_value, write_value},
 };
 
 /// Tables of nodes and sessions. A new table that is not named here is part of each backup.
-const LEFT_OUT: [Table; 20] = [
+const LEFT_OUT: [Table; 22] = [
     Table::Nodes,
     Table::Sessions,
     Table::Pids,
@@ -39,6 +39,8 @@ const LEFT_OUT: [Table; 20] = [
     Table::Entered,
     Table::Dropped,
     Table::Silenced,
+    Table::Returns,
+    Table::ReturnsOf,
     Table::Present,
     Table::Sockets,
     Table::SocketRooms,
@@ -46,6 +48,10 @@ const LEFT_OUT: [Table; 20] = [
     Table::Broadcasts,
     Table::BroadcastsTo,
 ];
+/// Tables whose keys begin with a user, and whose rows end with the session of a guest.
+const OF_USERS: [Table; 5] = [Table::Joined, Table::Granted, Table::Marks, Table::ConversationsOf, Table::Blocks];
+/// Tables with one record for each room.
+const OF_ROOMS: [Table; 3] = [Table::Rooms, Table::MemberEventsOf, Table::ChangesOf];
 /// Rows of the table `meta` that are about nodes and their sessions.
 const OF_NODES: [&str; 3] = ["drain", "expected", "broadcasts"];
 
@@ -185,10 +191,17 @@ impl Durable {
                 empty.rows.add(key, value);
                 maybe_empty.insert(scope(key), empty);
             }
-        } else if is_of(key, Table::MemberEventsOf)
+        } else if is_of(key, Table::Conversations) {
+            // A sweep deletes an empty conversation, together with its pair.
+            maybe_empty.remove(&scope(key));
+        } else if OF_ROOMS.iter().any(|table| is_of(key, *table))
             && let Some(empty) = maybe_empty.get_mut(&scope(key))
         {
-            match read_value::<MemberEvents>(value)?.entries {
+            let entries = match is_of(key, Table::ChangesOf) {
+                true => read_value::<RoomChanges>(value)?.deletions,
+                false => read_value::<MemberEvents>(value)?.entries,
+            };
+            match entries {
                 0 => empty.rows.add(key, value),
                 _ => _ = maybe_empty.remove(&scope(key)),
             }
@@ -217,8 +230,7 @@ impl Durable {
         let leaves = is_of(key, Table::Meta)
             || LEFT_OUT.iter().any(|table| is_of(key, *table))
             || self.is_guests(key)
-            || ((is_of(key, Table::Rooms) || is_of(key, Table::MemberEventsOf))
-                && self.empty.contains_key(&scope(key)));
+            || (OF_ROOMS.iter().any(|table| is_of(key, *table)) && self.empty.contains_key(&scope(key)));
         if leaves {
             return Ok(None);
         }
@@ -236,10 +248,10 @@ impl Durable {
         Ok(Some(write_value(&record).into_vec().into()))
     }
 
-    /// True if a row is about a present membership of a guest.
+    /// True if a row ends with the session of a guest.
     fn is_guests(&self, key: &[u8]) -> bool {
         let whose = match key.split_first() {
-            Some((&table, names)) if table == Table::Joined as u8 || table == Table::Granted as u8 => names.to_vec(),
+            Some(_) if OF_USERS.iter().any(|table| is_of(key, *table)) => scope(key),
             Some((&table, names)) if table == Table::Members as u8 => {
                 let mut texts = names.split_inclusive(|byte| *byte == 0);
                 [texts.next(), texts.nth(1)].into_iter().flatten().collect::<Vec<_>>().concat()
@@ -254,7 +266,7 @@ fn is_of(key: &[u8], table: Table) -> bool {
     key.first() == Some(&(table as u8))
 }
 
-/// The first two names of a key: a room with its namespace.
+/// The first two names of a key: a room or a user, with its namespace.
 fn scope(key: &[u8]) -> Vec<u8> {
     key.get(1..).unwrap_or_default().split_inclusive(|byte| *byte == 0).take(2).collect::<Vec<_>>().concat()
 }

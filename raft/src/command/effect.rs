@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Broadcast, Holder, Incarnation, Namespace, NodeId, Room, RoomEntry, Sid, User};
+use super::{
+    Broadcast, Holder, Incarnation, Mark, MessageChange, Namespace, NodeId, Position, Room, RoomEntry, Sid, Stamp, User,
+};
 
 /// A session that was attached, with its rooms at that position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +20,7 @@ pub struct Attached {
     pub entered: Vec<Room>,
     /// Rooms of its user that this session has left for itself.
     pub silenced: Vec<Room>,
-    /// The rooms that an operator made its user a member of.
+    /// Rooms that need no right: those that an operator made its user a member of, and direct conversations.
     pub granted: Vec<Room>,
     /// Milliseconds between the recorded loss and this resume. `None` for a new session, or if no loss was recorded.
     pub gap_ms: Option<u64>,
@@ -51,7 +53,7 @@ pub enum Effect {
         room: Room,
         entered: bool,
     },
-    /// An operator has made the user a member: its sessions need no right for the room, as long as it is a member.
+    /// The user's sessions need no right for the room, as long as it is a member.
     Granted {
         ns: Namespace,
         user: User,
@@ -99,6 +101,8 @@ pub enum Effect {
         /// Rooms of the user that are small enough to be told.
         rooms: Vec<Room>,
         online: bool,
+        /// Time at which a user with a profile was last seen, if it goes offline.
+        seen: Option<Stamp>,
     },
     /// A session has joined or left these socket rooms. A session that is resumed joins all that it had.
     SocketRooms {
@@ -110,6 +114,18 @@ pub enum Effect {
     Broadcast {
         ns: Namespace,
         broadcast: Box<Broadcast>,
+    },
+    /// A message was changed. Every receiver of the room is told.
+    Changed {
+        ns: Namespace,
+        room: Room,
+        position: Position,
+        change: Box<MessageChange>,
+    },
+    /// A read mark has moved. The sessions of its user are told.
+    Marked {
+        position: Position,
+        mark: Mark,
     },
 }
 

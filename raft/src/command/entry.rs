@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Position, Stamp, User};
+use super::{Position, Room, Stamp, User};
 
 /// An entry of a room's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,10 +27,55 @@ pub enum What {
         fields: String,
         mid: Option<String>,
     },
-    /// An operator has deleted a message. Clients that show it must hear of that, also those that are away now.
+    /// A message was deleted. Clients that show it must hear of that, also those that are away now.
     Deleted {
         message: Position,
     },
+    /// A message that was edited or has had a reaction.
+    Changed {
+        text: String,
+        fields: String,
+        mid: Option<String>,
+        /// Time of the last edit.
+        edited: Option<Stamp>,
+    },
+}
+
+/// The first fields of a stored [`RoomEntry`], which can be decoded without its text.
+#[derive(Clone, Debug, Deserialize)]
+pub struct EntryHead {
+    pub position: Position,
+    pub at: Stamp,
+    pub user: User,
+    kind: Kind,
+}
+
+/// The variants of [`What`], in the same order.
+#[derive(Clone, Copy, Debug, Deserialize)]
+enum Kind {
+    Message,
+    Joined,
+    Left,
+    Object,
+    Deleted,
+    Changed,
+}
+
+impl EntryHead {
+    pub fn is_message(&self) -> bool {
+        matches!(self.kind, Kind::Message | Kind::Object | Kind::Changed)
+    }
+}
+
+/// A message from one user to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectMessage {
+    pub to: User,
+    /// Name for the room, if the two users have none yet. `None` if the sender may not begin a conversation with this user.
+    pub name: Option<Room>,
+    pub text: String,
+    pub fields: String,
+    pub mid: Option<String>,
 }
 
 /// A message as a client wrote it.
@@ -70,8 +115,19 @@ impl What {
     pub fn message(&self) -> Option<Said<'_>> {
         match self {
             Self::Message { text, mid } => Some(Said { text, fields: "", mid: mid.as_deref() }),
-            Self::Object { text, fields, mid } => Some(Said { text, fields, mid: mid.as_deref() }),
+            Self::Object { text, fields, mid } | Self::Changed { text, fields, mid, .. } => {
+                Some(Said { text, fields, mid: mid.as_deref() })
+            }
             Self::Joined | Self::Left | Self::Deleted { .. } => None,
         }
+    }
+
+    pub fn is_changed(&self) -> bool {
+        matches!(self, Self::Changed { .. })
+    }
+
+    /// Time of a message's last edit.
+    pub fn edited(&self) -> Option<Stamp> {
+        if let Self::Changed { edited, .. } = self { *edited } else { None }
     }
 }

@@ -4,20 +4,27 @@
 //! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
 //! are stored in the log, so variants may only be added at their end.
 
+mod change;
 mod effect;
 mod entry;
+mod level;
+mod limits;
 mod names;
+mod reply;
 mod socket;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    change::{EMOJI_BYTES_MAX, Mark, MessageChange, Reaction, Reactions},
     effect::{Attached, Effect, Unseated},
-    entry::{RoomEntry, Said, What},
+    entry::{DirectMessage, EntryHead, RoomEntry, Said, What},
+    limits::Limits,
     names::{MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, url_safe, usual},
+    reply::{Refusal, Reply},
     socket::{Broadcast, SocketChange},
 };
-use crate::level::{self, Level, Levels};
+use crate::level::{Level, Levels};
 pub use crate::raft::NodeId;
 
 /// One start of a node. The number grows with every start, and also when a running node plays its own `down`.
@@ -48,56 +55,6 @@ pub struct Away {
     pub user: User,
     /// Position at which one of its sessions was last attached.
     pub attached: Position,
-}
-
-/// Limits that `apply` needs. They are part of the state, because nodes with different settings must still agree.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
-    /// Largest number of messages that are kept of each room.
-    pub history_size: u64,
-    /// Age at which an entry is deleted, in milliseconds.
-    pub history_ttl_ms: u64,
-    /// Largest number of bytes that a room's messages may take.
-    pub history_bytes: u64,
-    /// Time in which a repeated `mid` is recognised, in milliseconds.
-    pub mid_window_ms: u64,
-    /// Largest number of `mid`s that are remembered for one user.
-    pub mids_per_user: u64,
-    pub rooms_per_user: u64,
-    pub sessions_per_user: u64,
-    /// Largest number of members with which a room is told who comes and goes.
-    pub presence_limit: u64,
-}
-
-impl Limits {
-    /// No limits. They hold until a leader has stored the cluster's. Defaults must not be used here: two versions may
-    /// have different ones, and then their states would differ.
-    pub const UNBOUNDED: Self = Self {
-        history_size: u64::MAX,
-        history_ttl_ms: u64::MAX,
-        history_bytes: u64::MAX,
-        mid_window_ms: u64::MAX,
-        mids_per_user: u64::MAX,
-        rooms_per_user: u64::MAX,
-        sessions_per_user: u64::MAX,
-        presence_limit: u64::MAX,
-    };
-}
-
-/// The limits that a leader proposes if its settings name no others.
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            history_size: 1000,
-            history_ttl_ms: 7 * 24 * 3600 * 1000,
-            history_bytes: 4 << 20,
-            mid_window_ms: 600_000,
-            mids_per_user: 1024,
-            rooms_per_user: 128,
-            sessions_per_user: 32,
-            presence_limit: 1000,
-        }
-    }
 }
 
 /// Description of a node, which it gives when it starts.
@@ -302,34 +259,58 @@ pub enum Command {
         broadcast: Box<Broadcast>,
         keep_ms: u64,
     },
-}
-
-impl Command {
-    /// Lowest level of the cluster at which this command may be proposed. A new command names the level that it came
-    /// with.
-    pub fn level(&self) -> Level {
-        match self {
-            Self::ForgetMids(_) | Self::Undrain { .. } => level::SECOND,
-            Self::PublishObject { .. }
-            | Self::Note { .. }
-            | Self::Disconnect { .. }
-            | Self::Ban { .. }
-            | Self::Unban { .. }
-            | Self::Grant { .. }
-            | Self::Revoke { .. }
-            | Self::Post { .. }
-            | Self::DeleteEntries { .. }
-            | Self::DeleteRoom { .. }
-            | Self::DeleteUser { .. }
-            | Self::AwaitEnd(_)
-            | Self::TakeEnds(_)
-            | Self::ForgetEnds(_)
-            | Self::Keep(_) => level::THIRD,
-            Self::Shift { .. } => level::FOURTH,
-            Self::ChangeSocket { .. } | Self::Broadcast { .. } => level::FIFTH,
-            _ => level::FIRST,
-        }
-    }
+    /// The author replaces the text and the fields of a message. Known since level 6.
+    Edit {
+        by: Holder,
+        room: Room,
+        message: Position,
+        text: String,
+        fields: String,
+    },
+    /// The author deletes a message. Known since level 6.
+    Delete {
+        by: Holder,
+        room: Room,
+        message: Position,
+    },
+    /// The session's user adds an emoji to a message, or removes it. Known since level 6.
+    React {
+        by: Holder,
+        room: Room,
+        message: Position,
+        emoji: String,
+        remove: bool,
+    },
+    /// An operator deletes all reactions of a user to these messages. Known since level 6.
+    DeleteReactions {
+        ns: Namespace,
+        room: Room,
+        messages: Vec<Position>,
+        user: User,
+    },
+    /// Read marks that a node has gathered. They name no session, because a late mark does no harm. Known since level 6.
+    Read(Vec<Mark>),
+    /// A message to another user. Known since level 6.
+    Direct {
+        by: Holder,
+        message: Box<DirectMessage>,
+    },
+    /// The session's user stops direct messages with another user, or allows them again. Known since level 6.
+    Block {
+        by: Holder,
+        user: User,
+        remove: bool,
+    },
+    /// Sets the JSON that others see of the session's user. `None` deletes the user's profile. Known since level 6.
+    Describe {
+        by: Holder,
+        info: Option<String>,
+    },
+    /// The same as [`Command::Join`], for a session whose own rights do not cover the room. Known since level 6.
+    Rejoin {
+        by: Holder,
+        room: Room,
+    },
 }
 
 /// Commands that one node proposes at once. `sequence` is 1 for the batch with `Started`, and grows by one within an
@@ -342,50 +323,4 @@ pub struct Batch {
     /// Time at which the leader appended the batch; zero before that.
     pub stamp: Stamp,
     pub commands: Vec<Command>,
-}
-
-/// Answer of `apply` to the proposer. Each node computes it, and the proposer uses that of its own node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    Done,
-    Refused(Refusal),
-    /// A session was opened or resumed. [`Effect::Seated`] of the same command has the details.
-    Seated {
-        generation: Generation,
-        first: Position,
-    },
-    /// The user is a member. `count` is the room's number of members; their names can be read from the state.
-    Joined {
-        count: u64,
-    },
-    /// Position and time of the message, or of the first one with this `mid`.
-    Published {
-        position: Position,
-        at: Stamp,
-    },
-    /// A part is done. The same command has to be proposed again for the rest.
-    Unfinished,
-}
-
-/// Reason why a command did nothing. It is the same on every node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The session was resumed elsewhere, or has ended.
-    Moved,
-    /// There is no session with this secret in this namespace.
-    UnknownSession,
-    /// The secret belongs to a session of another user. That session was closed.
-    OtherUser,
-    NotMember,
-    TooManyRooms,
-    TooManySessions,
-    MidReused,
-    /// This node holds the drain token.
-    DrainHeld(NodeId),
-    /// Two clients take the session from each other. The one that has it keeps it.
-    Contested,
-    /// An operator has banned the user.
-    Banned,
-    /// There is no such room, or no such entry in it.
-    NotFound,
 }

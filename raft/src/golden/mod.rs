@@ -7,6 +7,7 @@
 //! `MOIM_GOLDEN=write cargo test --lib golden` writes the files of the present level. Once a level is released its
 //! files are never written again: a change of their bytes is a new variant, a new level, and a new folder.
 
+mod chat;
 mod damaged;
 mod net;
 mod stored;

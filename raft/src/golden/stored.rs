@@ -10,8 +10,8 @@ use crate::{
     base::Point,
     codec::{self, Kind},
     command::{
-        Away, Batch, Broadcast, Command, Holder, Limits, Namespace, NodeInfo, Position, Room, RoomEntry, Sid,
-        SocketChange, Unseated, User, What,
+        Away, Batch, Broadcast, Command, EntryHead, Holder, Limits, Namespace, NodeInfo, Position, Room, RoomEntry,
+        Sid, SocketChange, Unseated, User, What,
     },
     disk::{
         identity::{Belongs, Stored},
@@ -33,15 +33,15 @@ pub fn ns() -> Namespace {
     Namespace::new("/").expect("a name")
 }
 
-fn room() -> Room {
+pub fn room() -> Room {
     Room::new("모임").expect("a name")
 }
 
-fn user() -> User {
+pub fn user() -> User {
     User::new("ann").expect("a name")
 }
 
-fn by() -> Holder {
+pub fn by() -> Holder {
     Holder { sid: Sid::parse("AnnsSession_00000001").expect("a sid"), generation: 2 }
 }
 
@@ -61,7 +61,7 @@ fn limits() -> Limits {
     Limits { history_size: 1000, history_ttl_ms: 604_800_000, history_bytes: 4 << 20, ..Limits::default() }
 }
 
-fn fields() -> String {
+pub fn fields() -> String {
     r#""replyTo":"00000000mk1""#.to_owned()
 }
 
@@ -120,6 +120,9 @@ fn commands() -> Vec<Command> {
             keep_ms: 165_000,
         },
     ]
+    .into_iter()
+    .chain(super::chat::commands())
+    .collect()
 }
 
 fn broadcast() -> Broadcast {
@@ -295,8 +298,14 @@ fn golden_state() {
     let message = What::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };
     let object = What::Object { text: "\"hi\"".to_owned(), fields: fields(), mid: None };
     let deleted = What::Deleted { message: Position(811) };
-    let what = vec![message, What::Joined, What::Left, object, deleted];
+    let changed =
+        What::Changed { text: "\"hi\"".to_owned(), fields: fields(), mid: None, edited: Some(1_700_000_060_000) };
+    let what = vec![message, What::Joined, What::Left, object, deleted, changed];
     let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: user(), what };
+    for entry in what.iter().cloned().map(entry) {
+        let head: EntryHead = codec::from_start(&super::plain(&entry)).expect("each kind of entry has a head");
+        assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
+    }
     body("state_entry", what.iter().cloned().map(entry).collect());
     variants("state_what", what);
     let incarnation = 3;

@@ -9,7 +9,11 @@ use std::collections::VecDeque;
 use tokio::time::Instant;
 
 use super::Ticket;
-use crate::{command::Command, error::Error, level::Level};
+use crate::{
+    command::{Command, Mark},
+    error::Error,
+    level::Level,
+};
 
 /// Largest number of commands in one batch.
 pub const BATCH_COMMANDS_MAX: usize = 1024;
@@ -118,10 +122,12 @@ impl Queue {
 /// True for all commands except messages and the other commands of a seated client. A client's own `disconnect()` stays
 /// behind its messages.
 fn goes_first(command: &Command) -> bool {
-    use Command::{Broadcast, ChangeSocket, Close, Enter, Exit, Join, Leave, Post, Publish, PublishObject};
-    let is_message = matches!(command, Publish { .. } | PublishObject { .. } | Post { .. } | Broadcast { .. });
-    !is_message
-        && !matches!(command, Join { .. } | Leave { .. } | Enter { .. } | Exit { .. } | ChangeSocket { .. } | Close(_))
+    use Command::*;
+    let is_message =
+        matches!(command, Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | Broadcast { .. });
+    let is_change = matches!(command, Edit { .. } | Delete { .. } | React { .. } | Read(_) | Block { .. });
+    let is_move = matches!(command, Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | Exit { .. });
+    !(is_message || is_change || is_move || matches!(command, ChangeSocket { .. } | Close(_)))
 }
 
 /// Rough size of a command in a batch.
@@ -129,12 +135,17 @@ fn size(command: &Command) -> usize {
     COMMAND_BYTES
         + match command {
             Command::Publish { text, .. } => text.len(),
-            Command::PublishObject { text, fields, .. } | Command::Post { text, fields, .. } => {
-                text.len() + fields.len()
-            }
+            Command::PublishObject { text, fields, .. }
+            | Command::Post { text, fields, .. }
+            | Command::Edit { text, fields, .. } => text.len() + fields.len(),
+            Command::Direct { message, .. } => message.text.len() + message.fields.len(),
+            Command::Read(marks) => marks.iter().map(Mark::bytes).sum(),
+            Command::Describe { info, .. } => info.as_ref().map_or(0, String::len),
             Command::ChangeSocket { change, .. } => change.bytes(),
             Command::Broadcast { broadcast, .. } => broadcast.bytes(),
-            Command::DeleteEntries { entries, .. } => entries.len() * 8,
+            Command::DeleteEntries { entries, .. } | Command::DeleteReactions { messages: entries, .. } => {
+                entries.len() * 8
+            }
             Command::Lost(holders) | Command::Expire(holders) => holders.len() * 32,
             Command::Sweep(rooms) => rooms.iter().map(|(ns, room)| ns.as_str().len() + room.as_str().len()).sum(),
             Command::ForgetMids(users) => users.iter().map(|user| user.as_str().len()).sum(),

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A deleted message leaves an entry that has its id and nothing else of it. The entry is replayed like a message, so
-//!   clients that were away learn of the deletion too.
+//!   clients that were away learn of the deletion too. It is in the history below level 6, and in a list of its own since.
 //! - A deletion is no loss. It never makes a replay incomplete.
 //! - One command deletes a bounded number of rows of a room, because apply waits for it.
 
@@ -13,9 +13,10 @@ use crate::{
     command::{Effect, Namespace, Position, Refusal, Reply, Room, RoomEntry, Sid, User, What},
     disk::kv::KeyBytes,
     keys::{self, Table},
+    level,
 };
 
-/// Largest number of rows that one [`Command::DeleteRoom`](crate::command::Command::DeleteRoom) deletes.
+/// Largest number of rows that one command deletes of a room, or of a user's conversations.
 const ROWS_MAX: usize = 500;
 
 /// A place in the search for a user's entries.
@@ -40,7 +41,12 @@ impl State {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += u64::from(messages > 0);
                 messages += 1;
-                self.append(ns, room, &User::SERVER, What::Deleted { message: *position }, |_| {}, effects);
+                match self.is_at(level::SIXTH) {
+                    true => self.add_deletion(ns, room, *position, effects),
+                    false => {
+                        _ = self.append(ns, room, &User::SERVER, What::Deleted { message: *position }, |_| {}, effects)
+                    }
+                }
             } else if self.delete_member_event(ns, room, *position) {
                 member_events += 1;
             }
@@ -82,17 +88,19 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let mut record = self.room(ns, room).ok_or(Refusal::NotFound)?;
+        let returning = self.sids_below(&keys::in_room(Table::Returns, ns, room), ROWS_MAX);
+        let mut record = match self.room(ns, room) {
+            None if returning.is_empty() => return Err(Refusal::NotFound),
+            record => record.unwrap_or_default(),
+        };
         self.separate(ns, room, &mut record);
-        let mut left = ROWS_MAX;
+        let mut left = ROWS_MAX - returning.len();
+        returning.iter().for_each(|sid| _ = self.end_return(ns, room, sid));
         for user in self.members(ns, room, None, left) {
             left -= 1;
             record.members -= 1;
             self.kv.delete(&keys::member(ns, room, &user));
-            self.forget_grant(ns, &user, room);
-            let mut rooms = self.joined(ns, &user);
-            rooms.remove(room.as_str());
-            self.put_or_delete(keys::joined(ns, &user), &rooms);
+            self.unlist(ns, &user, room);
             effects.push(self.room_deleted(ns, room, user));
         }
         for sid in self.sids_below(&keys::entered_prefix(ns, room), left) {
@@ -122,18 +130,26 @@ impl State {
         self.remove_first(ns, room, &mut record.messages(), &mut left, |_, _| true);
         let mut events = self.member_events(ns, room).unwrap_or_default();
         self.remove_first(ns, room, &mut events.list(), &mut left, |_, _| true);
+        if let Some(mut changes) = self.room_changes(ns, room) {
+            self.remove_first(ns, room, &mut changes.list(), &mut left, |_, _| true);
+            self.put_room_changes(ns, room, &changes);
+        }
         if left == 0 {
             self.put(keys::room(ns, room), &record);
             self.put(keys::member_events_of(ns, room), &events);
             return Ok(Reply::Unfinished);
         }
         // The floor is not remembered as that of an emptied room, because it would then count as a loss.
-        self.kv.delete(&keys::room(ns, room));
-        self.kv.delete(&keys::member_events_of(ns, room));
-        for table in [Table::History, Table::MemberEvents] {
-            self.oldest.forget(&keys::entries(table, ns, room));
+        self.forget_room(ns, room);
+        if self.is_at(level::SIXTH) {
+            self.put(keys::meta("room deleted"), &self.position.clone());
         }
         Ok(Reply::Done)
+    }
+
+    /// Position at which a room was last deleted.
+    pub(super) fn last_room_deleted(&self) -> Position {
+        self.get(&keys::meta("room deleted")).unwrap_or_default()
     }
 
     fn room_deleted(&self, ns: &Namespace, room: &Room, user: User) -> Effect {
@@ -146,10 +162,11 @@ impl State {
         rows.filter_map(|(key, _)| Sid::parse(keys::last_text(prefix, &key)?)).collect()
     }
 
-    /// Deletes everything that the state stores about a user, except entries of rooms and a ban.
+    /// Deletes everything that the state stores about a user, except entries of rooms, reactions, a ban and the blocks of others.
     pub(super) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         self.disconnect(user, effects)?;
-        for ns in self.namespaces() {
+        let mut left = ROWS_MAX;
+        for ns in self.namespaces_in(&[Table::Rooms, Table::OfUser, Table::Blocks]) {
             for room in self.rooms_of_user(&ns, user) {
                 self.position.0 += 1;
                 self.remove_member(&ns, user, &room, effects);
@@ -160,9 +177,11 @@ impl State {
                 self.kv.delete(&keys::left(&ns, user, &room));
             }
             self.kv.delete(&keys::dropped(&ns, user));
+            self.kv.delete(&keys::per_user(Table::Blocks, &ns, user));
+            self.forget_conversations_of(&ns, user, &mut left);
         }
         self.forget_all_mids(user);
-        Ok(Reply::Done)
+        Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })
     }
 
     /// Looks for the user's messages, joins and leaves among the next `look` entries of all rooms. Returns them, and the
@@ -173,20 +192,27 @@ impl State {
         after: Option<&EntryPlace>,
         look: usize,
     ) -> (Vec<(RoomName, RoomEntry)>, Option<EntryPlace>) {
-        const FIRST: &[u8] = &[Table::History as u8];
-        const LAST: u8 = Table::MemberEvents as u8;
-        let from = after.map_or(Bound::Included(FIRST), |EntryPlace(key)| Bound::Excluded(key.as_slice()));
-        let (mut found, mut seen, mut last) = (Vec::new(), 0, None);
-        for (key, value) in self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= LAST).take(look) {
-            seen += 1;
-            let entry: RoomEntry = decode(&value);
-            if entry.user == *user {
-                found.extend(keys::room_of_entry(&key).map(|room| (room, entry)));
-            }
-            if seen == look {
-                last = Some(EntryPlace(KeyBytes::from_slice(&key)));
-            }
+        self.search([Table::History, Table::MemberEvents], after, look, |_, value| {
+            Some(decode::<RoomEntry>(value)).filter(|entry| entry.user == *user)
+        })
+    }
+
+    /// Gives the next `look` rows of a range of tables to `find`. Their keys have to begin with a room.
+    pub(super) fn search<T>(
+        &self,
+        [first, last]: [Table; 2],
+        after: Option<&EntryPlace>,
+        look: usize,
+        find: impl Fn(&[u8], &[u8]) -> Option<T>,
+    ) -> (Vec<(RoomName, T)>, Option<EntryPlace>) {
+        let first = [first as u8];
+        let from = after.map_or(Bound::Included(&first[..]), |EntryPlace(key)| Bound::Excluded(key.as_slice()));
+        let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last as u8).take(look);
+        let (mut found, mut place) = (Vec::new(), None);
+        for (nth, (key, value)) in (1..).zip(rows) {
+            found.extend(find(&key, &value).and_then(|one| Some((keys::room_of_entry(&key)?, one))));
+            place = (nth == look).then(|| EntryPlace(KeyBytes::from_slice(&key)));
         }
-        (found, last)
+        (found, place)
     }
 }

@@ -36,7 +36,8 @@ impl State {
     /// Users that have a session in the namespace, or were a member of one of its rooms as far as that is still
     /// known. Their names begin with `prefix`, and come in order, after a name. The search skips from user to user.
     pub fn users_after(&self, ns: &Namespace, prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
-        let tables = [Table::OfUser, Table::Joined, Table::Left].map(|table| keys::in_namespace(table, ns));
+        let tables = [Table::OfUser, Table::Joined, Table::ConversationsOf, Table::Left]
+            .map(|table| keys::in_namespace(table, ns));
         let mut last = after.cloned();
         std::iter::from_fn(move || {
             let next = |table: &KeyBytes| {

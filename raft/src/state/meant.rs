@@ -6,7 +6,7 @@
 use super::State;
 use crate::{
     command::{Namespace, Room, User},
-    keys,
+    keys::{self, Table},
 };
 
 impl State {
@@ -28,7 +28,12 @@ impl State {
 
     /// True if the user has a session, a room or a ban.
     pub fn knows(&self, user: &User) -> bool {
-        let is_in = |ns| self.kv.has(&keys::of_user(ns, user)) || self.kv.has(&keys::joined(ns, user));
-        self.kv.has(&keys::ban(user)) || self.namespaces().iter().any(is_in)
+        self.kv.has(&keys::ban(user)) || self.namespaces().iter().any(|ns| self.is_known_in(ns, user))
+    }
+
+    /// True if the user has a session or a room in this namespace.
+    pub(super) fn is_known_in(&self, ns: &Namespace, user: &User) -> bool {
+        let tables = [Table::OfUser, Table::Joined, Table::ConversationsOf];
+        tables.into_iter().any(|table| self.kv.has(&keys::per_user(table, ns, user)))
     }
 }

@@ -7,7 +7,7 @@
 //! - A room has a [`MemberEvents`] record from its first join on. A room older than level 3 gets it when a member
 //!   comes or goes, or when its history has to be trimmed. Its history then holds no member events any more.
 //! - A room with more members than `presence_limit` neither sends nor keeps member events: their number would grow
-//!   with the square of its members.
+//!   with the square of its members. Nor does a direct conversation.
 //! - A user's stay in a room (a span) is known as long as the event of leaving is kept. A dropped span counts as a
 //!   gap only if something was said during it.
 
@@ -57,7 +57,7 @@ impl State {
             Ok::<_, ()>((before.max(record.members), record.clone()))
         });
         let Ok((most, record)) = counted else { unreachable!("a count is never refused") };
-        if most > self.limits.presence_limit {
+        if most > self.limits.presence_limit || self.conversation(ns, room).is_some() {
             if what == What::Left {
                 self.drop_past_spans(ns, room, user, self.position, self.position);
                 self.put_room(ns, room, &record);
@@ -113,9 +113,10 @@ impl State {
         self.get(&keys::member_events_of(ns, room))
     }
 
-    /// Number of entries that a room keeps: messages and member events.
+    /// Number of entries that a room keeps: messages, member events and deletions.
     pub fn count_entries(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> u64 {
-        record.entries + self.member_events(ns, room).map_or(0, |events| events.entries)
+        let deletions = self.room_changes(ns, room).map_or(0, |changes| changes.deletions);
+        record.entries + deletions + self.member_events(ns, room).map_or(0, |events| events.entries)
     }
 
     /// Smallest offset at which a client misses nothing when this stay in a room is forgotten: the position of the

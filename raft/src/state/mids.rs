@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{State, decode};
 use crate::{
-    command::{Namespace, Position, Refusal, Reply, Room, Said, Stamp, User},
+    command::{Namespace, Position, Refusal, Reply, Said, Stamp, User},
     keys::{self, Table, TableKey},
     level,
 };
@@ -24,7 +24,7 @@ const FORGET_MAX: u64 = 1000;
 pub struct Mid {
     pub position: Position,
     pub at: Stamp,
-    /// Hash of namespace, room, text and fields. The same `mid` with other content is a mistake, not a retry.
+    /// Hash of namespace, room or receiver, text and fields. The same `mid` with other content is a mistake, not a retry.
     pub content: u64,
 }
 
@@ -38,20 +38,30 @@ pub struct MidsOf {
 }
 
 impl State {
-    /// Returns the `mid` if it was seen within the window.
-    pub(super) fn known_mid(&self, user: &User, mid: &str) -> Option<Mid> {
-        self.get::<Mid>(&keys::mid(user, mid)).filter(|known| self.in_window(known.at))
+    /// Returns the first message with the same `mid`, if there was one within the window. `scope` stands for its receivers.
+    pub(super) fn repeated(
+        &self,
+        ns: &Namespace,
+        scope: &str,
+        user: &User,
+        said: &Said,
+    ) -> Result<Option<Mid>, Refusal> {
+        let known = said.mid.and_then(|mid| self.get::<Mid>(&keys::mid(user, mid)));
+        match known.filter(|known| self.in_window(known.at)) {
+            Some(known) if !self.is_retry(&known, ns, scope, said) => Err(Refusal::MidReused),
+            known => Ok(known),
+        }
     }
 
     /// Hash of a message, which tells a retry from a reused `mid`. Messages have no fields below level 3.
-    pub(super) fn content(&self, ns: &Namespace, room: &Room, said: &Said) -> u64 {
-        content_hash(ns, room, said.text, self.is_at(level::THIRD).then_some(said.fields))
+    pub(super) fn content(&self, ns: &Namespace, scope: &str, said: &Said) -> u64 {
+        content_hash(ns, scope, said.text, self.is_at(level::THIRD).then_some(said.fields))
     }
 
     /// True if this is the message that was first sent with the `mid`. Fields are not compared if that was below
     /// level 3, where they were dropped: the client may retry after the upgrade.
-    pub(super) fn is_retry(&self, known: &Mid, ns: &Namespace, room: &Room, said: &Said) -> bool {
-        known.content == self.content(ns, room, said) || known.content == content_hash(ns, room, said.text, None)
+    fn is_retry(&self, known: &Mid, ns: &Namespace, scope: &str, said: &Said) -> bool {
+        known.content == self.content(ns, scope, said) || known.content == content_hash(ns, scope, said.text, None)
     }
 
     pub(super) fn remember_mid(&mut self, user: &User, mid: &str, content: u64) {
@@ -161,8 +171,8 @@ impl State {
 
 /// 64-bit FNV-1a. It is written here and not taken from a library, because its result is stored and may never change.
 /// A client that makes a collision on purpose loses its own message and no other.
-fn content_hash(ns: &Namespace, room: &Room, text: &str, fields: Option<&str>) -> u64 {
-    let parts = [ns.as_str(), "\0", room.as_str(), "\0", text];
+fn content_hash(ns: &Namespace, scope: &str, text: &str, fields: Option<&str>) -> u64 {
+    let parts = [ns.as_str(), "\0", scope, "\0", text];
     let fields = fields.into_iter().flat_map(|fields| ["\0", fields]);
     parts
         .into_iter()

@@ -22,13 +22,18 @@
 //! session expires and a lost user is offline (the leader's monotonic clock, `duties`).
 
 mod broadcast;
+mod changes;
 mod decoded;
 mod delete;
 mod deploy;
+mod direct;
+mod dispatch;
 mod ends;
 pub mod list;
+mod marks;
 mod meant;
 mod member_events;
+mod message;
 mod mids;
 mod name_set;
 mod never_left;
@@ -38,22 +43,30 @@ mod oldest;
 mod operator;
 mod predecessor;
 mod presence;
+mod profile;
+mod reactions;
 pub mod read;
 pub mod replay;
+mod returns;
 mod room;
 mod session;
 pub mod shifts;
 mod silence;
+mod since;
 mod socket;
+mod sweep;
 mod trim;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use broadcast::{AudienceRecord, BroadcastTotals, KeptBroadcast};
+pub use changes::{MessageChanges, RoomChanges};
 use decoded::Decoded;
 pub use delete::EntryPlace;
 pub use deploy::{Deploy, Drained};
+pub use direct::Conversation;
 pub use ends::End;
+pub use marks::{KeptMark, UNREAD_MAX};
 pub use member_events::MemberEvents;
 pub use mids::{Mid, MidsOf};
 pub use name_set::NameSet;
@@ -62,14 +75,17 @@ pub use node::Node;
 use oldest::Oldest;
 pub use operator::Ban;
 pub use predecessor::Predecessor;
+pub use profile::Profile;
+pub use reactions::Emoji;
 pub use room::{RoomName, RoomRecord, Span, Spans};
 pub use session::Session;
 pub use shifts::Shifts;
 pub use silence::Silence;
+pub use since::Since;
 
 use crate::{
     codec,
-    command::{Batch, Command, Effect, Incarnation, Limits, NodeId, Position, Refusal, Reply, Said, Stamp},
+    command::{Batch, Command, Effect, Incarnation, Limits, NodeId, Position, Refusal, Reply, Stamp},
     disk::kv::{KeyBytes, Kv, Scan, ValueBytes},
     error::Error,
     keys,
@@ -148,7 +164,7 @@ pub struct Applied {
 impl Applied {
     /// False for a message that was sent again with its `mid`.
     pub fn is_new_message(&self) -> bool {
-        matches!(self.reply, Reply::Published { position, .. } if position == self.position)
+        matches!(self.reply, Reply::Published { position, .. } | Reply::Direct { position, .. } if position == self.position)
     }
 }
 
@@ -211,57 +227,6 @@ impl State {
         let mut effects = Vec::with_capacity(2);
         let reply = self.dispatch(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
         Applied { position: self.position, at: self.time(), reply, effects }
-    }
-
-    fn dispatch(&mut self, by: Proposer, command: &Command, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        match command {
-            Command::Started(info) => self.started(by, info, effects),
-            Command::Down { node, incarnation } => self.down(*node, *incarnation, effects),
-            Command::Removed { node } => self.removed(*node, effects),
-            Command::Open { sid, ns, user, guest, pid } => self.open(by, sid, ns, user, *guest, pid, effects),
-            Command::Resume { read, ns, user, pid } => self.resume(by, read, ns, user, pid, effects),
-            Command::Keep(holder) => self.keep(by, holder, effects),
-            Command::Lost(holders) => self.lose(holders, effects),
-            Command::Close(holder) => self.close(holder, effects),
-            Command::Expire(holders) => self.expire(holders, effects),
-            Command::Join { by, room } => self.join(by, room, effects),
-            Command::Leave { by, room } => self.leave(by, room, effects),
-            Command::Enter { by, room } => self.enter(by, room, effects),
-            Command::Exit { by, room } => self.exit(by, room, effects),
-            Command::Publish { by, room, text, mid } => {
-                self.publish(by, room, Said { text, fields: "", mid: mid.as_deref() }, effects)
-            }
-            Command::PublishObject { by, room, text, fields, mid } => {
-                self.publish(by, room, Said { text, fields, mid: mid.as_deref() }, effects)
-            }
-            Command::Note { by, note } => self.note(by, note),
-            Command::Disconnect { user } => self.disconnect(user, effects),
-            Command::Ban { user, for_ms, reason } => self.ban(user, *for_ms, reason, effects),
-            Command::Unban { user } => self.unban(user),
-            Command::Grant { ns, user, room } => self.grant(ns, user, room, effects),
-            Command::Revoke { ns, user, room } => self.revoke(ns, user, room, effects),
-            Command::Post { ns, room, user, text, fields, mid } => {
-                self.say(ns, room, user, Said { text, fields, mid: mid.as_deref() }, |_| true, effects)
-            }
-            Command::DeleteEntries { ns, room, entries } => self.delete_entries(ns, room, entries, effects),
-            Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
-            Command::DeleteUser { user } => self.delete_user(user, effects),
-            Command::AwaitEnd(by) => self.await_end(by),
-            Command::TakeEnds(sids) => self.take_ends(by, sids),
-            Command::ForgetEnds(sids) => self.forget_ends(sids),
-            Command::SetLimits(limits) => self.set_limits(limits),
-            Command::TakeDrain { force } => self.take_drain(by, *force, effects),
-            Command::EndDrain { node } => self.end_drain(*node, Incarnation::MAX, effects),
-            Command::Undrain { node, incarnation } => self.end_drain(*node, *incarnation, effects),
-            Command::Offline(users) => self.offline(users, effects),
-            Command::SetLevel(level) => self.set_level(*level),
-            Command::SetExpected { voters } => self.set_expected(*voters),
-            Command::Sweep(rooms) => self.sweep(rooms),
-            Command::ForgetMids(users) => self.forget_old_mids(users),
-            Command::Shift { seen, ms } => self.shift(*seen, *ms),
-            Command::ChangeSocket { by, change } => self.change_socket(by, change, effects),
-            Command::Broadcast { ns, broadcast, keep_ms } => self.broadcast(ns, broadcast, *keep_ms, effects),
-        }
     }
 
     fn set_limits(&mut self, limits: &Limits) -> Result<Reply, Refusal> {

@@ -23,6 +23,11 @@ impl NameSet {
         self.0.bytes().filter(|byte| *byte == END).count() as u64
     }
 
+    /// Size of all names, with one byte more for each.
+    pub fn bytes(&self) -> u64 {
+        self.0.len() as u64
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

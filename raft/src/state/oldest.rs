@@ -27,13 +27,15 @@ pub struct Old {
     pub bytes: u64,
     /// User who left the room with this entry.
     pub left: Option<User>,
+    /// True for a message that has rows in the tables of changes.
+    pub is_changed: bool,
 }
 
 impl Old {
     pub fn of(entry: &RoomEntry) -> Self {
         let RoomEntry { position, at, user, what } = entry;
         let left = matches!(what, What::Left).then(|| user.clone());
-        Self { position: *position, at: *at, bytes: entry_bytes(what), left }
+        Self { position: *position, at: *at, bytes: entry_bytes(what), left, is_changed: what.is_changed() }
     }
 }
 

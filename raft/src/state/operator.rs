@@ -112,7 +112,7 @@ impl State {
         let before = effects.len();
         let reply = self.add_member(ns, user, room, effects)?;
         let mut granted = self.granted(ns, user);
-        if !granted.contains(room.as_str()) {
+        if !granted.contains(room.as_str()) && self.conversation(ns, room).is_none() {
             granted.insert(room.as_str());
             self.put(keys::granted(ns, user), &granted);
         }
@@ -121,7 +121,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Takes a user out of a room, with each of its sessions that had entered for itself.
+    /// Takes a user out of a room, with each of its sessions that had entered for itself or may return.
     pub(super) fn revoke(
         &mut self,
         ns: &Namespace,
@@ -132,6 +132,7 @@ impl State {
         let mut was_there = self.is_member(ns, user, room);
         for mut session in self.sessions_of(ns, user) {
             was_there |= self.exit_entered(&mut session, room, effects);
+            was_there |= self.end_return(ns, room, &session.sid);
         }
         if !was_there {
             return Err(Refusal::NotMember);
@@ -152,15 +153,12 @@ impl State {
         }
     }
 
-    fn granted(&self, ns: &Namespace, user: &User) -> NameSet {
+    pub(super) fn granted(&self, ns: &Namespace, user: &User) -> NameSet {
         self.get(&keys::granted(ns, user)).unwrap_or_default()
     }
 
-    /// Rooms of which an operator made the user a member.
+    /// Rooms for which the user needs no right: those that an operator made it a member of, and its conversations.
     pub fn granted_rooms(&self, ns: &Namespace, user: &User) -> Vec<Room> {
-        match self.is_at(level::THIRD) {
-            true => self.granted(ns, user).names().filter_map(Room::new).collect(),
-            false => Vec::new(),
-        }
+        self.granted(ns, user).names().filter_map(Room::new).chain(self.conversations_of(ns, user)).collect()
     }
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use super::State;
 use crate::{
-    command::{Away, Effect, Holder, Namespace, Position, Refusal, Reply, Room, User},
+    command::{Away, Effect, Holder, Namespace, Position, Refusal, Reply, Room, Stamp, User},
     keys::{self, Table},
 };
 
@@ -64,31 +64,33 @@ impl State {
     /// is not told of itself.
     pub(super) fn arrive(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
         if !self.is_online(ns, user) {
-            self.tell(ns, user, true, effects);
+            self.tell(ns, user, true, None, effects);
         }
         self.put(keys::present(ns, user), &self.position.clone());
     }
 
-    /// Ends the user's presence, if it has not ended before.
-    pub(super) fn depart(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
+    /// Ends the user's presence, if it has not ended before. Its last connection was lost at `lost`, or just now.
+    pub(super) fn depart(&mut self, ns: &Namespace, user: &User, lost: Option<Stamp>, effects: &mut Vec<Effect>) {
         if self.kv.delete(&keys::present(ns, user)) {
-            self.tell(ns, user, false, effects);
+            let seen = self.note_seen(ns, user, lost.unwrap_or(self.clock));
+            self.tell(ns, user, false, seen, effects);
         }
     }
 
     pub(super) fn offline(&mut self, users: &[Away], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         for Away { ns, user, attached } in users {
             if self.last_attached(ns, user) == Some(*attached) && !self.has_transport(ns, user) {
-                self.depart(ns, user, effects);
+                let lost = self.sessions_of(ns, user).iter().filter_map(|session| self.lost_since(session)).max();
+                self.depart(ns, user, lost, effects);
             }
         }
         Ok(Reply::Done)
     }
 
-    fn tell(&self, ns: &Namespace, user: &User, online: bool, effects: &mut Vec<Effect>) {
+    fn tell(&self, ns: &Namespace, user: &User, online: bool, seen: Option<Stamp>, effects: &mut Vec<Effect>) {
         let rooms = self.rooms_told_of(ns, user);
         if !rooms.is_empty() {
-            effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online });
+            effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
         }
     }
 

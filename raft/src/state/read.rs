@@ -16,7 +16,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     Message,
-    /// Messages, joins and leaves.
+    /// Messages, joins, leaves and deletions.
     Any,
 }
 
@@ -126,9 +126,12 @@ impl State {
         self.get(&keys::member(ns, room, user)).or_else(|| self.get(&keys::left(ns, user, room)))
     }
 
-    /// Rooms that the user is a member of, in name order.
+    /// Rooms that the user is a member of, with its direct conversations, in name order.
     pub fn rooms_of_user(&self, ns: &Namespace, user: &User) -> Vec<Room> {
-        self.joined(ns, user).names().filter_map(Room::new).collect()
+        let mut rooms: Vec<Room> = self.joined(ns, user).names().filter_map(Room::new).collect();
+        rooms.extend(self.conversations_of(ns, user));
+        rooms.sort();
+        rooms
     }
 
     pub(super) fn joined(&self, ns: &Namespace, user: &User) -> NameSet {
@@ -205,7 +208,7 @@ impl State {
         };
         let mut found = page(Table::History);
         if kind == EntryKind::Any {
-            found.extend(page(Table::MemberEvents));
+            found.extend([Table::MemberEvents, Table::Deletions].into_iter().flat_map(page));
         }
         found.sort_unstable_by_key(|entry| entry.position);
         let more = found.len() > limit;
@@ -231,10 +234,7 @@ impl State {
         after: Position,
         upto: Position,
     ) -> impl Iterator<Item = RoomEntry> {
-        let rows = keys::entries(table, ns, room);
-        let (start, end) = (keys::entry(table, ns, room, after), keys::entry(table, ns, room, upto));
-        let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key <= *end);
-        rows.map(|(_, value)| decode(&value)).collect::<Vec<_>>().into_iter()
+        self.rows_after(table, ns, room, after).take_while(move |entry: &RoomEntry| entry.position <= upto)
     }
 
     /// All rooms in which the user is or was a member, each with the times.
@@ -256,9 +256,14 @@ impl State {
 
     /// Namespaces in which there is a room or a session.
     pub fn namespaces(&self) -> Vec<Namespace> {
+        self.namespaces_in(&[Table::Rooms, Table::OfUser])
+    }
+
+    /// Namespaces that have a row in one of these tables.
+    pub(super) fn namespaces_in(&self, tables: &[Table]) -> Vec<Namespace> {
         let mut found: Vec<Namespace> = Vec::new();
-        for table in [Table::Rooms, Table::OfUser] {
-            let prefix = TableKey::new(table).done();
+        for table in tables {
+            let prefix = TableKey::new(*table).done();
             let mut from = prefix.clone();
             while let Some(ns) = self
                 .kv

@@ -6,13 +6,15 @@
 //! message, one forgotten stay in a room or one exceeded limit refuses all of it.
 //!
 //! Missing member events do not refuse a replay (from level 3 on). If some of a room's are missing or would exceed a
-//! limit, the replay names the room and contains none of its member events.
+//! limit, the replay names the room and contains none of its member events. The same holds for edits and reactions, which
+//! are replayed for the rooms in which the session still receives. A deletion counts as a message, because a client must not go on
+//! showing its text.
 
 use std::collections::BTreeMap;
 
-use super::{Session, Silence, Span, State};
+use super::{KeptMark, Session, Silence, Span, State};
 use crate::{
-    command::{Broadcast, Position, Room, RoomEntry},
+    command::{Broadcast, MessageChange, Position, Room, RoomEntry},
     keys::Table,
 };
 
@@ -30,6 +32,12 @@ pub struct Replay {
     pub entries: Vec<(Room, RoomEntry)>,
     /// Rooms whose member events are left out. The client has to ask who is in them.
     pub untold: Vec<Room>,
+    /// The last edit of each message, and the last change of its reactions.
+    pub changes: Vec<(Room, Position, MessageChange)>,
+    /// Rooms whose edits and reactions are left out. The client has to read their history again.
+    pub missed: Vec<Room>,
+    /// Read marks of the user that have moved.
+    pub marks: Vec<(Room, KeptMark)>,
     /// Events of a team's handlers, in order of position.
     pub broadcasts: Vec<(Position, Broadcast)>,
     /// Position of the last broadcast that went to a room of the session, and left the session out.
@@ -76,25 +84,39 @@ impl State {
         let received = self.received(session, offset, seam)?;
         let mut budget = Budget { limit, entries: 0, bytes: 0 };
         let mut replay = Replay::default();
+        let (ns, mut changed) = (&session.ns, Vec::new());
         for (room, ranges) in &received {
-            let floor = self.floor(&session.ns, room);
+            let changes = self.room_changes(ns, room);
+            let floor = self.floor(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
+            let lists = [Some(Table::History), changes.as_ref().map(|_| Table::Deletions)];
             for (from, upto) in ranges {
                 if floor > *from {
                     return Err(Incomplete::Trimmed);
                 }
-                for entry in self.entries(Table::History, &session.ns, room, *from, *upto) {
+                for entry in lists.into_iter().flatten().flat_map(|list| self.entries(list, ns, room, *from, *upto)) {
                     budget.spend(1, entry.what.message().map_or(0, |said| said.bytes()))?;
                     replay.entries.push((room.clone(), entry));
                 }
             }
+            let still_receives = ranges.last().is_some_and(|(_, upto)| *upto == seam);
+            changed.extend(changes.filter(|_| still_receives).map(|changes| (room, ranges[0].0, changes)));
         }
         self.replay_broadcasts(session, (offset, seam), &mut budget, &mut replay)?;
+        for (room, from, record) in changed {
+            match self.replay_changes((ns, room, &record), (from, seam), &session.user, &mut budget) {
+                Some(changes) => {
+                    replay.changes.extend(changes.into_iter().map(|(at, change)| (room.clone(), at, change)))
+                }
+                None => replay.missed.push(room.clone()),
+            }
+        }
         for (room, ranges) in received {
             match self.member_events_in(session, &room, offset, &ranges, &mut budget) {
                 Some(events) => replay.entries.extend(events.into_iter().map(|entry| (room.clone(), entry))),
                 None => replay.untold.push(room),
             }
         }
+        replay.marks = self.marks_in(ns, &session.user, offset, seam);
         replay.entries.sort_unstable_by_key(|(_, entry)| entry.position);
         Ok(replay)
     }
@@ -181,6 +203,7 @@ fn without((from, upto): PositionRange, silence: &Silence) -> impl Iterator<Item
     [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Budget {
     limit: ReplayLimit,
     entries: usize,

@@ -1,10 +1,10 @@
-//! Rooms: joining and leaving, entering and exiting, and messages.
+//! Rooms: joining and leaving, entering and exiting.
 
 use serde::{Deserialize, Serialize};
 
 use super::{NameSet, Session, State};
 use crate::{
-    command::{Effect, Holder, Namespace, Position, Refusal, Reply, Room, RoomEntry, Said, Stamp, User, What},
+    command::{Effect, Holder, Namespace, Position, Refusal, Reply, Room, Stamp, User, What},
     keys::{self, Table},
     level,
 };
@@ -19,7 +19,7 @@ pub struct RoomRecord {
     pub members: u64,
     /// Sessions that entered for themselves.
     pub entered: u64,
-    /// Entries of the history: messages, notes that one was deleted, and as long as the room has no record of its member
+    /// Entries of the history: messages, below level 6 notes that one was deleted, and as long as the room has no record of its member
     /// events, joins and leaves.
     pub entries: u64,
     pub bytes: u64,
@@ -57,7 +57,10 @@ impl State {
     pub(super) fn join(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         let session = self.held(by)?;
         self.end_silence(&session, room, effects);
-        self.add_member(&session.ns, &session.user, room, effects)
+        match self.may_return(&session, room) {
+            true => self.grant(&session.ns, &session.user, room, effects),
+            false => self.add_member(&session.ns, &session.user, room, effects),
+        }
     }
 
     pub(super) fn add_member(
@@ -67,25 +70,13 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let rooms_max = self.limits.rooms_per_user;
-        let joined = self.update(
-            keys::joined(ns, user),
-            |_| NameSet::default(),
-            |rooms| match rooms.contains(room.as_str()) {
-                true => Err(None),
-                false if rooms.len() >= rooms_max => Err(Some(Refusal::TooManyRooms)),
-                false => {
-                    rooms.insert(room.as_str());
-                    Ok(())
-                }
-            },
-        );
-        match joined {
-            Ok(()) => {}
-            Err(None) => {
-                return Ok(Reply::Joined { count: self.room(ns, room).map_or(0, |record| record.members) });
-            }
-            Err(Some(refusal)) => return Err(refusal),
+        let is_new = match self.conversation(ns, room) {
+            Some(conversation) if !conversation.has(user) => return Err(Refusal::Forbidden),
+            Some(_) => self.list_conversation(ns, user, room, effects),
+            None => self.list_room(ns, user, room)?,
+        };
+        if !is_new {
+            return Ok(Reply::Joined { count: self.room(ns, room).map_or(0, |record| record.members) });
         }
         let mut spans = self.take_left(ns, user, room);
         if spans.spans.len() == 2 {
@@ -97,6 +88,38 @@ impl State {
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
         let record = self.change_members(ns, room, user, What::Joined, |record| record.members += 1, effects);
         Ok(Reply::Joined { count: record.members })
+    }
+
+    /// Adds a room to the user's list. Returns false if it was there.
+    fn list_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
+        let rooms_max = self.limits.rooms_per_user;
+        let listed = self.update(
+            keys::joined(ns, user),
+            |_| NameSet::default(),
+            |rooms| match rooms.contains(room.as_str()) {
+                true => Err(Ok(false)),
+                false if rooms.len() >= rooms_max => Err(Err(Refusal::TooManyRooms)),
+                false => {
+                    rooms.insert(room.as_str());
+                    Ok(true)
+                }
+            },
+        );
+        listed.or_else(|unchanged| unchanged)
+    }
+
+    /// Deletes the rows of a user that belong to a membership which ends.
+    pub(super) fn unlist(&mut self, ns: &Namespace, user: &User, room: &Room) {
+        if self.conversation(ns, room).is_some() {
+            self.unlist_conversation(ns, user, room);
+        } else {
+            self.forget_grant(ns, user, room);
+            let mut rooms = self.joined(ns, user);
+            rooms.remove(room.as_str());
+            self.put_or_delete(keys::joined(ns, user), &rooms);
+        }
+        self.kv.delete(&keys::mark(ns, user, room));
+        self.forget_unused_profile(ns, user);
     }
 
     /// Removes and returns the record of the user's earlier stays in the room.
@@ -121,6 +144,7 @@ impl State {
         if !self.is_member(&session.ns, &session.user, room) {
             return if exited { Ok(Reply::Done) } else { Err(Refusal::NotMember) };
         }
+        self.allow_return(&session, room);
         self.remove_member(&session.ns, &session.user, room, effects);
         Ok(Reply::Done)
     }
@@ -135,16 +159,17 @@ impl State {
         self.never_left.forget(&keys::left_prefix(ns, user));
         self.put(keys::left(ns, user, room), &spans);
         self.put(keys::past(ns, room, self.position), user);
-        self.forget_grant(ns, user, room);
-        let mut rooms = self.joined(ns, user);
-        rooms.remove(room.as_str());
-        self.put_or_delete(keys::joined(ns, user), &rooms);
+        self.unlist(ns, user, room);
         self.change_members(ns, room, user, What::Left, |record| record.members -= 1, effects);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
     }
 
     pub(super) fn enter(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         let mut session = self.held(by)?;
+        if self.conversation(&session.ns, room).is_some() {
+            // Only members receive in a conversation.
+            return self.join(by, room, effects).map(|_| Reply::Done);
+        }
         self.end_silence(&session, room, effects);
         if session.entered.iter().any(|(entered, _)| entered == room) {
             return Ok(Reply::Done);
@@ -188,80 +213,6 @@ impl State {
         true
     }
 
-    pub(super) fn publish(
-        &mut self,
-        by: &Holder,
-        room: &Room,
-        said: Said,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Refusal> {
-        let session = self.held(by)?;
-        let (ns, user) = (&session.ns, &session.user);
-        let receives = |state: &Self| {
-            let is_member = state.is_member(ns, user, room) && !state.is_silent(ns, room, &session.sid);
-            is_member || session.entered.iter().any(|(entered, _)| entered == room)
-        };
-        self.say(ns, room, user, said, receives, effects)
-    }
-
-    /// Adds a message to a room if `may` allows it, or answers as for the first one with its `mid`.
-    pub(super) fn say(
-        &mut self,
-        ns: &Namespace,
-        room: &Room,
-        user: &User,
-        said: Said,
-        may: impl FnOnce(&Self) -> bool,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Reply, Refusal> {
-        if let Some(known) = said.mid.and_then(|mid| self.known_mid(user, mid)) {
-            // The answer is the same if the user has left the room since, because the first message counted.
-            let reply = Reply::Published { position: known.position, at: known.at };
-            return if self.is_retry(&known, ns, room, &said) { Ok(reply) } else { Err(Refusal::MidReused) };
-        }
-        if !may(self) {
-            return Err(Refusal::NotMember);
-        }
-        if let Some(mid) = said.mid {
-            self.remember_mid(user, mid, self.content(ns, room, &said));
-        }
-        self.append(ns, room, user, said.into(), |_| {}, effects);
-        Ok(Reply::Published { position: self.position, at: self.time() })
-    }
-
-    /// Adds an entry at the present position, applies `change` to the room's record, and trims the history to its
-    /// limits.
-    pub(super) fn append(
-        &mut self,
-        ns: &Namespace,
-        room: &Room,
-        user: &User,
-        what: What,
-        change: impl Fn(&mut RoomRecord),
-        effects: &mut Vec<Effect>,
-    ) -> RoomRecord {
-        let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
-        // The row is new, as no two entries have the same position.
-        self.put_new(keys::entry(Table::History, ns, room, self.position), &entry);
-        let bounds = self.bounds(Table::History);
-        let changed = self.update(keys::room(ns, room), State::new_room, |record| {
-            change(record);
-            let mut messages = record.messages();
-            messages.add(&entry);
-            if bounds.allow(&messages) { Ok(record.clone()) } else { Err(record.clone()) }
-        });
-        let record = changed.unwrap_or_else(|mut record| {
-            if self.is_at(level::THIRD) {
-                self.separate(ns, room, &mut record);
-            }
-            self.trim(ns, room, &mut record.messages());
-            self.put(keys::room(ns, room), &record);
-            record
-        });
-        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
-        record
-    }
-
     /// Position of the last trimmed entry among all rooms that were deleted.
     pub(super) fn swept(&self) -> Position {
         self.get(&keys::meta("swept")).unwrap_or_default()
@@ -291,10 +242,25 @@ impl State {
         if record.members + record.entered + record.entries > 0 || has_events() {
             return self.put(keys::room(ns, room), record);
         }
-        self.kv.delete(&keys::room(ns, room));
-        self.kv.delete(&keys::member_events_of(ns, room));
-        if record.floor > self.swept() {
-            self.put(keys::meta("swept"), &record.floor);
+        let changes = self.room_changes(ns, room).unwrap_or_default();
+        if changes.deletions > 0 {
+            return self.put(keys::room(ns, room), record);
         }
+        self.forget_room(ns, room);
+        let floor = record.floor.max(changes.floor);
+        if floor > self.swept() {
+            self.put(keys::meta("swept"), &floor);
+        }
+    }
+
+    /// Deletes the records of a room whose lists are empty.
+    pub(super) fn forget_room(&mut self, ns: &Namespace, room: &Room) {
+        for table in [Table::Rooms, Table::MemberEventsOf, Table::ChangesOf] {
+            self.kv.delete(&keys::in_room(table, ns, room));
+        }
+        for table in [Table::History, Table::MemberEvents, Table::Deletions] {
+            self.oldest.forget(&keys::entries(table, ns, room));
+        }
+        self.forget_conversation(ns, room);
     }
 }

@@ -8,7 +8,8 @@ use crate::{
         Attached, Effect, Generation, Holder, Incarnation, Namespace, NodeId, PidHash, Position, Refusal, Reply, Room,
         Sid, Stamp, Unseated, User,
     },
-    keys, level,
+    keys::{self, Table},
+    level,
 };
 
 /// A session's record. It does not contain its user's rooms: they belong to the user.
@@ -263,8 +264,10 @@ impl State {
             return;
         }
         self.kv.delete(&keys::dropped(&session.ns, &session.user));
-        self.depart(&session.ns, &session.user, effects);
+        self.depart(&session.ns, &session.user, self.lost_since(session), effects);
+        self.forget_unused_profile(&session.ns, &session.user);
         if session.guest {
+            self.kv.delete(&keys::per_user(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += 1;
@@ -283,6 +286,7 @@ impl State {
             self.touch_room(&session.ns, room, |record| record.entered -= 1);
         }
         self.forget_silences(session);
+        self.forget_returns(session);
         self.kv.delete(&keys::note(&session.sid));
         self.kv.delete(&keys::of_incarnation(session.node, session.incarnation, &session.sid));
         let mut sids = self.of_user(&session.ns, &session.user);

@@ -1,26 +1,26 @@
 //! Trimming: keeps the lists of a room's entries within their limits.
 //!
 //! Invariants: a list is complete above its floor. An append trims what exceeds the limits, but never the new entry
-//! itself. A sweep trims rooms in which nothing is written any more by age, and deletes the room with its last entry.
+//! itself. Rooms in which nothing is written any more are trimmed by a sweep (`sweep`).
 
 use std::ops::Bound;
 
 use super::{
-    MemberEvents, RoomName, RoomRecord, Span, Spans, State, decode,
+    MemberEvents, RoomChanges, RoomRecord, Span, Spans, State, decode,
     oldest::{Old, READ, entry_bytes},
 };
 use crate::{
-    command::{Namespace, Position, Refusal, Reply, Room, RoomEntry, Stamp, User},
+    command::{Namespace, Position, Room, RoomEntry, Stamp, User},
     disk::kv::Kv,
-    keys::{self, Table, TableKey},
+    keys::{self, Table},
 };
 
-/// Largest number of entries that one sweep removes.
-const SWEEP_ENTRIES: usize = 1000;
 /// Largest number of member events that a room keeps. `history_size` applies too if it is smaller.
 const MEMBER_EVENTS_MAX: u64 = 1000;
+/// Number of deletions that a room keeps. `history_size` applies instead if it is larger.
+const DELETIONS: u64 = 1000;
 
-/// Counts of one of the room's lists: its history or its member events.
+/// Counts of one of the room's lists: its history, its member events or its deletions.
 pub(super) struct List<'a> {
     table: Table,
     entries: &'a mut u64,
@@ -40,6 +40,13 @@ impl MemberEvents {
     pub(super) fn list(&mut self) -> List<'_> {
         let Self { entries, bytes, floor, oldest } = self;
         List { table: Table::MemberEvents, entries, bytes, floor, oldest }
+    }
+}
+
+impl RoomChanges {
+    pub(super) fn list(&mut self) -> List<'_> {
+        let Self { deletions, bytes, floor, oldest, .. } = self;
+        List { table: Table::Deletions, entries: deletions, bytes, floor, oldest }
     }
 }
 
@@ -71,7 +78,7 @@ impl ListBounds {
         *list.entries <= 1 || !(too_many || self.too_old(*list.oldest))
     }
 
-    fn too_old(&self, at: Stamp) -> bool {
+    pub(super) fn too_old(&self, at: Stamp) -> bool {
         at.saturating_add(self.ttl_ms) < self.now
     }
 }
@@ -84,32 +91,6 @@ impl State {
             self.remove_oldest(ns, room, list, &oldest);
             *list.oldest = next;
         }
-    }
-
-    /// Trims rooms by age, including their newest entries, and deletes a room in which nothing is left. It stops at
-    /// [`SWEEP_ENTRIES`]; the next command trims the rest.
-    pub(super) fn sweep(&mut self, rooms: &[(Namespace, Room)]) -> Result<Reply, Refusal> {
-        let mut left = SWEEP_ENTRIES;
-        for (ns, room) in rooms {
-            let Some(mut record) = self.room(ns, room) else { continue };
-            let is_old = |state: &Self, old: &Old| state.is_too_old(old.at);
-            let mut swept = self.remove_first(ns, room, &mut record.messages(), &mut left, is_old);
-            if swept {
-                // The record is stored before member events are removed: what a forgotten stay in the room counts for
-                // depends on the floor.
-                self.put(keys::room(ns, room), &record);
-            }
-            if let Some(mut events) = self.member_events(ns, room)
-                && self.remove_first(ns, room, &mut events.list(), &mut left, is_old)
-            {
-                self.put(keys::member_events_of(ns, room), &events);
-                swept = true;
-            }
-            if swept {
-                self.put_room(ns, room, &record);
-            }
-        }
-        Ok(Reply::Done)
     }
 
     /// Removes the oldest entries as long as they are due, up to `left` of them. Returns whether there were any.
@@ -137,35 +118,10 @@ impl State {
         let limits = &self.limits;
         let (entries, bytes) = match table {
             Table::MemberEvents => (limits.history_size.min(MEMBER_EVENTS_MAX), u64::MAX),
+            Table::Deletions => (limits.history_size.max(DELETIONS), u64::MAX),
             _ => (limits.history_size, limits.history_bytes),
         };
         ListBounds { entries, bytes, ttl_ms: limits.history_ttl_ms, now: self.time_for_age(limits.history_ttl_ms) }
-    }
-
-    fn is_too_old(&self, at: Stamp) -> bool {
-        self.bounds(Table::History).too_old(at)
-    }
-
-    /// Looks at the next `look` rooms after a name. Returns those with entries that are too old, and the room to
-    /// continue after, if there may be more.
-    pub fn stale_rooms(&self, after: Option<&RoomName>, look: usize) -> (Vec<RoomName>, Option<RoomName>) {
-        let prefix = TableKey::new(Table::Rooms).done();
-        let from = after.map(|(ns, room)| keys::room(ns, room));
-        let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
-        let (mut stale, mut last, mut seen) = (Vec::new(), None, 0);
-        for (key, value) in self.kv.scan_from(&prefix, from).take(look) {
-            seen += 1;
-            let Some((ns, room)) = keys::two_texts(&key[prefix.len()..]) else { continue };
-            let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
-            let record: RoomRecord = decode(&value);
-            let is_old = |entries: u64, oldest: Stamp| entries > 0 && self.is_too_old(oldest);
-            let events = || self.member_events(&name.0, &name.1);
-            if is_old(record.entries, record.oldest) || events().is_some_and(|e| is_old(e.entries, e.oldest)) {
-                stale.push(name.clone());
-            }
-            last = Some(name);
-        }
-        (stale, last.filter(|_| seen == look))
     }
 
     /// Removes any entry. The floor stays, so a replay does not count the entry as missing.
@@ -173,6 +129,9 @@ impl State {
         self.kv.delete(&keys::entry(list.table, ns, room, entry.position));
         *list.entries -= 1;
         *list.bytes -= entry_bytes(&entry.what);
+        if entry.what.is_changed() {
+            self.forget_changes(ns, room, entry.position, false);
+        }
         self.oldest.forget(&keys::entries(list.table, ns, room));
         *list.oldest = above(&self.kv, ns, room, list).next().map_or(0, |old| old.at);
     }
@@ -183,6 +142,9 @@ impl State {
         *list.entries -= 1;
         *list.bytes -= oldest.bytes;
         *list.floor = oldest.position;
+        if oldest.is_changed {
+            self.forget_changes(ns, room, oldest.position, true);
+        }
         // A stay in the room is forgotten together with the event of leaving.
         if let Some(user) = &oldest.left {
             self.drop_past_spans(ns, room, user, Position(0), oldest.position);

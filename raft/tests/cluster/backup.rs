@@ -114,6 +114,42 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() {
+    use moim_raft::command::{DirectMessage, Holder, Mark};
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("backup");
+    let mut c = Cluster::of(1, 1).await;
+    until(|| c.store(0).proposes_level() == moim_raft::level::KNOWN.max).await;
+    fill(c.node(0)).await;
+    let [ann, guest] = ["ann", "guest"].map(|name| Holder { sid: sid(name), generation: 1 });
+    let (message, talk) = (c.store(0).read(|state| state.position()), Room::new("moim:talk").unwrap());
+    let direct =
+        DirectMessage { to: user("ann"), name: Some(talk.clone()), text: text(0), fields: String::new(), mid: None };
+    let mark = |name| Mark { ns: ns(), user: user(name), room: lobby(), message };
+    for command in [
+        Command::Edit { by: ann.clone(), room: lobby(), message, text: text(99), fields: String::new() },
+        Command::React { by: ann.clone(), room: lobby(), message, emoji: "x".to_owned(), remove: false },
+        Command::Read(vec![mark("bob"), mark("guest-1")]),
+        Command::Direct { by: guest.clone(), message: Box::new(direct) },
+        Command::Block { by: guest, user: user("bob"), remove: false },
+        Command::Block { by: ann, user: user("eve"), remove: false },
+    ] {
+        assert!(!matches!(c.node(0).call(command).await.reply, Reply::Refused(_)));
+    }
+    back_up(c.node(0), &file).await;
+    restored(&mut c, 0, &file).await;
+    c.store(0).read(|state| {
+        let changed = state.message(&ns(), &lobby(), message).unwrap();
+        assert_eq!(changed.what.message().unwrap().text, text(99));
+        assert_eq!(state.reactions(&ns(), &lobby(), &changed, Some(&user("ann"))).mine.unwrap(), ["x"]);
+        assert_eq!(["bob", "guest-1"].map(|name| state.mark_of(&ns(), &user(name), &lobby())), [Some(message), None]);
+        assert_eq!(["ann", "guest-1"].map(|name| state.rooms_of_user(&ns(), &user(name)).len()), [2, 0]);
+        assert_eq!(["ann", "guest-1"].map(|name| state.blocks_of(&ns(), &user(name)).len()), [1, 0]);
+        assert_eq!(state.members(&ns(), &talk, None, 9), [user("ann")]);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_is_not_whole_is_refused_and_nothing_is_written() {
     let temp = tempfile::tempdir().unwrap();
     let (file, data) = (temp.path().join("backup"), temp.path().join("n1"));

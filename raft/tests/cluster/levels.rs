@@ -69,7 +69,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.levels[2] = OLD;
     let listener = ports::listen(&c.listens[2]).await;
     let Err(Error::Refused(why)) = c.try_open(2, listener).await else { panic!("must be refused") };
-    assert!(why.contains("at level 6, but this node knows levels 1 to 5 only: it needs a newer version"), "{why}");
+    assert!(why.contains("at level 7, but this node knows levels 1 to 6 only: it needs a newer version"), "{why}");
 
     // The old version cannot join with an empty folder either.
     let listener = TcpListener::bind(ports::address()).await.unwrap();
@@ -78,7 +78,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.levels.push(OLD);
     c.names.push("n3".to_owned());
     let late = c.try_open(3, listener).await.expect("it looks for its cluster");
-    until(|| late.store.status().waiting.contains("at level 6, but n3 knows levels 1 to 5 only")).await;
+    until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
     assert!(c.running().all(|node| node.store.status().peers.len() == 3));
     late.store.close().await.unwrap();
     drop(late);
@@ -147,7 +147,7 @@ async fn a_node_that_meets_a_level_above_its_own_stops_and_says_what_to_do() {
     let c = Cluster::new(1).await;
     let _ = c.store(0).call(Command::SetLevel(NEW.max)).await;
     let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot go on").to_string();
-    assert!(why.starts_with("fatal: the cluster is at level 6, but this node knows levels 1 to 5 only"), "{why}");
+    assert!(why.starts_with("fatal: the cluster is at level 7, but this node knows levels 1 to 6 only"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

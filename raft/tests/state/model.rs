@@ -30,10 +30,10 @@ const THREADS: u64 = 4;
 const EXITS_KEPT: usize = 16;
 
 /// xorshift64*: small, and the same everywhere.
-struct Rng(u64);
+pub struct Rng(pub u64);
 
 impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
+    pub fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
@@ -332,7 +332,7 @@ fn in_short(entries: &[RoomEntry]) -> Vec<(u64, String)> {
         What::Message { text, .. } => format!("{}: {text}", who(entry)),
         What::Joined => format!("+{}", who(entry)),
         What::Left => format!("-{}", who(entry)),
-        What::Object { .. } | What::Deleted { .. } => unreachable!("none is written here"),
+        What::Object { .. } | What::Deleted { .. } | What::Changed { .. } => unreachable!("none is written here"),
     };
     entries.iter().map(|entry| (entry.position.0, short(entry))).collect()
 }

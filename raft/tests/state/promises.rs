@@ -2,7 +2,10 @@
 //! (`scripts.rs`).
 
 mod batches;
+mod changes;
+mod direct;
 mod mids;
+mod random;
 mod replay;
 mod sessions;
 mod sockets;
@@ -10,7 +13,7 @@ mod trimming;
 
 use moim_raft::{
     command::{
-        Batch, Command, Effect, Generation, Holder, Limits, Namespace, NodeInfo, Position, Refusal, Reply, Room,
+        Batch, Command, Effect, Generation, Holder, Limits, Mark, Namespace, NodeInfo, Position, Refusal, Reply, Room,
         RoomEntry, Sid, Unseated, User, What,
     },
     state::{
@@ -72,6 +75,13 @@ impl Script {
         let mut limits = Limits::default();
         change(&mut limits);
         script.run(Command::SetLimits(limits));
+        script
+    }
+
+    /// A state at the newest level.
+    fn newest(change: impl FnOnce(&mut Limits)) -> Self {
+        let mut script = Self::limited(change);
+        script.run(Command::SetLevel(moim_raft::level::KNOWN.max));
         script
     }
 
@@ -187,7 +197,7 @@ impl Script {
 
 fn in_short(entry: &RoomEntry) -> String {
     match &entry.what {
-        What::Message { text, .. } => text.clone(),
+        What::Message { text, .. } | What::Changed { text, .. } => text.clone(),
         What::Joined => format!("+{}", entry.user),
         What::Left => format!("-{}", entry.user),
         What::Object { text, fields, .. } => format!("{text} {fields}"),

@@ -2,27 +2,25 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use moim_raft::command::{Attached, Effect, Holder, Namespace, Position, Room, RoomEntry, Sid, Unseated, User};
+use moim_raft::command::{Attached, Effect, Holder, Namespace, Position, Room, RoomEntry, Sid, Stamp, Unseated, User};
 
-use super::{Seats, Touched, tables::SeatRooms};
+use super::{CROWD, Seats, Touched, tables::SeatRooms};
 use crate::chat::{
     event,
     seat::{Seat, SeatBounds},
     trace,
 };
 
-/// Smallest number of this node's seats in a room with which they get member events in batches. These events are the
-/// largest cost of a large room if they are written one at a time.
-const CROWD: usize = 32;
-
 impl Seats {
     /// Plays one effect. Seats whose queue became half full, or that hold events now, are added to `touched`.
     pub fn play(&self, position: Position, effect: Effect, touched: &mut Touched) {
         match effect {
             Effect::Entry { ns, room, entry } => self.entry(&ns, &room, &entry, touched),
-            Effect::Presence { ns, user, rooms, online } => {
-                rooms.iter().for_each(|room| self.presence(&ns, room, &user, online, touched));
+            Effect::Presence { ns, user, rooms, online, seen } => {
+                rooms.iter().for_each(|room| self.presence(&ns, room, &user, online, seen, touched));
             }
+            Effect::Changed { ns, room, position, change } => self.changed(&ns, &room, position, &change, touched),
+            Effect::Marked { position, mark } => self.marked(position, mark, touched),
             Effect::Seated(attached) if attached.node == self.node => self.seat(position, attached),
             Effect::Seated(_) => {}
             Effect::Unseated { holder, why, .. } => self.unseat(&holder, why),
@@ -47,7 +45,9 @@ impl Seats {
         let sid = holder.sid.clone();
         // No rights are expected if the session was not opened by a client of this node. Then the defaults apply.
         let rights = self.tables.lock().expected.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
-        let received = rooms.iter().filter(|room| !silenced.contains(room)).chain(&entered);
+        let [member_of, entered, silenced, granted] =
+            [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
+        let received = member_of.difference(&silenced).chain(&entered);
         let mut all: Vec<Room> =
             received.filter(|room| granted.contains(room) || rights.may_read(room.as_str())).cloned().collect();
         all.sort_unstable();
@@ -61,8 +61,6 @@ impl Seats {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
         tables.by_user.entry((ns, user)).or_default().insert(sid.clone());
-        let sets = [rooms, entered, silenced, granted].map(|rooms| rooms.into_iter().collect());
-        let [member_of, entered, silenced, granted] = sets;
         let place = SeatRooms { seat, member_of, entered, silenced, granted, rights };
         tables.seats.insert(sid, place);
     }
@@ -161,18 +159,26 @@ impl Seats {
         }
         // The event is encoded once for all seats.
         let event = self.encoder.played(room, entry);
-        match entry.what.message().is_none() && seats.len() >= CROWD {
-            true => touched.write(seats, |seat| seat.event_soon(&event)),
-            false => touched.write(seats, |seat| seat.event(&event)),
+        match entry.what.message() {
+            Some(_) => touched.write(seats, |seat| seat.event(&event)),
+            None => touched.write_minor(seats, &event),
         }
     }
 
-    fn presence(&self, ns: &Namespace, room: &Room, user: &User, online: bool, touched: &mut Touched) {
+    fn presence(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        online: bool,
+        seen: Option<Stamp>,
+        touched: &mut Touched,
+    ) {
         let seats = self.in_room(ns, room);
         if seats.is_empty() {
             return;
         }
-        let event = event::presence(room, user, online);
+        let event = event::presence(room, user, online, seen);
         match seats.len() >= CROWD {
             true => touched.write(seats, |seat| seat.live_soon(&event)),
             false => touched.write(seats, |seat| seat.live(&event)),

@@ -37,7 +37,7 @@ pub struct SeatRooms {
     pub entered: HashSet<Room>,
     /// Rooms of its user that the session has left for itself.
     pub silenced: HashSet<Room>,
-    /// Rooms of which an operator made its user a member: they need no right.
+    /// Rooms that need no right: those of which an operator made its user a member, and direct conversations.
     pub granted: HashSet<Room>,
     pub rights: Arc<Rights>,
 }
@@ -45,7 +45,11 @@ pub struct SeatRooms {
 impl SeatRooms {
     pub fn receives_in(&self, room: &Room) -> bool {
         let is_in = self.entered.contains(room) || self.member_of.contains(room) && !self.silenced.contains(room);
-        is_in && (self.granted.contains(room) || self.rights.may_read(room.as_str()))
+        is_in && self.may_read(room)
+    }
+
+    pub fn may_read(&self, room: &Room) -> bool {
+        self.granted.contains(room) || self.rights.may_read(room.as_str())
     }
 
     pub fn rooms(&self) -> impl Iterator<Item = &Room> {

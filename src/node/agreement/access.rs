@@ -14,8 +14,10 @@ use crate::{
 use parking_lot::Mutex;
 
 /// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
-const COMPARED: [&str; 11] = [
+const COMPARED: [&str; 13] = [
     "auth",
+    "can",
+    "user-info",
     "jwt.issuer",
     "jwt.audience",
     "jwt.leeway",

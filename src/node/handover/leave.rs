@@ -209,6 +209,8 @@ impl<'a> Resting<'a> {
             client.rest(&chat.team, seats, step)
         });
         join_all(resting).await;
+        // Marks that are not in the log by then are lost, as after a crash.
+        _ = timeout(step, chat.marks.flush(&chat.store)).await;
         // Clients whose end is not in the log by then stay online until `presence.grace` is over.
         _ = timeout(step, self.all_have_left()).await;
     }

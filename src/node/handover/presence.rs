@@ -22,9 +22,10 @@ pub fn tell(node: &Node, before: &Online) {
     while !changed.is_empty() {
         let mut touched = Touched::default();
         for ((ns, user), online) in &changed {
-            let rooms = node.store.read(|state| state.rooms_told_of(ns, user));
+            let (rooms, profile) = node.store.read(|state| (state.rooms_told_of(ns, user), state.profile(ns, user)));
+            let seen = profile.and_then(|profile| profile.seen).filter(|_| !online);
             let (ns, user, online) = (ns.clone(), user.clone(), *online);
-            node.chat.seats.play(Position(0), Effect::Presence { ns, user, rooms, online }, &mut touched);
+            node.chat.seats.play(Position(0), Effect::Presence { ns, user, rooms, online, seen }, &mut touched);
         }
         touched.flush();
         // The player may have told of a newer change before the older one was written here.

@@ -5,6 +5,8 @@
 //!
 //! `away` lists the users that are away, and `offline late` names those whom the last `away` has found.
 
+mod chat;
+
 use std::{collections::BTreeMap, error::Error};
 
 use goldenscript::{ArgumentConsumer, Command as Line, Runner};
@@ -202,7 +204,7 @@ impl StateScript {
             "offline" => (1, Command::Offline(self.state.away(&self.state.lost_sessions()))),
             "forget" => (1, Command::ForgetMids(self.state.users_with_old_mids(None, 100).0)),
             "sweep" => (1, Command::Sweep(self.state.stale_rooms(None, 100).0)),
-            _ => return Ok(None),
+            _ => return Ok(self.chat_command(line, words)?.map(|command| (1, command))),
         }))
     }
 
@@ -263,7 +265,7 @@ impl StateScript {
                     Ok(replay) => {
                         let entry = |(room, entry): &(Room, RoomEntry)| format!("{room}: {}", words::entry(entry));
                         let untold = replay.untold.iter().map(|room| format!("{room}: who came and went is left out"));
-                        list(replay.entries.iter().map(entry).chain(untold).collect())
+                        list(replay.entries.iter().map(entry).chain(untold).chain(chat::changes(&replay)).collect())
                     }
                     Err(why) => format!("refused: {}", why.as_str()),
                 }
@@ -307,7 +309,7 @@ impl StateScript {
             "lost" => list(self.state.lost_sessions().iter().map(words::holder).collect()),
             "online" => self.state.is_online(&ns(), &words.user()?).to_string(),
             "hash" => format!("{:032x}", self.state.hash()),
-            _ => return Err(format!("{line} is no command of these scripts").into()),
+            _ => self.chat_view(line, words)?,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Replies, effects and entries in words.
 
-use moim_raft::command::{Attached, Effect, Holder, Reply, Room, RoomEntry, Sid, Stamp, What};
+use moim_raft::command::{Attached, Effect, Holder, MessageChange, Reply, Room, RoomEntry, Sid, Stamp, What};
 
 /// Time at which every script begins.
 pub const NOW: Stamp = 1_700_000_000_000;
@@ -29,6 +29,9 @@ pub fn reply(reply: &Reply) -> String {
         Reply::Joined { count } => format!("{count} members"),
         Reply::Published { position, at } => format!("id {}, at {}", position.0, time(*at)),
         Reply::Unfinished => "unfinished".to_owned(),
+        Reply::Direct { room, position, .. } => format!("id {}, in {}", position.0, rooms(room.as_slice())),
+        Reply::Edited { message, at } => format!("id {}, edited at {}", message.0, time(*at)),
+        Reply::Reacted(counts) => format!("{counts:?}"),
     }
 }
 
@@ -41,6 +44,17 @@ pub fn entry(entry: &RoomEntry) -> String {
         What::Left => format!("{position} {user} left"),
         What::Object { text, fields, .. } => format!("{position} {user}: {text} with {fields}"),
         What::Deleted { message } => format!("{position} message {} is deleted", message.0),
+        What::Changed { text, edited: None, .. } => format!("{position} {user}: {text}"),
+        What::Changed { text, edited: Some(at), .. } => format!("{position} {user}: {text} (edited at {})", time(*at)),
+    }
+}
+
+pub fn change(change: &MessageChange) -> String {
+    match change {
+        MessageChange::Edited { message, .. } => entry(message),
+        MessageChange::Reacted { message, reactions, .. } => {
+            format!("message {} has {:?}, own: {:?}", message.0, reactions.counts, reactions.mine)
+        }
     }
 }
 
@@ -62,6 +76,10 @@ pub fn effect(effect: &Effect) -> String {
         Effect::Entry { room, entry: what, .. } => format!("to {room}: {}", entry(what)),
         Effect::RoomDeleted { room, entry: what, .. } => {
             format!("to {}'s sessions in {room}: {}", what.user, entry(what))
+        }
+        Effect::Changed { room, change: what, .. } => format!("to {room}: {}", change(what)),
+        Effect::Marked { mark, .. } => {
+            format!("to {}'s sessions: {} is read up to {}", mark.user, mark.room, mark.message.0)
         }
         Effect::Down { node, incarnation } => format!("n{node}/{incarnation} is down"),
         Effect::Up { node, incarnation } => format!("n{node}/{incarnation} is up"),

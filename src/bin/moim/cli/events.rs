@@ -109,11 +109,11 @@ fn line(event: &ServerSentEvent) -> String {
     let data = data(event);
     let text = |name: &str| data[name].as_str().map(plain).unwrap_or_default();
     let what = match &*event.name {
-        "message" => {
+        "message" | "edited" => {
             let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
             format!("{user} in {}: {}", text("room"), plain(said(&data["text"])))
         }
-        "deleted" => format!("a message in {}", text("room")),
+        "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" => format!("{} {} {}", text("user"), event.name, text("room")),
         "opened" => format!("{} on {}", text("user"), text("node")),
         "resumed" => match data["gap_ms"].as_u64() {
@@ -125,7 +125,7 @@ fn line(event: &ServerSentEvent) -> String {
         "gap" => text("why"),
         _ => text("node"),
     };
-    format!("{}  {:<9}  {what}\n", time(data["at"].as_u64()), event.name)
+    format!("{}  {:<9}  {what}\n", time(data["moim"]["edited"].as_u64().or(data["at"].as_u64())), event.name)
 }
 
 /// A message's text, or its JSON if it is no text.

@@ -4,6 +4,7 @@
 //! and the system closes it when this process dies in whatever way: no node is ever left behind.
 
 use std::{
+    env,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -12,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use moim::{Ability, config::value::abilities};
 use tokio::{
     process::{Child, Command},
     sync::Notify,
@@ -116,6 +118,7 @@ impl DevNode {
             .args(["--join", &join.join(","), "--expect", &self.peers.len().to_string()])
             .args(SETTINGS)
             .env_remove("MOIM_CONFIG")
+            .env("MOIM_CAN", env::var_os("MOIM_CAN").unwrap_or_else(|| abilities::show(&Ability::ALL).into()))
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)

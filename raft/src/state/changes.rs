@@ -1,0 +1,156 @@
+//! Edits and deletions of messages, and the rows from which a client that was away learns of them. Known since level 6.
+//!
+//! Invariants:
+//! - A changed message stays in its place in the history, as [`What::Changed`]. Only such an entry has a [`MessageChanges`] row,
+//!   so other messages cost no further read.
+//! - The table of changes has one row for the last edit of a kept message, and one for its last reaction. A further change moves
+//!   the row forward.
+//! - Deletions are a list of their own, so they take no message's place.
+//! - A change never trims the history.
+
+use serde::{Deserialize, Serialize};
+
+use super::{State, oldest::entry_bytes, reactions::Emoji};
+use crate::{
+    command::{Effect, Holder, MessageChange, Namespace, Position, Refusal, Reply, Room, RoomEntry, Stamp, User, What},
+    keys::{self, Table},
+};
+
+/// Changes of one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageChanges {
+    /// Position of the last edit; zero if there was none.
+    pub edited: Position,
+    /// Position of the last change of the reactions; zero if there was none.
+    pub reacted: Position,
+    pub emojis: Vec<Emoji>,
+}
+
+/// Counts of a room's deletions and reactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomChanges {
+    pub deletions: u64,
+    pub bytes: u64,
+    /// Position of the last deletion that was trimmed.
+    pub floor: Position,
+    /// Time of the oldest deletion.
+    pub oldest: Stamp,
+    /// Position of the last edit whose message was trimmed.
+    pub trimmed_edit: Position,
+    /// Size of the names in all reactions.
+    pub names: u64,
+    /// Last message that takes no reactions any more, because its names were dropped.
+    pub closed: Position,
+}
+
+impl State {
+    pub(super) fn edit(
+        &mut self,
+        by: &Holder,
+        room: &Room,
+        message: Position,
+        (text, fields): (&str, &str),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.writer(by, room)?;
+        let ns = &session.ns;
+        let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        let said = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
+        if (said.text, said.fields) == (text, fields) {
+            return Ok(Reply::Edited { message, at: old.what.edited().unwrap_or(old.at) });
+        }
+        let (text, fields, mid) = (text.to_owned(), fields.to_owned(), said.mid.map(str::to_owned));
+        let new = RoomEntry { what: What::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
+        let mut record = self.room_or_new(ns, room);
+        let bytes = record.bytes - entry_bytes(&old.what) + entry_bytes(&new.what);
+        if bytes > record.bytes && bytes > self.limits.history_bytes.saturating_mul(2) {
+            return Err(Refusal::TooLarge);
+        }
+        record.bytes = bytes;
+        self.put(keys::room(ns, room), &record);
+        self.rewrite(ns, room, &new);
+        let mut changes = self.message_changes(ns, room, message);
+        self.move_change(ns, room, message, &mut changes.edited);
+        self.put(keys::entry(Table::Changed, ns, room, message), &changes);
+        let change = MessageChange::Edited { reactions: self.reactions(ns, room, &new, None), message: new };
+        effects.push(self.changed(ns, room, change));
+        Ok(Reply::Edited { message, at: self.time() })
+    }
+
+    /// Deletes a message of the session's user. A message that is gone counts as deleted, because the client may repeat its
+    /// request.
+    pub(super) fn delete_own(
+        &mut self,
+        by: &Holder,
+        room: &Room,
+        message: Position,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.receiver(by, room)?;
+        match self.message(&session.ns, room, message) {
+            Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
+            Some(_) => self.delete_entries(&session.ns, room, &[message], effects),
+            None => Ok(Reply::Done),
+        }
+    }
+
+    /// Adds a deletion to the room's list at the present position, and tells the room.
+    pub(super) fn add_deletion(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
+        let what = What::Deleted { message };
+        let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
+        self.put_new(keys::entry(Table::Deletions, ns, room, self.position), &entry);
+        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        record.list().add(&entry);
+        self.trim(ns, room, &mut record.list());
+        self.put_room_changes(ns, room, &record);
+        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+    }
+
+    /// Replaces an entry of the history.
+    pub(super) fn rewrite(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
+        self.put(keys::entry(Table::History, ns, room, entry.position), entry);
+        self.oldest.forget(&keys::entries(Table::History, ns, room));
+        if self.room_changes(ns, room).is_none() {
+            self.put_room_changes(ns, room, &RoomChanges::default());
+        }
+    }
+
+    /// Moves the row of a message's last edit or reaction from `last` to the present position.
+    pub(super) fn move_change(&mut self, ns: &Namespace, room: &Room, message: Position, last: &mut Position) {
+        self.kv.delete(&keys::entry(Table::Changes, ns, room, *last));
+        *last = self.position;
+        self.put_new(keys::entry(Table::Changes, ns, room, *last), &(*last, message));
+    }
+
+    /// Deletes the rows of a changed message that leaves the history.
+    pub(super) fn forget_changes(&mut self, ns: &Namespace, room: &Room, message: Position, is_trimmed: bool) {
+        let changes = self.message_changes(ns, room, message);
+        self.kv.delete(&keys::entry(Table::Changed, ns, room, message));
+        for last in [changes.edited, changes.reacted] {
+            self.kv.delete(&keys::entry(Table::Changes, ns, room, last));
+        }
+        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        record.names -= changes.names();
+        if is_trimmed {
+            record.trimmed_edit = record.trimmed_edit.max(changes.edited);
+        }
+        self.put_room_changes(ns, room, &record);
+    }
+
+    pub(super) fn changed(&self, ns: &Namespace, room: &Room, change: MessageChange) -> Effect {
+        Effect::Changed { ns: ns.clone(), room: room.clone(), position: self.position, change: Box::new(change) }
+    }
+
+    pub(super) fn message_changes(&self, ns: &Namespace, room: &Room, message: Position) -> MessageChanges {
+        self.get(&keys::entry(Table::Changed, ns, room, message)).unwrap_or_default()
+    }
+
+    /// The record of a room's changes; `None` if no message was changed or deleted.
+    pub(super) fn room_changes(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
+        self.get(&keys::in_room(Table::ChangesOf, ns, room))
+    }
+
+    pub(super) fn put_room_changes(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
+        self.put(keys::in_room(Table::ChangesOf, ns, room), record);
+    }
+}

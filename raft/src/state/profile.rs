@@ -1,0 +1,56 @@
+//! Profiles: the data that other members may see of a user, and the time at which it was last seen. Known since level 6.
+//!
+//! Invariants: only a user that a node has described has a profile, so a cluster that does not publish them stores nothing. A
+//! profile is kept as long as its user has a session or a room. Guests have none.
+
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::{
+    command::{Holder, Namespace, Refusal, Reply, Stamp, User},
+    keys::{self, Table},
+};
+
+/// The data that other members may see of a user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    /// JSON from the user's token; `null` if it has none.
+    pub info: String,
+    /// Time of day at which the user last had a connection, as of the last time that it went offline.
+    pub seen: Option<Stamp>,
+}
+
+impl State {
+    pub(super) fn describe(&mut self, by: &Holder, info: Option<&String>) -> Result<Reply, Refusal> {
+        let session = self.held(by)?;
+        let key = keys::per_user(Table::Profiles, &session.ns, &session.user);
+        match info.filter(|_| !session.guest) {
+            Some(info) => {
+                let seen = self.get::<Profile>(&key).and_then(|profile| profile.seen);
+                self.put(key, &Profile { info: info.clone(), seen });
+            }
+            None => _ = self.kv.delete(&key),
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Records that a user with a profile goes offline, and returns when it was last seen. Its connection was lost at `lost` by
+    /// the state's clock.
+    pub(super) fn note_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
+        let seen = Some(self.time().saturating_sub(self.clock.saturating_sub(lost)));
+        let profile = Profile { seen, ..self.profile(ns, user)? };
+        self.put(keys::per_user(Table::Profiles, ns, user), &profile);
+        seen
+    }
+
+    /// Deletes the profile of a user that has neither a session nor a room.
+    pub(super) fn forget_unused_profile(&mut self, ns: &Namespace, user: &User) {
+        if !self.is_known_in(ns, user) {
+            self.kv.delete(&keys::per_user(Table::Profiles, ns, user));
+        }
+    }
+
+    pub fn profile(&self, ns: &Namespace, user: &User) -> Option<Profile> {
+        self.get(&keys::per_user(Table::Profiles, ns, user))
+    }
+}

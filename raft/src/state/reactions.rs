@@ -1,0 +1,180 @@
+//! Reactions: the emojis at a message, each with its users. Known since level 6.
+//!
+//! Invariants:
+//! - All reactions to a message are in one row, whose size is bounded.
+//! - The names in a room's reactions are bounded too. The oldest messages lose theirs and are *closed*: their counts stay, and
+//!   cannot change any more.
+
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use super::{EntryPlace, MessageChanges, NameSet, RoomChanges, RoomName, State, decode};
+use crate::{
+    command::{
+        Effect, Holder, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry, User,
+        What,
+    },
+    keys::{self, Table},
+};
+
+/// Largest number of different emojis at one message.
+const EMOJIS_MAX: usize = 20;
+/// Largest size of the names in the reactions to one message: 1700 UUIDs.
+const MESSAGE_NAMES_MAX: u64 = 64 << 10;
+/// Largest size of the names in all reactions of a room.
+const ROOM_NAMES_MAX: u64 = 1 << 20;
+
+/// One emoji at a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Emoji {
+    pub emoji: String,
+    pub count: u64,
+    /// Empty once the message is closed.
+    pub users: NameSet,
+}
+
+impl MessageChanges {
+    /// Size of the names in all reactions.
+    pub(super) fn names(&self) -> u64 {
+        self.emojis.iter().map(|each| each.users.bytes()).sum()
+    }
+
+    fn of_user(&self, user: &User) -> Vec<String> {
+        let own = self.emojis.iter().filter(|each| each.users.contains(user.as_str()));
+        own.map(|each| each.emoji.clone()).collect()
+    }
+
+    pub(super) fn reactions(&self, reader: Option<&User>) -> Reactions {
+        let has_names = self.emojis.iter().all(|each| !each.users.is_empty());
+        Reactions {
+            counts: self.emojis.iter().map(|each| (each.emoji.clone(), each.count)).collect(),
+            mine: reader.filter(|_| has_names).map(|user| self.of_user(user)),
+        }
+    }
+
+    /// Adds a reaction that the user has not made yet.
+    fn add(&mut self, user: &User, emoji: &str) -> Result<(), Refusal> {
+        let nth = self.emojis.iter().position(|each| each.emoji == emoji).unwrap_or_else(|| {
+            self.emojis.push(Emoji { emoji: emoji.to_owned(), count: 0, users: NameSet::default() });
+            self.emojis.len() - 1
+        });
+        self.emojis[nth].count += 1;
+        self.emojis[nth].users.insert(user.as_str());
+        let fits = self.emojis.len() <= EMOJIS_MAX && self.names() <= MESSAGE_NAMES_MAX;
+        fits.then_some(()).ok_or(Refusal::TooManyReactions)
+    }
+
+    /// Removes a reaction that the user has made.
+    fn remove(&mut self, user: &User, emoji: &str) {
+        for each in self.emojis.iter_mut().filter(|each| each.emoji == emoji) {
+            each.count -= 1;
+            each.users.remove(user.as_str());
+        }
+        self.emojis.retain(|each| each.count > 0);
+    }
+}
+
+impl State {
+    pub(super) fn react(
+        &mut self,
+        by: &Holder,
+        room: &Room,
+        message: Position,
+        (emoji, removed): (&String, bool),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.writer(by, room)?;
+        let (ns, user) = (&session.ns, &session.user);
+        let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        if self.room_changes(ns, room).is_some_and(|record| message <= record.closed) {
+            return Err(Refusal::TooManyReactions);
+        }
+        let mut changes = self.message_changes(ns, room, message);
+        let names = changes.names();
+        match (changes.of_user(user).contains(emoji), removed) {
+            (false, false) => changes.add(user, emoji)?,
+            (true, true) => changes.remove(user, emoji),
+            _ => return Ok(Reply::Reacted(changes.reactions(None).counts)),
+        }
+        if let Some(said) = entry.what.message().filter(|_| !entry.what.is_changed()) {
+            let (text, fields, mid) = (said.text.to_owned(), said.fields.to_owned(), said.mid.map(str::to_owned));
+            self.rewrite(ns, room, &RoomEntry { what: What::Changed { text, fields, mid, edited: None }, ..entry });
+        }
+        let reactions = changes.reactions(Some(user));
+        self.put_reactions(ns, room, message, changes, names);
+        let reply = Reply::Reacted(reactions.counts.clone());
+        let cause = Some(Reaction { user: user.clone(), emoji: emoji.clone(), removed });
+        effects.push(self.changed(ns, room, MessageChange::Reacted { message, reactions, cause }));
+        Ok(reply)
+    }
+
+    /// Removes all reactions of a user to these messages.
+    pub(super) fn delete_reactions(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        messages: &[Position],
+        user: &User,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        for message in messages.iter().copied() {
+            let mut changes = self.message_changes(ns, room, message);
+            let (names, emojis) = (changes.names(), changes.of_user(user));
+            if emojis.is_empty() {
+                continue;
+            }
+            emojis.iter().for_each(|emoji| changes.remove(user, emoji));
+            // Each change needs a position of its own, also when one command makes several.
+            self.position.0 += u64::from(!effects.is_empty());
+            let reactions = changes.reactions(None);
+            self.put_reactions(ns, room, message, changes, names);
+            effects.push(self.changed(ns, room, MessageChange::Reacted { message, reactions, cause: None }));
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Stores changed reactions, whose names had `before` bytes.
+    fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges, before: u64) {
+        self.move_change(ns, room, message, &mut new.reacted);
+        self.put(keys::entry(Table::Changed, ns, room, message), &new);
+        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        record.names = record.names - before + new.names();
+        while record.names > ROOM_NAMES_MAX && self.close_oldest(ns, room, &mut record).is_some() {}
+        self.put_room_changes(ns, room, &record);
+    }
+
+    /// Drops the names of the oldest message that is not closed. `None` if there is no such message.
+    fn close_oldest(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
+        let (rows, closed) =
+            (keys::entries(Table::Changed, ns, room), keys::entry(Table::Changed, ns, room, record.closed));
+        let (key, value) = self.kv.scan_from(&rows, Bound::Excluded(&closed)).next()?;
+        let (message, mut changes) = (keys::position_of_entry(&key)?, decode::<MessageChanges>(&value));
+        drop((key, value));
+        (record.closed, record.names) = (message, record.names - changes.names());
+        changes.emojis.iter_mut().for_each(|each| each.users = NameSet::default());
+        self.put(keys::entry(Table::Changed, ns, room, message), &changes);
+        Some(())
+    }
+
+    /// Reactions to a message, with those of `reader` as its own.
+    pub fn reactions(&self, ns: &Namespace, room: &Room, message: &RoomEntry, reader: Option<&User>) -> Reactions {
+        match message.what.is_changed() {
+            true => self.message_changes(ns, room, message.position).reactions(reader),
+            false => Reactions::default(),
+        }
+    }
+
+    /// Looks for the user's reactions at the next `look` changed messages of all rooms. Returns the messages, and the place to
+    /// continue after if there may be more.
+    pub fn reactions_of(
+        &self,
+        user: &User,
+        after: Option<&EntryPlace>,
+        look: usize,
+    ) -> (Vec<(RoomName, Position)>, Option<EntryPlace>) {
+        self.search([Table::Changed; 2], after, look, |key, value| {
+            keys::position_of_entry(key).filter(|_| !decode::<MessageChanges>(value).of_user(user).is_empty())
+        })
+    }
+}

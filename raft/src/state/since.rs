@@ -1,0 +1,128 @@
+//! Everything that has happened to a room's messages since a position: for the replay, and for a client with a cache.
+
+use std::ops::Bound;
+
+use super::{RoomChanges, State, decode, read::EntryKind, replay::Budget};
+use crate::{
+    command::{MessageChange, Namespace, Position, Room, RoomEntry, User, What},
+    keys::{self, Table},
+};
+
+/// One page of the answer to the question what has changed in a room.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Since {
+    /// New and changed messages, in the order of their last change. All pages together have each of them once.
+    pub messages: Vec<RoomEntry>,
+    pub deleted: Vec<Position>,
+    /// Position with which to ask next.
+    pub next: Position,
+    pub more: bool,
+    /// True if something after the position is not kept any more. `messages` are the newest ones then.
+    pub trimmed: bool,
+}
+
+/// A row of one of the lists that [`State::since`] merges.
+enum Row {
+    Entry(RoomEntry),
+    /// An edit of this message, or a reaction to it.
+    Change(Position),
+}
+
+impl State {
+    /// Reads up to `limit` messages, changes and deletions after a position.
+    pub fn since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> Since {
+        let mut page = Since { next: self.position, ..Since::default() };
+        if !self.is_complete_since(ns, room, since) {
+            let (messages, _) = self.history(ns, room, None, None, limit, EntryKind::Message);
+            return Since { messages, trimmed: true, ..page };
+        }
+        let entries = [Table::History, Table::Deletions].into_iter().flat_map(|table| {
+            let entries = self.rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
+            entries.map(|entry| (entry.position, Row::Entry(entry)))
+        });
+        let changes = self.changes_after(ns, room, since).take(limit + 1);
+        let mut rows: Vec<(Position, Row)> = entries.chain(changes.map(|(at, of)| (at, Row::Change(of)))).collect();
+        rows.sort_unstable_by_key(|(position, _)| *position);
+        if rows.len() > limit {
+            rows.truncate(limit);
+            (page.next, page.more) = (rows.last().map_or(since, |(position, _)| *position), true);
+        }
+        for (position, row) in rows {
+            match row {
+                Row::Entry(entry) => match entry.what {
+                    What::Message { .. } | What::Object { .. } => page.messages.push(entry),
+                    What::Deleted { message } => page.deleted.push(message),
+                    // A changed message comes with its last change.
+                    What::Changed { .. } | What::Joined | What::Left => {}
+                },
+                Row::Change(message) => {
+                    let changes = self.message_changes(ns, room, message);
+                    let is_last = position == changes.edited.max(changes.reacted);
+                    page.messages.extend(is_last.then(|| self.message(ns, room, message)).flatten());
+                }
+            }
+        }
+        page
+    }
+
+    /// True if all messages, edits and deletions of the room after this position are kept.
+    fn is_complete_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
+        let changes = self.room_changes(ns, room).unwrap_or_default();
+        let floor = self.floor(ns, room).max(changes.floor).max(changes.trimmed_edit);
+        // A room of this name may have been deleted since, unless it has an entry from before.
+        let may_be_new = || {
+            let first = self.rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
+            since > Position(0) && first.is_none_or(|first| first.position > since)
+        };
+        let is_known = floor <= since && since <= self.position && !self.is_left_out(since);
+        is_known && !(self.last_room_deleted() > since && may_be_new())
+    }
+
+    /// The edits and reactions in `(after, upto]`, as `reader` gets them; `None` if some are missing or exceed the budget.
+    pub(super) fn replay_changes(
+        &self,
+        (ns, room, record): (&Namespace, &Room, &RoomChanges),
+        (after, upto): (Position, Position),
+        reader: &User,
+        budget: &mut Budget,
+    ) -> Option<Vec<(Position, MessageChange)>> {
+        if record.trimmed_edit > after {
+            return None;
+        }
+        let (mut found, mut left) = (Vec::new(), *budget);
+        for (position, message) in self.changes_after(ns, room, after).take_while(|(position, _)| *position <= upto) {
+            let changes = self.message_changes(ns, room, message);
+            let reactions = changes.reactions(Some(reader));
+            let change = match position == changes.edited {
+                true => MessageChange::Edited { message: self.message(ns, room, message)?, reactions },
+                false => MessageChange::Reacted { message, reactions, cause: None },
+            };
+            left.spend(1, change.bytes()).ok()?;
+            found.push((position, change));
+        }
+        *budget = left;
+        Some(found)
+    }
+
+    /// Positions of the room's changes after a position, each with its message.
+    fn changes_after(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> impl Iterator<Item = (Position, Position)> {
+        self.rows_after(Table::Changes, ns, room, after)
+    }
+
+    /// Values of a room's rows after a position, for tables whose keys end in one.
+    pub(super) fn rows_after<T: serde::de::DeserializeOwned>(
+        &self,
+        table: Table,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> impl Iterator<Item = T> + use<'_, T> {
+        let (rows, start) = (keys::entries(table, ns, room), keys::entry(table, ns, room, after));
+        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode(&value))
+    }
+}

@@ -1,0 +1,174 @@
+//! Seeded histories of all commands of level 6. Caches and replays must agree with the state, a state that is loaded again must
+//! go on in the same way, and no row may be left when all users have gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_raft::command::MessageChange;
+
+use super::{
+    changes::{Cache, shown},
+    *,
+};
+use crate::{model::Rng, size::size};
+
+const USERS: [&str; 4] = ["ann", "bob", "cy", "guest"];
+const STEPS: usize = 300;
+
+struct Run {
+    script: Script,
+    rng: Rng,
+    sessions: Vec<Holder>,
+    /// Ids of all messages, also of those that are gone.
+    ids: Vec<(Room, Position)>,
+}
+
+impl Run {
+    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+        all[self.rng.below(all.len() as u64) as usize].clone()
+    }
+
+    fn open(&mut self, nth: usize) -> Holder {
+        let name = format!("s{}", self.script.state.position().0);
+        self.script.open_as(&name, USERS[nth], USERS[nth] == "guest").unwrap()
+    }
+
+    fn rooms(&self) -> Vec<Room> {
+        let known = self.script.state.rooms_after(&ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
+        known.into_iter().chain([room("r"), room("q")]).collect()
+    }
+
+    fn step(&mut self) {
+        let nth = self.rng.below(USERS.len() as u64) as usize;
+        if self.script.state.session(&self.sessions[nth].sid).is_none() {
+            self.sessions[nth] = self.open(nth);
+        }
+        let (by, other, any) = (self.sessions[nth].clone(), self.pick(&USERS), self.pick(&self.rooms()));
+        let recent = self.ids[self.ids.len().saturating_sub(8)..].to_vec();
+        let (of, message) = self.pick(&recent);
+        let (text, remove) = (self.rng.below(1000).to_string(), self.rng.below(3) == 0);
+        let command = match self.rng.below(40) {
+            0..6 => Command::Join { by, room: any },
+            6 => Command::Leave { by, room: any },
+            7..16 => Command::Publish { by, room: any, text, mid: None },
+            16..19 => {
+                let sent = self.script.direct(&by, other, &text).ok();
+                return self.ids.extend(sent.map(|room| (room, self.script.state.position())));
+            }
+            19..24 => Command::Edit { by, room: of, message, text, fields: String::new() },
+            24..30 => Command::React { by, room: of, message, emoji: self.pick(&["a", "b"]).to_owned(), remove },
+            30..32 => Command::Delete { by, room: of, message },
+            32..34 => Command::Read(vec![Mark { ns: ns(), user: user(USERS[nth]), room: of, message }]),
+            34 => Command::Block { by, user: user(other), remove: !remove },
+            35 => Command::Describe { by, info: Some(text) },
+            36 => Command::Grant { ns: ns(), user: user(USERS[nth]), room: any },
+            37 => Command::DeleteReactions { ns: ns(), room: of, messages: vec![message], user: user(other) },
+            38 if remove => Command::DeleteRoom { ns: ns(), room: any },
+            38 => Command::Close(by),
+            _ => {
+                self.script.stamp += 3 * DAY;
+                self.script.run_all(Vec::new());
+                Command::Sweep(self.script.state.stale_rooms(None, 100).0)
+            }
+        };
+        self.run(command);
+    }
+
+    /// Applies a command to the state, and to a copy of it that has no caches.
+    fn run(&mut self, command: Command) {
+        let mut copy = State::load(self.script.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
+        let batch = self.script.batch(1, vec![command.clone()]);
+        let outcome = self.script.state.apply(&batch);
+        assert_eq!((&copy.apply(&batch), copy.hash()), (&outcome, self.script.state.hash()), "{command:?}");
+        match (command, outcome) {
+            (Command::Publish { room, .. }, Outcome::Applied(done)) if done[0].is_new_message() => {
+                self.ids.push((room, done[0].position));
+            }
+            (Command::Sweep(_), _) => assert_eq!(self.script.state.stale_rooms(None, 100).0, []),
+            _ => {}
+        }
+    }
+
+    fn kept(&self, of: &Room) -> BTreeMap<Position, String> {
+        let (messages, _) = self.script.state.history(&ns(), of, None, None, 100, EntryKind::Message);
+        messages.iter().map(|message| (message.position, shown(&self.script.state, of, message))).collect()
+    }
+
+    /// Checks that a cache has exactly the kept messages, from its oldest one on.
+    fn check(&self, of: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
+        let floor = self.script.state.room(&ns(), of).map_or(Position(u64::MAX), |record| record.floor);
+        let mut kept = self.kept(of);
+        kept.retain(|id, _| !may_lack_older || cached.keys().next().is_some_and(|first| first <= id));
+        let above: BTreeMap<_, _> = cached.clone().into_iter().filter(|(id, _)| *id > floor).collect();
+        assert_eq!(above, kept, "{of}");
+    }
+
+    /// The messages of `r` as a client has them that had `before` at `offset`, and gets a replay. `None` if it is told to read
+    /// them again.
+    fn recovered(
+        &self,
+        session: &Holder,
+        offset: Position,
+        before: &BTreeMap<Position, String>,
+    ) -> Option<BTreeMap<Position, String>> {
+        let (state, mut messages) = (&self.script.state, before.clone());
+        let session = state
+            .session(&session.sid)
+            .filter(|_| state.joined_at(&ns(), &user("ann"), &room("r")).is_some_and(|at| at < offset))?;
+        let replay =
+            state.replay(&session, offset, state.position(), ALL).ok().filter(|replay| replay.missed.is_empty())?;
+        for (_, entry) in replay.entries.iter().filter(|(of, _)| *of == room("r")) {
+            match entry.what {
+                What::Deleted { message } => _ = messages.remove(&message),
+                What::Joined | What::Left => {}
+                _ => _ = messages.insert(entry.position, format!("{} []", in_short(entry))),
+            }
+        }
+        for (.., change) in replay.changes.iter().filter(|(of, ..)| *of == room("r")) {
+            let (id, text, reactions) = match change {
+                MessageChange::Edited { message, reactions } => (message.position, in_short(message), reactions),
+                MessageChange::Reacted { message, reactions, .. } => {
+                    (*message, messages[message].split(' ').next()?.to_owned(), reactions)
+                }
+            };
+            messages.insert(id, format!("{text} {:?}", reactions.counts));
+        }
+        Some(messages)
+    }
+}
+
+/// Runs one history. Returns the numbers of caches that were too old, of those that were not, and of replays.
+fn history(seed: u64) -> [usize; 3] {
+    let script = Script::newest(|limits| limits.history_size = 6);
+    let (rng, ids) = (Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(room("r"), Position(1))]);
+    let mut run = Run { script, rng, sessions: Vec::new(), ids };
+    run.sessions = (0..USERS.len()).map(|nth| run.open(nth)).collect();
+    let (mut caches, mut counts) = (BTreeMap::<Room, Cache>::new(), [0; 3]);
+    for _ in 0..STEPS / 15 {
+        let (session, offset, before) = (run.sessions[0].clone(), run.script.state.position(), run.kept(&room("r")));
+        (0..15).for_each(|_| run.step());
+        if let Some(messages) = run.recovered(&session, offset, &before) {
+            run.check(&room("r"), &messages, false);
+            counts[2] += 1;
+        }
+        for of in run.rooms() {
+            let (cache, limit) = (caches.entry(of.clone()).or_default(), 1 + run.rng.below(8) as usize);
+            let was_trimmed = cache.update(&run.script.state, &of, limit);
+            run.check(&of, &cache.messages, was_trimmed);
+            counts[usize::from(!was_trimmed)] += 1;
+            // A client reads older messages with `before`.
+            cache.messages.extend(run.kept(&of));
+        }
+    }
+    USERS.into_iter().for_each(|name| run.run(Command::DeleteUser { user: user(name) }));
+    run.script.stamp += 8 * DAY;
+    run.run(Command::Sweep(run.rooms().into_iter().map(|room| (ns(), room)).collect()));
+    let tables: BTreeSet<u8> = run.script.state.pairs().map(|(key, _)| key[0]).collect();
+    assert_eq!(tables, [0x01, 0x02].into(), "seed {seed}: only single values and nodes are left");
+    counts
+}
+
+#[test]
+fn random_changes_reach_caches_and_replays_and_leave_no_rows() {
+    let counts = (1..=size(20, 400)).map(history).reduce(|sum, more| [0, 1, 2].map(|nth| sum[nth] + more[nth]));
+    assert!(counts.is_some_and(|counts| counts.iter().all(|count| *count > 20)), "{counts:?}");
+}

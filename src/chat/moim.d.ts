@@ -1,0 +1,156 @@
+// Types of moim's chat events, for `socket.io-client`. Each node serves this file at `/socket.io/moim.d.ts`.
+//
+//     const socket: ChatSocket = io({ auth: { token } });
+//
+// `Text` is the type of your messages' `text`, and `Fields` that of your own fields, such as `{ replyTo?: Id }`.
+
+import type { Socket } from "socket.io-client";
+
+/** Id of a message. Ids sort as text, in the order of their messages. */
+export type Id = string;
+/** Milliseconds since 1970. */
+export type Time = number;
+/** Name of a user or a room. A whole number counts as its digits. */
+export type Name = string | number;
+export type Ability = "edit" | "delete" | "react" | "read" | "direct";
+/** Number of users for each emoji. */
+export type Reactions = Record<string, number>;
+
+export type ErrorCode =
+  | "bad_request" | "unknown_event" | "room_name" | "unauthorized" | "forbidden" | "blocked" | "not_member" | "not_found"
+  | "too_large" | "too_many_rooms" | "too_many_reactions" | "too_many_blocks" | "too_many_sessions" | "mid_reused"
+  | "rate_limited" | "unavailable" | "refused";
+
+export interface Refusal {
+  ok: false;
+  /** `retry` is true if the same event can succeed later. */
+  error: { code: ErrorCode; message: string; retry: boolean };
+}
+
+export type Answer<T = unknown> = ({ ok: true; error?: undefined } & T) | Refusal;
+
+export type Message<Text = string, Fields = unknown> = Fields & {
+  room: string;
+  /** `null` for a message of the server. */
+  user: string | null;
+  text: Text;
+  id: Id;
+  at: Time;
+  mid?: string;
+  /** `mine` has the emojis of this client's user. If it is missing, they have not changed. */
+  moim?: { edited?: Time; reactions?: Reactions; mine?: string[] };
+};
+
+export interface Ready {
+  user: string;
+  sid: string;
+  /** The rooms, without direct conversations. */
+  rooms: string[];
+  recovered: boolean;
+  node: string;
+  /** Missing as long as a node of the cluster runs a version without abilities. */
+  can?: Ability[];
+}
+
+/** Data about a user that the setting `user-info` publishes. */
+export interface Profile {
+  info?: string | Record<string, any>;
+  seen?: Time;
+}
+
+export interface Member extends Profile {
+  user: string;
+  online: boolean;
+  nodes?: string[];
+}
+
+export interface RoomDetails<Text = string> extends Profile {
+  room: string;
+  /** The other user of a direct conversation; `null` if that user was deleted. */
+  with?: string | null;
+  online?: boolean;
+  /** `text` is left out if it has more than 1 KiB. */
+  last: { id: Id; user: string | null; at: Time; text?: Text } | null;
+  read: Id | null;
+  /** At most 100. */
+  unread: number;
+}
+
+export interface HistoryPage<Text = string, Fields = unknown> {
+  messages: Message<Text, Fields>[];
+  more: boolean;
+  trimmed?: true;
+  /** Only in the answer to `around`. */
+  newer?: boolean;
+  /** Only in the answer to `since`. */
+  deleted?: Id[];
+  /** Only in the answer to `since`. */
+  next?: Id;
+  /** Only in the answer to `to`; `null` before the first message. */
+  room?: string | null;
+}
+
+/** A room, or the direct conversation with a user. */
+export type Address = { room: Name } | { to: Name };
+export type RoomRequest = Name | { room: Name; only?: "session" };
+export type HistoryRequest = Address & { limit?: number; before?: Id; after?: Id; id?: Id; around?: Id; since?: Id | null };
+
+/** Each event that a client sends, with its request and its answer. */
+export interface Requests<Text = string, Fields = unknown> {
+  join: [RoomRequest, { room: string; count?: number; users?: string[] }];
+  leave: [RoomRequest, { room: string }];
+  message: [Address & Fields & { text: Text; mid?: string }, { id: Id; at: Time; room?: string | null }];
+  edit: [Fields & { room: Name; id: Id; text: Text }, { id: Id; at: Time }];
+  delete: [{ room: Name; id: Id }, { id: Id }];
+  react: [{ room: Name; id: Id; emoji: string; remove?: boolean }, { id: Id; reactions: Reactions }];
+  read: [{ room: Name; id: Id }, { room: string }];
+  history: [Name | HistoryRequest, HistoryPage<Text, Fields>];
+  rooms: [{ details: true; limit?: number; before?: Id }, { rooms: RoomDetails<Text>[]; next?: Id }];
+  users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; next?: string }];
+  block: [{ user: Name; remove?: boolean }, { user: string }];
+  blocks: [Record<string, never>, { users: string[] }];
+  typing: [Name | { room: Name }, unknown];
+  "moim:token": [{ token: string }, { expires: number | null }];
+}
+
+export type ClientEvents<Text = string, Fields = unknown> = {
+  [Event in keyof Requests]: (
+    request: Requests<Text, Fields>[Event][0],
+    ack: (answer: Answer<Requests<Text, Fields>[Event][1]>) => void,
+  ) => void;
+};
+
+export interface ServerEvents<Text = string, Fields = unknown> {
+  ready: (ready: Ready) => void;
+  message: (message: Message<Text, Fields>) => void;
+  joined: (event: { room: string; user: string; id: Id }) => void;
+  left: (event: { room: string; user: string; id: Id }) => void;
+  online: (event: { room: string; user: string }) => void;
+  offline: (event: { room: string; user: string; seen?: Time }) => void;
+  typing: (event: { room: string; user: string }) => void;
+  "moim:edited": (message: Message<Text, Fields>) => void;
+  "moim:deleted": (event: { room: string; id: Id }) => void;
+  /** `user`, `emoji` and `removed` are missing if the event stands for several reactions. */
+  "moim:reacted": (event: { room: string; id: Id; reactions: Reactions; mine?: string[]; user?: string; emoji?: string; removed?: boolean }) => void;
+  "moim:read": (event: { room: string; id: Id }) => void;
+  /** Some edits or reactions were not replayed: ask `history` with `since`. */
+  "moim:missed": (event: { room: string }) => void;
+  /** Some joins or leaves were not replayed: ask `users`. */
+  "moim:members": (event: { room: string; count: number }) => void;
+  "moim:error": (error: { event?: string; code: ErrorCode; message: string }) => void;
+  "moim:drain": (event: { within: number }) => void;
+  "moim:offset": () => void;
+}
+
+/** Calls that `ClientEvents` cannot describe: events without an acknowledgement, and events without a request. */
+interface ShortCalls<Text, Fields> {
+  emit<Event extends keyof Requests>(event: Event, request: Requests<Text, Fields>[Event][0]): unknown;
+  emit(event: "rooms", ack: (answer: Answer<{ rooms: string[] }>) => void): unknown;
+  emit(event: "blocks", ack: (answer: Answer<{ users: string[] }>) => void): unknown;
+  emitWithAck(event: "rooms"): Promise<Answer<{ rooms: string[] }>>;
+  emitWithAck(event: "blocks"): Promise<Answer<{ users: string[] }>>;
+  readonly volatile: this;
+}
+
+export type ChatSocket<Text = string, Fields = unknown> = ShortCalls<Text, Fields> &
+  Socket<ServerEvents<Text, Fields>, ClientEvents<Text, Fields>>;

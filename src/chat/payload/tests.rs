@@ -1,0 +1,64 @@
+use super::*;
+
+fn message(json: &str, bytes_max: usize) -> Result<SentMessage, Refused> {
+    EventPayload::new("message", Some(json), &|room| room).message(bytes_max).map(|(_, message)| message)
+}
+
+fn refusal(refused: Result<SentMessage, Refused>) -> (&'static str, String) {
+    let refused = refused.unwrap_err();
+    (refused.code, refused.message.into_owned())
+}
+
+#[test]
+fn a_message_keeps_what_its_sender_wrote_beside_the_text() {
+    let json = r#"{"type": "note", "user": "forged", "text": 1.50, "room": 7, "\u0061": [ 1 ], "id": 1, "at": 2, "moim": {"edited": 1}, "mid": null}"#;
+    let expected = SentMessage { text: "1.50".to_owned(), fields: r#""type":"note","a":[ 1 ]"#.to_owned(), mid: None };
+    assert_eq!(message(json, 100), Ok(expected));
+}
+
+#[test]
+fn the_bound_counts_text_and_fields_without_needless_escapes() {
+    let escaped = r#"{"room":"r","text":"\uac00\uac00","a":"\u0041"}"#;
+    let short = message(escaped, 15).unwrap();
+    assert_eq!((short.text.as_str(), short.fields.as_str()), (r#""가가""#, r#""a":"A""#));
+    assert_eq!(message(escaped, 100).unwrap().text, r#""\uac00\uac00""#, "as it came where it fits");
+    let (code, why) = refusal(message(escaped, 14));
+    assert_eq!(code, "too_large");
+    assert!(why.contains("has 15 bytes") && why.contains("takes 14"), "{why}");
+}
+
+#[test]
+fn a_refusal_names_the_member_that_is_wrong() {
+    for (json, wrong) in [
+        (r#""hello""#, "room and text are missing"),
+        ("null", "room and text are missing"),
+        (r#"{"text":1}"#, "room is missing"),
+        (r#"{"room":"r"}"#, "text is missing"),
+        (r#"{"room":null,"text":1}"#, "room is missing"),
+        (r#"{"room":true,"text":1}"#, "room is a boolean instead of text"),
+        (r#"{"room":"r","text":1,"mid":""}"#, "mid is not a string of 1 to 64 characters"),
+        (r#"{"room":"r","text":1,"moim:x":1}"#, "moim:x is a name for the server's own use"),
+    ] {
+        let (code, why) = refusal(message(json, 100));
+        assert_eq!(code, "bad_request");
+        assert!(why.starts_with(wrong) && why.contains(r#"{ room: "lobby", text: "hello" }"#), "{json}: {why}");
+    }
+}
+
+#[test]
+fn a_room_is_named_alone_or_in_an_object() {
+    for json in [r#""42""#, "42", r#"{"room":42}"#, r#"{"room":"42","only":"session"}"#] {
+        assert_eq!(EventPayload::new("join", Some(json), &|room| room).room().unwrap().as_str(), "42", "{json}");
+    }
+    assert_eq!(EventPayload::new("join", Some(r#""""#), &|room| room).room().unwrap_err().code, "room_name");
+}
+
+#[test]
+fn pages_have_a_limit() {
+    let limit = |json: &str| EventPayload::new("users", Some(json), &|room| room).limit().ok();
+    let limits = [r#"{}"#, r#"{"limit":null}"#, r#"{"limit":7}"#, r#"{"limit":"7"}"#, r#"{"limit":5000}"#].map(limit);
+    assert_eq!(limits, [Some(100), Some(100), Some(7), Some(7), Some(1000)]);
+    for wrong in ["0", "-1", "1.5", r#""many""#, "[]"] {
+        assert_eq!(limit(&format!(r#"{{"limit":{wrong}}}"#)), None, "{wrong}");
+    }
+}
