@@ -1,10 +1,15 @@
 "use strict";
 
-const socket = io({ path: `${base}socket.io/`, transports: ["websocket", "polling"], tryAllTransports: true, auth: credentials });
+/** @type {ChatSocket} */
+const socket = io({ path: `${base}socket.io/`, transports: ["websocket", "polling"], tryAllTransports: true, auth: credentials, autoConnect: false });
+// Later scripts register handlers too.
+addEventListener("DOMContentLoaded", () => socket.connect());
 
 let node = null; // node of this connection, or of the last one
 let lostAt = null; // time at which the connection was lost, until there is one again
 let connections = 0;
+let can = new Set(); // abilities that the server has switched on
+let hasDetails = false; // False while the cluster has nodes of a version without them.
 
 const outbox = new Outbox({ answered, slow: () => showState("connected, waiting for an answer", "wait") });
 const list = new MessageList(contents, async () => { if (await current?.loadOlder(read)) list.draw(); });
@@ -17,13 +22,17 @@ socket.on("ready", (ready) => {
   if (ready.user !== user) become(ready.user);
   connections += 1;
   showState("connected", "good");
-  for (const name of rooms.keys()) if (!ready.rooms.includes(name) && !outbox.has("join", name)) forget(name);
+  [can, hasDetails] = [new Set(ready.can), ready.can !== undefined];
+  // `ready` does not name direct conversations.
+  const named = [...rooms.values()].filter((room) => room.with === undefined);
+  for (const { name } of named) if (!ready.rooms.includes(name) && !outbox.has("join", name)) forget(name);
   for (const name of ready.rooms) if (!outbox.has("leave", name)) know(name);
   for (const room of rooms.values()) room.mark(ready.recovered);
   if (from === null) start();
   else moved(from, performance.now() - lostAt);
   lostAt = null;
   outbox.send();
+  refreshRooms();
   refreshMembers();
 });
 
@@ -57,7 +66,8 @@ function showState(text, className) {
 
 /// Opens the room in the address, else the first of this user's rooms, else the lobby.
 function start() {
-  enter(roomInAddress() || (rooms.keys().next().value ?? "lobby"));
+  openAddress();
+  if (!current && !$("notice").textContent) enter(rooms.keys().next().value ?? "lobby");
   findDev();
 }
 
@@ -71,6 +81,7 @@ function moved(from, gap) {
 }
 
 /// Asks until there is a final answer or the connection is lost. The next `ready` asks again after a loss.
+/** @type {Ask} */
 async function read(event, payload) {
   const connection = connections;
   for (;;) {
@@ -101,17 +112,16 @@ async function catchUp() {
 // ---- events of the rooms
 
 socket.on("message", (message) => {
+  // An unknown room may be a direct conversation. The list of rooms names its other user.
+  if (!rooms.has(message.room)) refreshRooms();
   const room = know(message.room);
+  countMessage(room, message);
   if (!room.addMessage(message, true)) return;
   stopTyping(message.user);
   if (room !== current || list.isAtEnd) room.trim();
-  if (room === current) {
-    list.draw();
-    if (message.user !== user) speak(`${message.user}: ${asText(message.text)}`);
-  } else if (!room.isUnread) {
-    room.isUnread = true;
-    drawRooms();
-  }
+  if (room !== current) return;
+  list.draw();
+  if (message.user !== user) speak(`${message.user}: ${asText(message.text)}`);
 });
 
 socket.on("joined", (event) => {
@@ -126,12 +136,7 @@ socket.on("left", (event) => {
   changed(event);
 });
 
-socket.on("moim:deleted", (event) => {
-  rooms.get(event.room)?.remove(event.id);
-  changed(event);
-});
-
-for (const name of ["online", "offline", "moim:members"]) socket.on(name, changed);
+socket.on("online", changed).on("offline", changed).on("moim:members", changed);
 
 socket.on("typing", (event) => {
   if (event.room === current?.name && event.user !== user) startTyping(event.user);
@@ -149,7 +154,7 @@ function changed(event) {
 function contents() {
   if (!current) return [];
   const arrived = new Set(current.entries.map(({ mid }) => mid));
-  return [...current.entries, ...outbox.messagesTo(current.name).filter(({ mid }) => !arrived.has(mid))];
+  return [...current.entries, ...outbox.messagesTo(current).filter(({ mid }) => !arrived.has(mid))];
 }
 
 $("send").onsubmit = (event) => {
@@ -161,7 +166,11 @@ $("send").onsubmit = (event) => {
   say("");
   $("text").value = "";
   $("text").focus();
-  outbox.add("message", { room: current.name, text, mid });
+  const { edit, replyTo } = writing ?? {};
+  write(null);
+  // An edit replaces all fields, so it repeats `replyTo`.
+  if (edit) return outbox.add("edit", { room: current.name, id: edit.id, text, replyTo: edit.replyTo });
+  outbox.add("message", { ...current.address, text, mid, replyTo: replyTo?.id });
   list.draw({ toEnd: true });
 };
 
@@ -175,15 +184,17 @@ $("text").onkeydown = (event) => {
 /// Takes the final answer to something from the outbox.
 function answered({ event, payload }, answer) {
   if (socket.connected) showState("connected", "good");
-  if (answer.ok) return event === "join" && load(know(payload));
+  if (event === "block") [readBlocks, refreshRooms].forEach((refresh) => refresh());
+  if (answer.ok) return event === "join" && load(know(payload)).then(refreshRooms);
   if (event === "join") forget(payload);
-  if (event === "message") giveBack(payload);
-  say(`${event === "message" ? "Not sent" : `Cannot ${event} ${payload}`}: ${answer.error.message}`);
+  if (event === "message" || event === "edit") giveBack(payload);
+  const what = typeof payload === "string" ? `${event} ${payload}` : event;
+  say(`${event === "message" ? "Not sent" : `Cannot ${what}`}: ${answer.error.message}`);
 }
 
 /// Puts a refused text back into the input field, behind the text that was written there since.
-function giveBack({ room, text }) {
-  const from = rooms.get(room) ?? current;
+function giveBack({ room, to, text }) {
+  const from = rooms.get(room) ?? conversationWith(to) ?? current;
   if (!from) return;
   const draft = from === current ? $("text").value : from.draft;
   from.draft = draft ? `${draft}\n${text}` : text;

@@ -7,7 +7,7 @@ use axum::response::Response;
 use super::page::Page;
 
 /// Styles and scripts, in the order in which `index.html` names them.
-const PARTS: [(&str, &str); 13] = [
+const PARTS: [(&str, &str); 16] = [
     ("base.css", include_str!("base.css")),
     ("chat.css", include_str!("chat.css")),
     ("socket.io.min.js", include_str!("socket.io.min.js")),
@@ -21,6 +21,9 @@ const PARTS: [(&str, &str); 13] = [
     ("members.js", include_str!("members.js")),
     ("restarts.js", include_str!("restarts.js")),
     ("chat.js", include_str!("chat.js")),
+    ("unread.js", include_str!("unread.js")),
+    ("actions.js", include_str!("actions.js")),
+    ("direct.js", include_str!("direct.js")),
 ];
 
 static PAGE: LazyLock<Page> = LazyLock::new(|| Page::new(include_str!("index.html"), &PARTS));

@@ -13,6 +13,10 @@ function element(tag, className, ...children) {
   return made;
 }
 
+function button(label, onclick, className = "") {
+  return Object.assign(element("button", className, label), { type: "button", onclick });
+}
+
 /// Sets an element's text if it is another one: a change is read out, and ends a selection.
 function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
@@ -20,13 +24,15 @@ function setText(node, text) {
 
 /// Makes `items` the children of `list`. Children that stay are not touched, so they keep focus and text selection.
 function sync(list, items) {
-  const wanted = new Set(items);
+  const [wanted, focused] = [new Set(items), /** @type {HTMLElement} */ (document.activeElement)];
   for (const child of [...list.children]) if (!wanted.has(child)) child.remove();
   let next = list.firstElementChild;
   for (const item of items) {
     if (item === next) next = next.nextElementSibling;
     else list.insertBefore(item, next);
   }
+  // An item that was moved has lost the focus.
+  if (focused !== document.activeElement) focused?.focus({ preventScroll: true });
 }
 
 const count = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;

@@ -14,7 +14,7 @@ function refreshMembers(after = 100) {
   clearTimeout(membersTimer);
   membersTimer = setTimeout(async () => {
     membersDue = Infinity;
-    if (current && socket.connected && !document.hidden) await readMembers(current);
+    if (current && !current.isDraft && socket.connected && !document.hidden) await readMembers(current);
     refreshMembers(2000 + 100 * (current?.members.length ?? 0));
   }, after);
 }
@@ -22,24 +22,32 @@ function refreshMembers(after = 100) {
 async function readMembers(room) {
   const answer = await ask("users", { room: room.name, limit: 100, nodes: true });
   if (!answer.ok) return;
-  room.members = answer.users.sort((a, b) => b.online - a.online || a.user.localeCompare(b.user));
+  room.members = answer.users.sort((a, b) => Number(b.online) - Number(a.online) || a.user.localeCompare(b.user));
   room.hasMoreMembers = answer.next !== undefined;
   if (room === current) drawMembers();
 }
 
 function drawMembers() {
   const { members, hasMoreMembers } = current ?? { members: [] };
-  const known = new Map([...$("members").querySelectorAll("bdi")].map((name) => [name.textContent, name.parentElement]));
-  const items = members.map(({ user, online, nodes = [] }) => {
-    const item = known.get(user) ?? element("li", "", element("bdi", "", user), element("span", "unseen"), element("span", "place"));
+  const known = new Map([...$("members").querySelectorAll("bdi")].map((name) => [name.textContent, name.closest("li")]));
+  const items = members.map(({ user: name, online, nodes = [], info, seen }) => {
+    const item = known.get(name) ?? memberItem(name);
     item.className = online ? "online" : "";
+    item.firstChild.disabled = name === user || !can.has("direct");
     setText(item.children[1], online ? ", online" : "");
-    setText(item.children[2], online ? nodes.join(", ") : "offline");
+    setText(item.children[2], asText(info?.name ?? (typeof info === "string" ? info : "")));
+    setText(item.children[3], online ? nodes.join(", ") : seen ? `seen ${clock(seen)}` : "offline");
     return item;
   });
   if (hasMoreMembers) items.push(element("li", "", "and more"));
   sync($("members"), items);
   setText($("people"), hasMoreMembers ? `${members.length}+ members` : count(members.length, "member"));
+}
+
+function memberItem(name) {
+  const talk = button(element("bdi", "", name), () => { $("aside").hidePopover(); talkTo(name); $("text").focus(); });
+  talk.title = `Write to ${name}`;
+  return element("li", "", talk, element("span", "unseen"), element("span", "place"), element("span", "place"));
 }
 
 // The event `typing` is sent at most every two seconds, and its effect ends after three.
@@ -48,7 +56,7 @@ const typing = new Map(); // user → timer
 let toldAt = -Infinity;
 
 $("text").addEventListener("input", () => {
-  if (!current || !socket.connected || performance.now() - toldAt < 2000) return;
+  if (!current || current.isDraft || !socket.connected || performance.now() - toldAt < 2000) return;
   toldAt = performance.now();
   socket.volatile.emit("typing", { room: current.name });
 });

@@ -8,18 +8,19 @@ const DROPS_MAX = 5;
 const SLOW_AFTER = 1500;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-const refusal = (code, message, retry) => ({ ok: false, error: { code, message, retry } });
+const refusal = (code, message, retry) => ({ ok: /** @type {false} */ (false), error: { code, message, retry } });
 
 /// The server's answer to a request, or one that says that there was none.
+/** @type {Ask} */
 async function ask(event, payload) {
   try {
-    return await socket.timeout(5000).emitWithAck(event, payload);
+    return await /** @type {any} */ (socket).timeout(5000).emitWithAck(event, payload);
   } catch {
     return refusal("no_answer", "the server did not answer", true);
   }
 }
 
-/// Messages, joins and leaves on their way to the server, in the order in which they were made.
+/// Messages and other changes on their way to the server, in the order in which they were made.
 ///
 /// Each is sent when the one before it was answered, so a message that has to be sent again never comes behind one that was
 /// written later. Every try of a message has the same `mid`, so the server stores it once. The queue survives a lost connection
@@ -33,6 +34,11 @@ class Outbox {
     this.isSending = false;
   }
 
+  /**
+   * @template {keyof Requests} Event
+   * @param {Event} event
+   * @param {Requests[Event][0]} payload
+   */
   add(event, payload) {
     this.requests.push({ event, payload, drops: 0 });
     kept.set("outbox", this.requests);
@@ -46,7 +52,7 @@ class Outbox {
 
   messagesTo(room) {
     const messages = this.requests.filter(({ event }) => event === "message").map(({ payload }) => payload);
-    return messages.filter((message) => message.room === room);
+    return messages.filter((message) => (message.to ? message.to === room.with : message.room === room.name));
   }
 
   /// Sends the waiting requests, as long as there is a connection. Must be called when there is one again.

@@ -19,7 +19,15 @@ class Room {
     this.draft = draft;
     this.item = null; // its place in the list of rooms
     this.members = [];
-    this.isUnread = false;
+    /// The other user of a direct conversation; `null` if that user was deleted.
+    this.with = undefined;
+    /// True for a conversation whose room is not known. Its name is one that no room can have.
+    this.isDraft = false;
+    this.last = null; // the newest message
+    this.read = null; // id of the last message that was read
+    this.unread = 0;
+    /// Originals of replies that are not among the entries: id → message, or `null` if it is gone.
+    this.quoted = new Map();
     this.entries = [];
     this.ids = new Map(); // id → entry
     /// True once the newest messages were read.
@@ -32,13 +40,37 @@ class Room {
     this.missed = new Set();
   }
 
+  /// The part of a request that names this room.
+  get address() {
+    return this.with ? { to: this.with } : { room: this.name };
+  }
+
+  get title() {
+    return this.with === undefined ? this.name : `@${this.with ?? "deleted user"}`;
+  }
+
   /// Adds a message; false when it was there. `isLive` says that it came as an event and not in an answer.
-  addMessage({ id, user, text, at, mid }, isLive) {
+  addMessage(message, isLive) {
+    const { id, user, text, at, mid, replyTo, moim } = message;
     const there = this.ids.get(id);
     if (isLive) this.missed.delete(id);
+    else this.changeMessage(message);
     if (there) there.isLive ||= isLive;
-    else this.#insert({ id, user, text, at, mid, isLive });
+    else this.#insert({ id, user, text, at, mid, replyTo, moim, isLive });
     return !there;
+  }
+
+  /// Takes the newer form of a message, if this tab has it.
+  changeMessage(message) {
+    const { id, text, replyTo, moim } = message;
+    for (const known of [this.ids.get(id), this.quoted.get(id)]) {
+      if (known) Object.assign(known, { text, replyTo, moim: moim && { ...moim, mine: moim.mine ?? known.moim?.mine } });
+    }
+  }
+
+  deleteMessage(id) {
+    this.remove(id);
+    this.quoted.set(id, null);
   }
 
   /// Adds a line about this tab, behind the last entry.
@@ -71,8 +103,9 @@ class Room {
   }
 
   /// Reads the newest messages, once.
+  /** @param {Ask} read */
   async load(read) {
-    const answer = await read("history", { room: this.name, limit: 100 });
+    const answer = await read("history", { ...this.address, limit: 100 });
     if (!answer.ok || this.isLoaded) return;
     // Entries before the answer's first message are dropped, because messages between them and that one may be missing.
     if (answer.more) this.#forgetBefore(answer.messages[0].id);
@@ -81,11 +114,12 @@ class Room {
   }
 
   /// Reads the messages before the first one. False when there are none, or when they are being read.
+  /** @param {Ask} read */
   async loadOlder(read) {
     if (!this.hasOlder) return false;
     this.hasOlder = false;
     const before = this.entries.find(({ at }) => at)?.id;
-    const answer = await read("history", { room: this.name, before, limit: 100 });
+    const answer = await read("history", { ...this.address, before, limit: 100 });
     if (answer.ok) await this.#addOlder(answer, read);
     else this.hasOlder = true;
     return true;
@@ -95,7 +129,7 @@ class Room {
     this.#take(answer);
     this.hasOlder = answer.more;
     if (answer.more) return;
-    const { trimmed } = await read("history", { room: this.name, after: LOWEST_ID, limit: 1 });
+    const { trimmed } = await read("history", { ...this.address, after: LOWEST_ID, limit: 1 });
     if (trimmed) this.addNote("older messages are not kept any more", `${LOWEST_ID}~`);
   }
 
@@ -105,11 +139,25 @@ class Room {
     const messages = this.entries.filter(({ at }) => at);
     this.behind ??= { ids: messages.slice(-OVERLAP).map(({ id }) => id), isRecovered };
     this.behind.isRecovered &&= isRecovered;
+    this.since = this.behind.ids.at(-1) ?? LOWEST_ID;
+  }
+
+  /// Reads the edits, reactions and deletions since `mark`, which a recovery would have brought.
+  /** @param {Ask} read */
+  async readChanges(read) {
+    for (let since = this.since; since; ) {
+      const page = await read("history", { ...this.address, since, limit: 1000 });
+      if (!page.ok) return;
+      for (const message of page.messages) this.changeMessage(message);
+      for (const id of page.deleted) this.deleteMessage(id);
+      since = page.more && page.next;
+    }
   }
 
   /// Reads the messages since `mark`, and finds those that should have come by themselves: see `missed`.
   ///
   /// True when some of them are not kept any more. The room stays behind when the connection is lost meanwhile.
+  /** @param {Ask} read */
   async catchUp(read) {
     const { ids, isRecovered } = this.behind;
     const last = ids.at(-1) ?? LOWEST_ID;
@@ -117,7 +165,7 @@ class Room {
     const found = new Set();
     let [isTrimmed, isCut] = [false, false];
     for (let after = ids[0] ?? LOWEST_ID; after; ) {
-      const answer = await read("history", { room: this.name, after, limit: 1000 });
+      const answer = await read("history", { ...this.address, after, limit: 1000 });
       if (!answer.ok) return false;
       for (const { id } of this.#take(answer)) found.add(id);
       isTrimmed ||= answer.trimmed === true;
@@ -125,6 +173,7 @@ class Room {
       isCut ||= answer.trimmed === true && !(after === ids[0] && found.has(last));
       after = answer.more && answer.messages.at(-1).id;
     }
+    if (!isRecovered && hasDetails) await this.readChanges(read);
     this.#compare(ids, found, isTrimmed);
     this.remove(this.reading);
     if (isCut) this.addNote("messages are missing here: the server does not keep them any more", this.#idAfter(last));

@@ -4,15 +4,23 @@
 
 const rooms = new Map(); // name → Room
 let current = null; // the open room
+let roomsFrame = null;
 const drafts = kept.get("drafts", {}); // room → unsent text from before a reload
 
 onpagehide = () => {
+  write(null);
   if (current) current.draft = $("text").value;
   kept.set("drafts", Object.fromEntries([...rooms.values()].map(({ name, draft }) => [name, draft])));
 };
 
-function roomInAddress() {
-  try { return decodeURIComponent(location.hash.slice(1)); } catch { return ""; }
+/// Opens the room that the page's address names: `#lobby`, or `#@ada` for a conversation.
+function openAddress() {
+  const [, at, encoded] = location.hash.match(/^#?(@?)(.*)/s);
+  let name = "";
+  try { name = decodeURIComponent(encoded); } catch { /* An address that was cut off names nothing. */ }
+  if (!name) return;
+  if (at && can.has("direct")) talkTo(name);
+  else if (at + name !== current?.name) enter(at + name);
 }
 
 function know(name) {
@@ -41,22 +49,20 @@ function enter(name) {
 }
 
 function openRoom(room) {
+  write(null);
   // A text that was written while no room was open is kept for this one.
   const early = current ? "" : $("text").value;
   if (current) current.draft = $("text").value;
   current = room;
   $("text").value = [room?.draft, early].filter(Boolean).join("\n");
-  setText($("title"), room?.name ?? "Join a room to write");
-  document.title = room ? `${room.name} · moim` : "moim";
-  history.replaceState(null, "", `#${encodeURIComponent(room?.name ?? "")}`);
-  $("another").hash = location.hash;
-  if (room) {
-    room.isUnread = false;
-    load(room);
-  }
+  history.replaceState(null, "", `#${room?.with ? "@" : ""}${encodeURIComponent(room?.with ?? room?.name ?? "")}`);
+  $("another").hash = room?.with ? "" : location.hash;
+  if (room) load(room);
   drawRooms();
+  drawBlock();
   drawMembers();
   list.draw({ toEnd: true });
+  markRead();
   refreshMembers();
 }
 
@@ -66,12 +72,24 @@ async function load(room) {
   if (room === current) list.draw({ toEnd: true });
 }
 
+/// Lists the rooms, the one with the newest message first. It draws once for all changes of one moment.
 function drawRooms() {
-  const byName = [...rooms.values()].sort((a, b) => a.name.localeCompare(b.name));
-  sync($("rooms"), byName.map((room) => (room.item ??= roomItem(room))));
-  for (const { item, isUnread } of byName) {
-    item.classList.toggle("unread", isUnread);
-    setText(item.querySelector(".unseen"), isUnread ? "new messages" : "");
+  roomsFrame ??= requestAnimationFrame(() => {
+    roomsFrame = null;
+    drawRoomsNow();
+  });
+  setText($("title"), current?.title ?? "Join a room to write");
+  document.title = current ? `${current.title} · moim` : "moim";
+}
+
+function drawRoomsNow() {
+  const place = (room) => (room.isDraft ? "~" : (room.last?.id ?? ""));
+  const sorted = [...rooms.values()].sort((a, b) => Number(place(b) > place(a)) - Number(place(b) < place(a)) || a.name.localeCompare(b.name));
+  sync($("rooms"), sorted.map((room) => (room.item ??= roomItem(room))));
+  for (const { item, title, unread, last } of sorted) {
+    item.classList.toggle("unread", unread > 0);
+    const texts = [title, unread > 99 ? "99+" : String(unread || ""), unread ? " new messages" : "", last ? excerpt(last) : ""];
+    texts.forEach((text, nth) => setText(item.firstChild.children[nth], text));
   }
   const button = current?.item.firstChild;
   if (!button || button.ariaCurrent) return;
@@ -81,7 +99,7 @@ function drawRooms() {
 }
 
 function roomItem(room) {
-  const button = element("button", "", element("bdi", "", room.name), " ", element("span", "unseen"));
+  const button = element("button", "", element("bdi"), " ", element("span", "count"), element("span", "unseen"), element("span", "last"));
   button.onclick = () => { openRoom(room); $("text").focus(); };
   return element("li", "", button);
 }
@@ -95,7 +113,7 @@ $("join").onsubmit = (event) => {
 
 $("leave").onclick = () => {
   if (!current) return;
-  outbox.add("leave", current.name);
+  if (!current.isDraft) outbox.add("leave", current.name);
   forget(current.name);
 };
 
@@ -106,7 +124,4 @@ $("link").onclick = async () => {
   say(isCopied ? "The link to this room is copied." : link);
 };
 
-onhashchange = () => {
-  const name = roomInAddress();
-  if (name && name !== current?.name) enter(name);
-};
+onhashchange = openAddress;

@@ -17,13 +17,16 @@ function linked(text) {
 
 const asText = (text) => (typeof text === "string" ? text : JSON.stringify(text));
 
+/// A message in one short line.
+const excerpt = ({ user, text }) => `${user ?? "server"}: ${asText(text ?? "…").slice(0, 100).replace(/\s+/g, " ")}`;
+
 /// The messages of the open room. They are drawn once a frame, however many have come.
 class MessageList {
   /// `contents()` returns the entries to show; `nearTop()` is called when the reader comes near the oldest one.
   constructor(contents, nearTop) {
     this.list = $("messages");
     this.contents = contents;
-    this.items = new WeakMap(); // entry → its list item
+    this.items = new WeakMap(); // entry → its list item, and the parts of the entry that it shows
     this.isAtEnd = true;
     this.list.addEventListener("scroll", () => {
       this.isAtEnd = this.list.scrollHeight - this.list.scrollTop - this.list.clientHeight < 40;
@@ -59,21 +62,35 @@ class MessageList {
     if (!this.isAtEnd && list.lastElementChild !== last) $("newest").hidden = false;
   }
 
+  /// The item of an entry, which is made again if the entry has changed. A button in it keeps the focus.
   #item(entry) {
-    if (!this.items.has(entry)) this.items.set(entry, entry.note === undefined ? messageItem(entry) : element("li", "note", entry.note));
-    return this.items.get(entry);
+    const quote = typeof entry.replyTo === "string" ? quoteOf(original(entry.replyTo)) : undefined;
+    const [shown, before] = [[entry.text, entry.moim, quote], this.items.get(entry)];
+    if (before?.shown.every((part, nth) => part === shown[nth])) return before.item;
+    const item = entry.note === undefined ? messageItem(entry, quote) : element("li", "note", entry.note);
+    const focused = [...(before?.item.querySelectorAll("button") ?? [])].indexOf(document.activeElement);
+    if (focused >= 0) queueMicrotask(() => (item.querySelectorAll("button")[focused] ?? item.querySelector("button")).focus());
+    this.items.set(entry, { item, shown });
+    return item;
   }
 }
 
+const quoteOf = (message) => (message === null ? "this message is gone" : message ? excerpt(message) : "…");
+
 /// A message without `at` is on its way to the server.
-function messageItem({ user: from = user, text, at }) {
+function messageItem(message, quote) {
+  const { user: from = user, text, at, moim } = message;
   const isMine = from === user;
   const who = element("div", "who");
   if (!isMine) who.append(element("bdi", "", from ?? "server"), " ");
-  who.append(at ? element("time", "", clock(at)) : "sending");
+  who.append(at ? element("time", "", clock(at)) : "sending", moim?.edited ? " · edited" : "");
+  if (at) who.append(Object.assign(button("⋯", () => offerActions(message), "more"), { ariaLabel: "React, reply and more" }));
   const body = element("div", "text", ...linked(asText(text)));
   body.dir = "auto";
-  return element("li", `${isMine ? "mine" : ""}${at ? "" : " waiting"}`, who, body);
+  const reactions = Object.entries(moim?.reactions ?? {}).map(([emoji, count]) =>
+    Object.assign(button(`${emoji} ${count}`, () => react(message, emoji)), { ariaPressed: String(moim.mine?.includes(emoji) ?? false) }));
+  const parts = [who, quote && element("div", "quote", quote), body, reactions.length > 0 && element("div", "reactions", ...reactions)];
+  return element("li", `${isMine ? "mine" : ""}${at ? "" : " waiting"}`, ...parts.filter(Boolean));
 }
 
 let unspoken = [];
