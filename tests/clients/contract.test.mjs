@@ -2,13 +2,14 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { CAN_ALL } from "./harness/chat.mjs";
 import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const PAGE = new URL("../../src/chat/README.md", import.meta.url);
-/// Text that differs from run to run: a message's id, an offset, a session's id.
-const VARIES = /^([0-9a-z]{11}|m1\.[0-9a-z]{4}\.[0-9a-z]{11}|[\w-]{16,20})$/;
+/// Text that differs from run to run: a message's id, an offset, a session's id, the room of a conversation.
+const VARIES = /^([0-9a-z]{11}|m1\.[0-9a-z]{4}\.[0-9a-z]{11}|(moim:)?[\w-]{16,20})$/;
 
 /// The steps of all examples in the manual's order, each with its line number.
 function steps() {
@@ -39,12 +40,12 @@ class Names {
       else if (page && run && typeof page === "object") for (const key of Object.keys(page)) learn(page[key], run[key]);
     };
     learn(expected, actual);
-    const timeless = (value) => JSON.parse(JSON.stringify(value, (key, each) => (key === "at" && each > 1.7e12 ? "a time" : each)));
+    const timeless = (value) => JSON.parse(JSON.stringify(value, (key, each) => (["at", "edited", "seen"].includes(key) && each > 1.7e12 ? "a time" : each)));
     assert.deepEqual(timeless(actual), timeless(this.inRun(expected)), where);
   }
 }
 
-const SETTINGS = { relay: "cursor", "presence.grace": "200ms" };
+const SETTINGS = { ...CAN_ALL, "user-info": "info", relay: "cursor", "presence.grace": "200ms" };
 
 test("every example of the chat's page is what happens", withCluster({ nodes: 1, settings: SETTINGS }, async ({ cluster }) => {
   const [node] = cluster.nodes;

@@ -54,6 +54,8 @@ example("rules", async ({ user, balancer, cleanup, ...given }) => {
     [bob, { room: "news", text: "hello" }, "only editors write here"],
     [ada, { room: "news", text: "Oh HECK, it works." }, "say it in a friendly way"],
     [ada, { room: "lobby", text: { body: ["darn"] } }, "say it in a friendly way"],
+    [bob, { room: "news ", text: "hello" }, "only editors write here"],
+    [bob, { to: "ada", text: "heck" }, "say it in a friendly way"],
     [bob, { room: ["news"], text: "hello" }, "a message has a room and a text"],
   ];
   for (const [client, message, why] of refused) {
@@ -61,7 +63,11 @@ example("rules", async ({ user, balancer, cleanup, ...given }) => {
     assert.deepEqual([ok, error.message, error.retry], [false, why, false]);
   }
   await ada.ok("message", { room: "news", text: "Hello." });
-  await bob.ok("message", { room: "lobby", text: "A heckler!" });
+  const { id } = await bob.ok("message", { room: "lobby", text: "A heckler!" });
+  for (const event of ["edit", "react"]) {
+    assert.equal((await bob.request(event, { room: "lobby", id, text: "heck", emoji: ":heck:" })).error.message, "say it in a friendly way");
+    await bob.ok(event, { room: "lobby", id, text: "Hello.", emoji: "👍" });
+  }
   await eventually("both have both", () => [ada, bob].every((each) => each.messagesAll().length === 2));
   assert.deepEqual(bob.messagesAll().map(({ text }) => text), ["Hello.", "A heckler!"], "and nothing that was refused");
 

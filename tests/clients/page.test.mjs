@@ -324,6 +324,7 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     assert.ok(input.y >= 0 && input.y + input.height <= 844 && input.width > 200, JSON.stringify(input));
     assert.ok(messages.height > 450, `${messages.height} px for messages`);
     assert.ok(await tab.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "nothing sticks out");
+    assert.ok(await tab.page.$$eval("#rooms bdi", (all) => all.every((name) => name.scrollWidth <= name.clientWidth)), "the names are whole");
     await tab.page.getByRole("button", { name: "room 45" }).click();
     assert.equal(await tab.focused(), "text");
     await tab.shows("#title", "room 45");

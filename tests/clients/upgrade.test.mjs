@@ -76,6 +76,10 @@ for (const release of releases.length ? releases : ["a release"]) {
       const mixed = await cluster.admin(first, "/v1/cluster");
       const highest = ({ name }) => mixed.nodes.find((node) => node.name === name).max_level;
       assert.deepEqual(await read(first, user, room), written, "the released data folder opens whole");
+      const early = await Client.ready(first.url, { user });
+      const { error } = await early.request("react", { room, id: written.messages[0].id, emoji: "👍" });
+      assert.deepEqual([early.last.can, error.code, error.retry], [undefined, "unavailable", true], "abilities wait for the last node");
+      early.close();
       for (const node of [first, second]) await restart(node, old);
       await cluster.stateHashes();
 
@@ -111,6 +115,13 @@ for (const release of releases.length ? releases : ["a release"]) {
       third.start();
       await cluster.ready(third);
       assert.deepEqual(await read(third, user, room), written);
+
+      const late = await Client.ready(third.url, { user });
+      const { id } = written.messages[0];
+      assert.deepEqual(late.last.can, ["react", "read"]);
+      assert.deepEqual((await late.ok("react", { room, id, emoji: "👍" })).reactions, { "👍": 1 }, "a released message takes a reaction");
+      await late.ok("read", { room, id });
+      assert.equal((await late.ok("rooms", { details: true })).rooms[0].read, id);
     }),
   );
 }

@@ -5,7 +5,7 @@ import { freePort } from "./ports.mjs";
 export class Backend {
   questions = [];
   /// Called with each question. It returns `{ status, body, headers }`, or nothing for a backend that never answers.
-  answer = ({ auth }) => ({ status: 200, body: { user: auth.name } });
+  answer = ({ auth }) => ({ status: 200, body: { user: auth?.name } });
 
   static async start() {
     const backend = new Backend();

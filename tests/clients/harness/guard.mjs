@@ -32,9 +32,9 @@ function tell(line) {
 }
 
 /// A child process with its output in `logFile`, under guard. `exit` resolves to `{ code, signal }`, once.
-export function spawnGuarded(command, args, { env = process.env, logFile, cwd } = {}) {
+export function spawnGuarded(command, args, { env = process.env, logFile, ...options } = {}) {
   const log = openSync(logFile, "a");
-  const child = spawn(command, args, { stdio: ["ignore", log, log], env, cwd });
+  const child = spawn(command, args, { stdio: ["ignore", log, log], env, ...options });
   closeSync(log);
   if (child.pid) tell(`+${child.pid}`);
   const exit = new Promise((resolve) => {

@@ -1,0 +1,136 @@
+// The programs of src/chat/recipes.md, and the component of src/chat/README.md, run as they are printed.
+import test, { after } from "node:test";
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { existsSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { isDeepStrictEqual } from "node:util";
+import { Backend } from "./harness/backend.mjs";
+import { CAN_ALL, codeOf } from "./harness/chat.mjs";
+import { Client, unique } from "./harness/client.mjs";
+import { withCluster } from "./harness/cluster.mjs";
+import { spawnGuarded } from "./harness/guard.mjs";
+import { Haproxy } from "./harness/haproxy.mjs";
+import { http } from "./harness/http.mjs";
+import { POSTGRES, startPostgres } from "./harness/postgres.mjs";
+import { during, restartEach } from "./harness/program.mjs";
+import { eventually, sleep } from "./harness/wait.mjs";
+
+/// A team's project, with the packages of the tests.
+const project = mkdtempSync(join(tmpdir(), "moim-recipes-"));
+after(() => rmSync(project, { recursive: true }));
+const file = (name) => join(project, name);
+symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
+writeFileSync(file("package.json"), '{ "type": "module" }');
+for (const code of codeOf("recipes.md", "js")) writeFileSync(file(code.match(/^\/\/ (\S+)/)[1]), code);
+writeFileSync(file("notify.mjs"), "export const notify = (user, { id }) => console.log(user, id);");
+
+const skip = POSTGRES || process.env.MOIM_TEST_DEV === "1" ? false : "needs PostgreSQL (Debian: apt install postgresql)";
+
+test("push and archive miss nothing while nodes are restarted and killed", { skip }, withCluster({ settings: CAN_ALL }, async ({ cluster, cleanup }) => {
+  const [balancer, db] = await Promise.all([Haproxy.start(cluster), startPostgres()]);
+  cleanup(() => Promise.all([balancer.close(), db.close()]));
+  const env = { ...db.env, MOIM_NODES: cluster.nodes.map(({ admin }) => `http://127.0.0.1:${admin}`).join() };
+  function run(name) {
+    const program = spawnGuarded(process.execPath, [file(`${name}.mjs`)], { env, logFile: file(`${name}.log`) });
+    const stop = () => (program.kill("SIGKILL"), program.exit);
+    cleanup(stop);
+    return stop;
+  }
+  const printed = (name) => (existsSync(file(`${name}.log`)) ? readFileSync(file(`${name}.log`), "utf8") : "");
+  const archived = async () => (await db.query("select message from messages order by id")).rows.map(({ message }) => [message.id, message.text]);
+  const room = "a room/with?signs";
+  const [ada, bob] = await Promise.all(["ada", "bob"].map((user) => Client.ready(balancer.url, { user })));
+  for (const client of [ada, bob]) await client.ok("join", room);
+  bob.close();
+  await ada.next("offline");
+  const insist = (event, payload) => eventually(event, () => ada.ok(event, payload));
+  const say = async (text) => (await insist("message", { room, text, mid: unique("mid") })).id;
+  const [, stopArchive] = [run("push"), run("archive")];
+  await eventually("both follow the events", async () => (await say("anybody?")) && printed("push") && (await archived()).length > 0);
+
+  const [sent, expected] = [[], []];
+  async function write(n) {
+    const [id, text] = [await say("draft"), `it's "${n}"\0\u2028\n\n가`];
+    await insist(n % 3 ? "edit" : "delete", { room, id, text });
+    sent.push(`bob ${id}`);
+    if (n % 3) expected.push([id, text]);
+    await sleep(20);
+  }
+  const archiveIsRight = async () => isDeepStrictEqual((await archived()).filter(([, text]) => text !== "anybody?"), expected);
+  await stopArchive();
+  for (const n of [0, 1, 2]) await write(n);
+  run("archive");
+  await eventually("the archive goes on where it was", archiveIsRight);
+  await during(restartEach({ cluster, balancer }).then(() => cluster.nodes[0].kill9()), write, 10);
+  const direct = await insist("message", { to: "bob", text: "anybody?", mid: "direct" });
+  await eventually("the archive is right", archiveIsRight);
+  await eventually("the direct message is pushed", () => printed("push").includes(direct.id));
+  const pushed = printed("push").trim().split("\n");
+  assert.deepEqual(pushed.slice(pushed.indexOf(sent[0])), [...sent, `bob ${direct.id}`]);
+  assert.equal(printed("archive"), "");
+}));
+
+test("a picture by its link, and a component in a private room", withCluster({ nodes: 1, settings: { "rights.rooms": "lobby" } }, async ({ cluster: { nodes: [node] }, step, cleanup }) => {
+  const [ada, bob] = await Promise.all(["ada", "bob"].map((user) => Client.ready(node.url, { user })));
+
+  await step("a picture is uploaded, and only addresses of the storage are shown", async () => {
+    const { sendPicture, pictureOf } = await import(file("pictures.mjs"));
+    const storage = await Backend.start();
+    cleanup(() => storage.close());
+    for (const client of [ada, bob]) await client.ok("join", "lobby");
+    const picture = Object.assign(new Blob(['{"pixels":3}']), { name: "cat.png" });
+    assert.equal((await sendPicture(ada.socket, "lobby", picture, `${storage.url}/cat.png?signature=1`)).ok, true);
+    assert.deepEqual(storage.questions, [{ path: "/who/cat.png?signature=1", method: "PUT", pixels: 3 }]);
+    const shown = (message) => pictureOf(message, `${storage.url}/`);
+    assert.equal(shown((await bob.next("message"))[0]), `${storage.url}/cat.png`);
+    for (const picture of [undefined, 7, "javascript:alert(1)", `${storage.url}/../other`]) assert.equal(shown({ picture }), null);
+  });
+
+  await step("the served types check the component, and find a wrong event", async () => {
+    writeFileSync(file("moim.d.ts"), (await http(node.client, "/socket.io/moim.d.ts")).text);
+    writeFileSync(file("room.tsx"), codeOf("README.md", "tsx")[0]);
+    writeFileSync(file("wrong.ts"), `
+      import { io } from "socket.io-client";
+      import type { ChatSocket } from "./moim";
+      const socket: ChatSocket = io();
+      const list = await socket.emitWithAck("rooms", { details: true });
+      if (list.ok) list.rooms[0].unread.toFixed();
+      socket.emit("message", { to: "bob", text: "hello" });
+      // @ts-expect-error
+      socket.emit("react", { room: "lobby", id: "000000000mk" });
+      // @ts-expect-error
+      socket.on("moim:edited", ({ emoji }) => emoji);`);
+    const options = ["--strict", "--jsx", "react-jsx", "--target", "es2022", "--module", "preserve"];
+    const { status, stdout } = spawnSync(file("node_modules/.bin/tsc"), [...options, "room.tsx", "wrong.ts"], { cwd: project, encoding: "utf8" });
+    assert.deepEqual([status, stdout], [0, ""]);
+  });
+
+  await step("the component works in strict mode, and its unmount ends no membership", async () => {
+    const { window } = new (await import("jsdom")).JSDOM("<main></main>");
+    for (const name of ["window", "document", "navigator"]) globalThis[name] ??= window[name];
+    const [{ StrictMode, createElement }, { createRoot }, { Room }] = await Promise.all([import("react"), import("react-dom/client"), import(file("room.js"))]);
+    for (const { user } of [ada, bob]) await http(node.admin, `/v1/users/${user}/join`, { method: "POST", body: { room: "private" } });
+    const [phone, main] = [await Client.ready(node.url, { user: "ada" }), window.document.querySelector("main")];
+    const lines = [];
+    async function say(text) {
+      await bob.ok("message", { room: "private", text });
+      lines.push(`bob: ${text}`);
+      await phone.next("message", (message) => message.text === text);
+    }
+    const showsAll = () => eventually(lines.join(), () => isDeepStrictEqual([...main.querySelectorAll("li")].map((item) => item.textContent), lines));
+    for (const mount of [1, 2]) {
+      await say(`before ${mount}`);
+      const root = createRoot(main);
+      root.render(createElement(StrictMode, null, createElement(Room, { socket: ada.socket, room: "private" })));
+      await showsAll();
+      await say(`during ${mount}`);
+      await showsAll();
+      root.unmount();
+    }
+    assert.equal(ada.rawSent.filter((packet) => packet.includes('"leave"')).length, 4, "strict mode has mounted it twice each time");
+    assert.deepEqual(ada.events("moim:error"), []);
+  });
+}));
