@@ -156,20 +156,31 @@ async fn a_post_past_the_bound_is_answered_with_it_and_ends_the_session_like_one
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_poll_that_waits_gets_the_same_answer_as_a_post_past_the_bound() {
+    let node = answering().await;
+    let path = node.polling().await;
+    node.post(&path, "40").await;
+    polled(&node, &path, "42").await;
+    let mut waiting = node.ask("GET", &path, "").await;
+    poll_waits(&node).await;
+    let refused = node.request("POST", &path, &event(service::SocketIoSettings::default().max_payload + 1)).await;
+    assert_eq!(refused.0, 413);
+    assert_eq!(answer(&mut waiting).await, refused);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn too_many_attachments_end_the_connection() {
     let node = answering().await;
-    let attachments = |n: usize| format!(r#"45{n}-["file",{{"_placeholder":true,"num":0}}]"#);
-    for (packet, stays) in [
-        (attachments(service::ATTACHMENTS), true),
-        (attachments(service::ATTACHMENTS + 1), false),
-        (attachments(1_000_000), false),
-    ] {
+    for count in [service::ATTACHMENTS, service::ATTACHMENTS + 1, 1_000_000] {
         let mut ws = node.websocket().await;
         connect(&mut ws, "").await;
-        ws.send(Message::text(packet.as_str())).await.ok();
-        let end = async { while let Some(Ok(Message::Text(_) | Message::Ping(_))) = ws.next().await {} };
-        let closed = timeout(Duration::from_millis(500), end).await.is_ok();
-        assert_eq!(closed, !stays, "{}", &packet[..12]);
+        let head = Message::text(format!(r#"45{count}-7["파일",{{"_placeholder":true,"num":0}}]"#));
+        let attachments = vec![Message::binary(vec![0; 3]); count.min(service::ATTACHMENTS + 1)];
+        for message in [head].into_iter().chain(attachments) {
+            ws.send(message).await.ok();
+        }
+        let expected = (count == service::ATTACHMENTS).then_some(r#"437["a file"]"#);
+        assert_eq!(text(&mut ws).await.as_deref(), expected, "{count}");
     }
 }
 

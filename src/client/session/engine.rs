@@ -137,7 +137,7 @@ where
                 Err(why) => {
                     if let Unread::TooLong(bytes) = why {
                         match &found {
-                            Some((_, transport)) => transport.said_too_much(bytes),
+                            Some((_, transport)) => transport.outgoing().said_too_much(bytes),
                             None => transport::said_too_much("unknown", client, bytes, may_send),
                         }
                     }

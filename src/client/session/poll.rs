@@ -1,7 +1,8 @@
 //! Long-polling: the wait of a poll, and its end.
 //!
 //! Invariants:
-//! * A poll ends with packets, with a noop, or, when the transport ends, with "session unknown".
+//! * A poll ends with packets, with a noop, or, when the transport ends, with "session unknown". If a post that was too
+//!   long has ended the transport, the poll gets the same answer as the post.
 //! * Packets that socketioxide gave for a poll reach the client's connection, or the transport ends ([`PollTurn`]).
 //!
 //! Engine.IO's close packet would also end a session, but python-socketio never reconnects after one. "Session unknown"
@@ -24,6 +25,7 @@ use http_body_util::BodyExt;
 
 use super::{
     ask::{BAD_REQUEST, UNKNOWN_SID},
+    post::Unread,
     transport::{PollTurn, Transport},
 };
 use crate::client::{bytes::connection::Connection, packet::rewrite};
@@ -86,9 +88,11 @@ fn closed(mut turn: PollTurn) -> Response<Body> {
     turn.done();
     let transport = turn.transport();
     transport.cut();
-    match transport.last_word() {
-        Some(word) => text(Body::from(word), word.len()),
-        None => UNKNOWN_SID.response(),
+    match (transport.outgoing().too_long(), transport.last_word()) {
+        // The post and the poll are answered at the same moment, and a client reports the answer that comes first.
+        (Some(bytes), _) => Unread::TooLong(bytes).response(transport.packet_max()),
+        (None, Some(word)) => text(Body::from(word), word.len()),
+        (None, None) => UNKNOWN_SID.response(),
     }
 }
 

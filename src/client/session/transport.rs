@@ -172,7 +172,7 @@ impl Transport {
     }
 
     /// Tells operators that the client has sent a packet of `bytes` bytes, which is more than allowed.
-    pub(super) fn said_too_much(&self, bytes: u64) {
+    fn said_too_much(&self, bytes: u64) {
         let state = self.lock();
         said_too_much(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
     }
