@@ -44,7 +44,7 @@ test("chat", withCluster({ settings: SETTINGS, trace: true }, async ({ cluster, 
       const [{ event, args }] = client.log;
       assert.equal(event, "ready");
       const { sid, node, ...rest } = args[0];
-      assert.deepEqual(rest, { user, rooms: [], recovered: false });
+      assert.deepEqual(rest, { user, rooms: [], recovered: false, can: ["react", "read"] });
       assert.equal(sid, client.socket.id);
       assert.equal(node, one.name);
       assert.notEqual(sid, client.manager.engine.id, "the Engine.IO id is a secret");
