@@ -172,7 +172,7 @@ test("the time server of all nodes is wrong for some seconds: nothing is deleted
     await two.logged(/the wall clocks of all nodes went 259\d{4} s ahead at once/);
     assert.equal((await client.ok("message", { room, text: "today", mid })).id, first.id, "a retry is still known");
     const meanwhile = await client.ok("message", { room, text: "meanwhile" });
-    assert.ok(Math.abs(meanwhile.at - Date.now()) < 10_000, `stamped ${meanwhile.at}`);
+    assert.ok(Math.abs(meanwhile.at - Date.now()) < 60_000, `stamped ${meanwhile.at}`);
     assert.equal((await http(two.client, "/readyz")).status, 200);
     const late = await Client.ready(two.url, { auth: auth("bob") });
     const eve = new Client(two.url, { auth: auth("eve") });

@@ -15,7 +15,7 @@ import { BIN } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { freePort } from "./harness/ports.mjs";
-import { eventually, within } from "./harness/wait.mjs";
+import { PATIENCE, eventually, within } from "./harness/wait.mjs";
 
 const ROOT = join(dirname(fileURLToPath(import.meta.url)), "..", "..");
 test.after(closeAll);
@@ -39,7 +39,7 @@ test("moim dev: a cluster behind one address; Ctrl-C ends it", async () => {
     const { id } = await a.ok("message", { room, text: "hello" });
     await b.next("message", (message) => message.id === id);
     dev.kill("SIGINT");
-    const { code } = await within(20_000, "dev has ended", dev.exit);
+    const { code } = await within(PATIENCE, "dev has ended", dev.exit);
     assert.equal(code, 0);
     for (let i = 0; i <= 3; i++) await assert.rejects(http(port + i, "/livez"), `port ${port + i} is free again`);
     passed = true;

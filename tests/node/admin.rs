@@ -1,10 +1,11 @@
 //! Admin port of a cluster with one real node: access, routes and errors.
 
-use std::time::Duration;
-
 use futures_util::StreamExt;
 use serde_json::{Value, json};
-use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 use crate::single::{Node, heard};
 
@@ -225,6 +226,12 @@ async fn a_caller_that_stalls_does_not_hold_the_node_up() {
     let node = Node::start().await;
     let mut half = TcpStream::connect(node.admin).await.expect("a connection");
     half.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
-    sleep(Duration::from_millis(50)).await;
+    // A body has no time limit, so a node that waited for this one would never end.
+    let mut bodiless = TcpStream::connect(node.admin).await.expect("a connection");
+    let head = "POST /v1/emit HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
+    bodiless.write_all(head.as_bytes()).await.expect("sent");
+    let mut status = [0; 12];
+    bodiless.read_exact(&mut status).await.expect("an answer");
+    assert_eq!(&status, b"HTTP/1.1 100");
     node.stop().await;
 }

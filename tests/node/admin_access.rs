@@ -13,13 +13,14 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    harness::binary::{end, moim},
+    harness::{
+        PATIENCE,
+        binary::{end, moim},
+    },
     single::Node,
 };
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-/// Time in which a node notices that the file has changed.
-const NOTICED: Duration = Duration::from_secs(10);
 
 /// Makes a token and its line for the file, with `moim token admin`.
 fn made(role: &str, name: &str) -> (String, String) {
@@ -116,7 +117,7 @@ async fn a_changed_file_counts() {
     assert_eq!((read(&old).await, read(&new).await), (200, 401));
 
     let until_new = async |expected| {
-        let until = Instant::now() + NOTICED;
+        let until = Instant::now() + PATIENCE;
         while read(&new).await != expected {
             assert!(Instant::now() < until, "the file is not read again");
             sleep(Duration::from_millis(50)).await;
@@ -131,7 +132,7 @@ async fn a_changed_file_counts() {
     stream.write_all(request.as_bytes()).await.expect("written");
     fs::write(&file, &old_line).expect("written");
     until_new(401).await;
-    let ended = timeout(NOTICED, stream.read_to_end(&mut Vec::new())).await;
+    let ended = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok(), "an answer without an end ends with its token");
     assert_eq!(read(&old).await, 200);
     node.stop().await;

@@ -1,6 +1,6 @@
 //! A cluster of one node in this process, with its admin port and clients of its chat.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use futures_util::{SinkExt, StreamExt};
 use moim::{config::Config, node::ExitReason};
@@ -9,6 +9,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, tungstenite::Message};
 
 use crate::harness::{
+    PATIENCE,
     http::{self, LOCAL},
     inside::{self, Running},
     ports,
@@ -19,7 +20,7 @@ pub type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 /// Waits for a packet that begins with `start`.
 pub async fn heard(socket: &mut Socket, start: &str) {
     loop {
-        let packet = timeout(Duration::from_secs(5), socket.next()).await.expect("in time");
+        let packet = timeout(PATIENCE, socket.next()).await.expect("in time");
         let packet = packet.expect("open").expect("a packet").into_text().expect("text");
         if packet.starts_with(start) {
             return;
@@ -96,7 +97,7 @@ impl Node {
 
     pub async fn stop(mut self) {
         self.running.tell_to_stop();
-        let ended = self.running.ended(Duration::from_secs(8)).await;
+        let ended = self.running.ended(PATIENCE).await;
         assert_eq!(ended.expect("no error"), ExitReason::Shutdown);
     }
 }

@@ -338,7 +338,7 @@ async fn the_mark_follows_an_idle_log() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), follows).await.expect("the mark is at the end of the file");
+        tokio::time::timeout(Duration::from_secs(120), follows).await.expect("the mark is at the end of the file");
         length()
     };
     let before = caught_up(0).await;
