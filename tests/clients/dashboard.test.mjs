@@ -87,9 +87,11 @@ test("the dashboard", { skip }, withCluster({}, async ({ cluster, step, cleanup 
     await client.ok("message", { room: "lobby", text: { lines: "a\nb" } });
     client.close();
     const read = (node, query) => http(node.admin, `/v1/events?follow=false&${query}`);
-    const ended = async () => (await read(cluster.nodes[2], `after=${after}`)).text.includes("event: closed");
-    await eventually("the end of the session", ended);
-    const answers = await Promise.all(cluster.nodes.map((node) => read(node, `after=${after}`)));
+    const whole = (node) => eventually(`the end of the session on ${node.name}`, async () => {
+      const answer = await read(node, `after=${after}`);
+      return answer.text.includes("event: closed") && answer;
+    });
+    const answers = await Promise.all(cluster.nodes.map(whole));
     assert.deepEqual(answers[0].text.match(/(?<=^event: ).*/gm), ["opened", "joined", "message", "closed"]);
     for (const { text } of answers) assert.equal(text, answers[0].text);
     const [, id] = answers[0].text.match(/^id: (.*)\nevent: joined/m);
