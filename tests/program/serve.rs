@@ -314,11 +314,15 @@ fn a_node_tells_its_story_and_its_supervisor() {
     let folder = tempfile::tempdir().expect("a folder");
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
-    let next = || {
+    // The socket is read all the time, as systemd does. It holds ten messages, and a node that sends one more has to wait.
+    let (heard, messages) = channel();
+    std::thread::spawn(move || {
         let mut text = [0; 200];
-        let bytes = socket.recv(&mut text).expect("told in time");
-        String::from_utf8_lossy(&text[..bytes]).into_owned()
-    };
+        while let Ok(bytes) = socket.recv(&mut text) {
+            _ = heard.send(String::from_utf8_lossy(&text[..bytes]).into_owned());
+        }
+    });
+    let next = || messages.recv().expect("told in time");
     // Signs of life may come at any time, and so does the request for more time on a busy machine.
     let is_due = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
     let told = || std::iter::repeat_with(next).find(is_due).expect("it goes on");
