@@ -221,7 +221,7 @@ impl Leaders {
     }
 }
 
-/// Settings of openraft. A node stands for election after `election` without a leader at the earliest. Snapshots and
+/// Settings of openraft. `election` is the unit of an election's times, see [`super::limits::ELECTION`]. Snapshots and
 /// purges are left to [`crate::cluster::retention`], because openraft can only count entries.
 pub fn settings(election: Duration) -> Result<openraft::Config> {
     let election = election.as_millis() as u64;

@@ -5,6 +5,7 @@
 //! | [`form`] | empty nodes find each other and become one cluster, or join one |
 //! | `members` | voters, learners, and nodes that were removed for good |
 //! | `leadership` | which nodes may lead, and how leadership goes from one node to another |
+//! | `failover` | an early election when the leader's process has ended |
 //! | `leader` | requests that only the leader can answer, from any node |
 //! | `consensus` | the handle on openraft: the leader, when each node was last heard, reads |
 //! | `duties` | the leader's timers: nodes that are down, sessions that expire, users that are offline |
@@ -21,6 +22,7 @@ pub(crate) mod consensus;
 pub mod divergence;
 pub(crate) mod drive;
 pub(crate) mod duties;
+pub(crate) mod failover;
 pub mod form;
 pub(crate) mod lasting;
 pub(crate) mod leader;

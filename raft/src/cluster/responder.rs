@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{net::TcpStream, sync::mpsc};
 
-use super::{clock::Clock, consensus::Consensus, drive::append, form::Formation, members::Members};
+use super::{clock::Clock, consensus::Consensus, drive::append, failover::Failover, form::Formation, members::Members};
 use crate::{
     codec::{self, Kind},
     command::{Batch, NodeId},
@@ -30,6 +30,7 @@ pub(crate) struct Responder {
     pub former: Arc<Formation>,
     pub replica: Arc<Replica>,
     pub members: Arc<Members>,
+    pub failover: Arc<Failover>,
     pub bus: mpsc::Sender<Bytes>,
     pub tunnels: mpsc::Sender<TcpStream>,
     /// Answers questions to the layers above, once they have set it.
@@ -71,6 +72,7 @@ impl Responder {
                 CallResponse::Changed(self.members.change(&change).await?)
             }
             CallRequest::Members => CallResponse::Members(self.members.list()),
+            CallRequest::HasLost { term } => CallResponse::Lost(self.failover.has_lost(term).await),
             CallRequest::Probe | CallRequest::Form { .. } => {
                 let answer = self.former.answer(&from, &request).await;
                 answer.ok_or_else(|| Error::refused("a request that this version does not know"))?

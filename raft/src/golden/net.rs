@@ -84,6 +84,7 @@ fn golden_calls() {
             CallRequest::Change(Change::Replace { old: 3, new: 4 }),
             CallRequest::Change(Change::Remove { node: 3 }),
             CallRequest::Members,
+            CallRequest::HasLost { term: 5 },
         ],
     );
     let probed = Probed {
@@ -109,6 +110,7 @@ fn golden_calls() {
             CallResponse::Hashes(vec![(811, 1), (812, u128::MAX / 3)]),
             CallResponse::Changed(Leadership::Leader(Err("why".to_owned()))),
             CallResponse::Members(Leadership::Leader(vec![member])),
+            CallResponse::Lost(Some(812)),
         ],
     );
     variants("forwarded", vec![Forwarded::Accepted { index: 812 }, Forwarded::NotLeader { leader: Some(1) }]);

@@ -125,6 +125,11 @@ impl Local {
         self.signs.of(of)
     }
 
+    /// Waits until a connection of another node has ended since the last call. Only one task may wait.
+    pub(crate) async fn connection_ended(&self) {
+        self.signs.ended.notified().await;
+    }
+
     /// Reason why another node refused this one a moment ago, if one did.
     pub fn refused(&self) -> Option<String> {
         self.refusals.newest()

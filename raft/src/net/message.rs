@@ -41,6 +41,8 @@ pub enum CallRequest {
     Change(Change),
     /// Asks the leader for the list of the cluster's nodes. Answered by [`CallResponse::Members`].
     Members,
+    /// Asks a voter whether it has lost the leader of this term. Answered by [`CallResponse::Lost`].
+    HasLost { term: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +59,8 @@ pub enum CallResponse {
     /// The error is the reason of a refusal.
     Changed(FromLeader<Result<(), String>>),
     Members(FromLeader<Vec<Member>>),
+    /// The index of the voter's last entry; `None` if it has not lost the leader.
+    Lost(Option<u64>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

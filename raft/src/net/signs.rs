@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::raft::NodeId;
 
@@ -30,7 +31,11 @@ impl Signs {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct AllSigns(Mutex<BTreeMap<NodeId, LastSign>>);
+pub(super) struct AllSigns {
+    last: Mutex<BTreeMap<NodeId, LastSign>>,
+    /// Notified when a connection has ended.
+    pub ended: Notify,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct LastSign {
@@ -40,22 +45,23 @@ struct LastSign {
 
 impl AllSigns {
     pub fn heard(&self, node: NodeId) {
-        self.0.lock().entry(node).or_default().heard = Some(Instant::now());
+        self.last.lock().entry(node).or_default().heard = Some(Instant::now());
     }
 
     pub fn gone(&self, node: NodeId) {
         let now = Instant::now();
-        let mut all = self.0.lock();
+        let mut all = self.last.lock();
         let seen = all.entry(node).or_default();
         // The first of several ends is nearest to the end of the process.
         let same = |gone: Instant| now - gone < ONE_END && seen.heard.is_none_or(|heard| heard < gone);
         if !seen.gone.is_some_and(same) {
             seen.gone = Some(now);
         }
+        self.ended.notify_one();
     }
 
     pub fn of(&self, node: NodeId) -> Signs {
-        let seen = self.0.lock().get(&node).copied().unwrap_or_default();
+        let seen = self.last.lock().get(&node).copied().unwrap_or_default();
         let ago = |at: Option<Instant>| at.map(|at| at.elapsed());
         Signs { heard: ago(seen.heard), gone: ago(seen.gone) }
     }
@@ -71,12 +77,12 @@ mod tests {
         signs.heard(1);
         assert!(!signs.of(1).is_gone());
         signs.gone(1);
-        let first = signs.0.lock()[&1].gone;
+        let first = signs.last.lock()[&1].gone;
         signs.gone(1);
-        assert!(signs.of(1).is_gone() && signs.0.lock()[&1].gone == first);
+        assert!(signs.of(1).is_gone() && signs.last.lock()[&1].gone == first);
         signs.heard(1);
         assert!(!signs.of(1).is_gone());
         signs.gone(1);
-        assert!(signs.of(1).is_gone() && signs.0.lock()[&1].gone > first);
+        assert!(signs.of(1).is_gone() && signs.last.lock()[&1].gone > first);
     }
 }

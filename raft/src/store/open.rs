@@ -19,6 +19,7 @@ use crate::{
         divergence::Comparison,
         drive::Driver,
         duties::Duties,
+        failover::Failover,
         form::{Formation, OwnCluster},
         leader::LeaderClient,
         leadership::Leadership,
@@ -124,6 +125,12 @@ impl Core {
             comparison: comparison.clone(),
             replica: replica.clone(),
         });
+        let failover = Arc::new(Failover {
+            local: local.clone(),
+            consensus: consensus.clone(),
+            leadership: leadership.clone(),
+            peers: peers.clone(),
+        });
         let members = Arc::new(Members {
             node,
             consensus: consensus.clone(),
@@ -146,6 +153,7 @@ impl Core {
         tasks.spawn(clock.clone().run());
         tasks.spawn(comparison.clone().run());
         tasks.spawn(leadership.clone().run());
+        tasks.spawn(failover.clone().run());
         tasks.spawn(members.clone().run());
         if local.identity().is_settled()
             && let Err(short) = local.secret.check_strength()
@@ -189,6 +197,7 @@ impl Core {
             former: former.clone(),
             replica: replica.clone(),
             members: members.clone(),
+            failover,
             bus: bus_feed,
             tunnels: tunnel_feed,
             ask: ask.clone(),

@@ -1,0 +1,185 @@
+//! Failover: an early election when the leader's process has ended.
+//!
+//! openraft gives a leader a lease of twice [`ELECTION`](super::limits::ELECTION), and waits for a random time after it.
+//! That is right for a leader that is only silent. The connections of a process that has ended are closed at once by its
+//! operating system, so a voter that sees the leader's connections end does not have to wait that long:
+//!
+//! | a new connection to the leader | the voter |
+//! | --- | --- |
+//! | succeeds | does nothing |
+//! | fails, here and on a majority of the voters | stands for election at once, past the lease |
+//! | fails only here, or gets no answer | stands as soon as the lease has ended |
+//!
+//! One voter's word is not enough, because a firewall between two nodes also refuses connections. The voter behind it
+//! would depose a leader that works.
+//!
+//! Invariants:
+//! - Safety does not depend on the lease. Voters still compare terms and logs, and each read asks a quorum. A wrong
+//!   suspicion costs one change of the leader.
+//! - Voters stand in turns, the one with the longest log first, because two candidates of one term split the votes.
+
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use openraft::raft::TransferLeaderRequest;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{consensus::Consensus, leadership::Leadership};
+use crate::{
+    error::Error,
+    net::{CallRequest, CallResponse, Lane, Local, Peers, dial},
+    raft::{NodeId, Peer, Vote},
+};
+
+/// Time between the turns of two voters. An election needs a round trip and two syncs.
+const TURN: Duration = Duration::from_millis(100);
+/// Pause before the voters are asked again. They may notice the leader's end a moment later than this node.
+const ASK_AGAIN: Duration = Duration::from_millis(10);
+/// Time limit for a new connection to the leader. Another voter gets twice as long for its answer.
+const DIAL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Watches the leader's connections, and answers other voters who have seen them end.
+pub(crate) struct Failover {
+    pub local: Arc<Local>,
+    pub consensus: Consensus,
+    pub leadership: Arc<Leadership>,
+    pub peers: Arc<Peers>,
+}
+
+/// A leader whose connection to this node has ended, and which has sent nothing since.
+struct Suspect {
+    id: NodeId,
+    peer: Peer,
+    vote: Vote,
+}
+
+/// Result of a new connection to a [`Suspect`].
+#[derive(PartialEq, Eq)]
+enum Dialed {
+    Alive,
+    Lost,
+    Unknown,
+}
+
+impl Failover {
+    /// Replaces each leader whose process has ended. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            self.local.connection_ended().await;
+            let Some(leader) = self.suspect() else { continue };
+            let mut leaders = self.consensus.leaders();
+            tokio::select! {
+                () = self.stand_with_a_majority(&leader) => {}
+                () = self.stand_after_the_lease(&leader) => {}
+                () = leaders.wait_for(|now| *now != Some(leader.id)) => {}
+            }
+        }
+    }
+
+    /// Answers [`CallRequest::HasLost`]: the index of this node's last entry, if it has lost the leader of that term.
+    pub async fn has_lost(&self, term: u64) -> Option<u64> {
+        let leader = self.suspect().filter(|leader| leader.vote.leader_id().term == term)?;
+        (self.dial(&leader).await == Dialed::Lost).then(|| self.last_index())
+    }
+
+    fn suspect(&self) -> Option<Suspect> {
+        let vote = self.consensus.metrics().vote;
+        let (id, peer) = self.consensus.leader()?;
+        let is_voter = self.consensus.voters().iter().any(|(voter, _)| *voter == self.local.node());
+        (is_voter && id != self.local.node() && self.local.signs(id).is_gone()).then_some(Suspect { id, peer, vote })
+    }
+
+    async fn dial(&self, leader: &Suspect) -> Dialed {
+        match timeout(DIAL_TIMEOUT, dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
+            Ok(Ok(_)) => Dialed::Alive,
+            Ok(Err(Error::Unavailable(_))) => Dialed::Lost,
+            Ok(Err(_)) | Err(_) => Dialed::Unknown,
+        }
+    }
+
+    /// Stands for election once a majority has lost the leader. Returns early if the leader is alive.
+    async fn stand_with_a_majority(&self, leader: &Suspect) {
+        let turn = loop {
+            match self.dial(leader).await {
+                Dialed::Alive => return,
+                Dialed::Unknown => {}
+                Dialed::Lost => {
+                    if let Some(turn) = self.ask_voters(leader).await {
+                        break turn;
+                    }
+                }
+            }
+            sleep(ASK_AGAIN).await;
+        };
+        sleep(TURN * turn).await;
+        if self.may_stand(leader) {
+            tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
+            // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
+            let transfer = TransferLeaderRequest::new(leader.vote, self.local.node(), None);
+            // An error means that Raft has stopped, which is reported elsewhere.
+            _ = self.consensus.raft.handle_transfer_leader(transfer).await;
+        }
+    }
+
+    /// Returns this node's turn if a majority of the voters has lost the leader. Nodes of earlier versions do not know
+    /// the question, which counts as no.
+    async fn ask_voters(&self, leader: &Suspect) -> Option<u32> {
+        let (me, voters) = (self.local.node(), self.consensus.voters());
+        let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
+        let ask = async |(id, peer): &(NodeId, Peer)| match self
+            .peers
+            .call(*id, &peer.addr, &request, DIAL_TIMEOUT * 2)
+            .await
+        {
+            Ok(CallResponse::Lost(last)) => Some((*id, last?)),
+            _ => None,
+        };
+        let answers = join_all(voters.iter().filter(|(id, _)| ![me, leader.id].contains(id)).map(ask)).await;
+        let others: Vec<(NodeId, u64)> = answers.into_iter().flatten().collect();
+        let agree = |id: &&NodeId| **id == me || others.iter().any(|(other, _)| other == *id);
+        // There are two sets of voters while a change is half done.
+        let is_majority = self.consensus.configs().0.iter().all(|set| set.iter().filter(agree).count() * 2 > set.len());
+        is_majority.then(|| turn(leader.id, (me, self.last_index()), &others))
+    }
+
+    /// Stands for election when the lease has ended. This never disturbs a leader that is alive: it begins with a
+    /// pre-vote, which each voter refuses while its own lease lasts.
+    async fn stand_after_the_lease(&self, leader: &Suspect) {
+        let lease = Duration::from_millis(self.consensus.raft.config().election_timeout_max);
+        let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
+        let turn = turn(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
+        let heard = self.consensus.last_contact().unwrap_or_else(Instant::now);
+        // Half a turn more, because the others may have heard the leader a moment later.
+        sleep_until(heard + lease + TURN / 2 + TURN * turn).await;
+        if self.may_stand(leader) {
+            _ = self.consensus.raft.trigger().elect(true).await;
+        }
+    }
+
+    fn may_stand(&self, leader: &Suspect) -> bool {
+        self.consensus.metrics().vote == leader.vote && self.leadership.unfit(self.local.node()).is_none()
+    }
+
+    fn last_index(&self) -> u64 {
+        self.consensus.metrics().last_log_index.unwrap_or(0)
+    }
+}
+
+/// Number of voters that stand before `me`. Each is given by its id and the index of its last entry. Longer logs come
+/// first, and equal ones in the order of their ids after the leader's.
+fn turn(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
+    let order = |(id, last): (NodeId, u64)| (Reverse(last), id.wrapping_sub(leader));
+    voters.iter().filter(|voter| order(**voter) < order(me)).count() as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_log_stands_first_and_no_two_voters_have_the_same_turn() {
+        let turns = |voters: [(NodeId, u64); 4]| voters.map(|me| turn(5, me, &voters));
+        assert_eq!(turns([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
+        assert_eq!(turns([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);
+    }
+}
