@@ -12,13 +12,16 @@ use serde_json::{Value, json};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_tungstenite::{
     WebSocketStream,
-    tungstenite::{Message, Utf8Bytes},
+    tungstenite::{Message, Utf8Bytes, protocol::WebSocketConfig},
 };
 
 use crate::cli::Failure;
 
 /// Longest wait for an expected packet. The server counts as broken if the packet takes longer.
 pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Bytes that are read at once. tungstenite fills its buffer with zeros before each read, and its default of 128 KiB took
+/// a third of the clients' time.
+const READ_BYTES: usize = 16 << 10;
 
 /// Address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +140,8 @@ impl BenchClient {
         stream.set_nodelay(true).map_err(|e| wrong("cannot connect", &e))?;
         let connected = Instant::now();
         let address = format!("ws://{}:{}/socket.io/?EIO=4&transport=websocket", target.url.host, target.url.port);
-        let upgraded = within(tokio_tungstenite::client_async(address, stream)).await?;
+        let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
+        let upgraded = within(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
         let (stream, _) = upgraded.map_err(|e| wrong("no WebSocket", &e))?;
         let prefix = if target.ns == "/" { String::new() } else { format!("{},", target.ns) };
         let mut client = Self { stream, prefix, target, pid: None, acks: 0 };

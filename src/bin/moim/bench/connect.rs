@@ -1,9 +1,14 @@
-//! Connects sockets one after another. Measures how long a single client waits, and how much memory an idle connection
-//! takes.
+//! Connects sockets one after another, or at a steady rate. Measures how long a client waits, the processor time of a
+//! connect, and how much memory an idle connection takes.
 
-use std::time::{Duration, Instant};
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::sleep_until;
 
 use super::figures::{Figures, Latency};
 use super::{BenchClient, Common, PROGRESS_EVERY, at_least_one, progress};
@@ -19,6 +24,9 @@ pub struct ConnectBench {
     /// Connections, all of them kept open to the end
     #[arg(long, default_value_t = 1000, value_parser = at_least_one::<usize>)]
     sockets: usize,
+    /// Connects a second, which do not wait for each other [default: one after another]
+    #[arg(long, value_parser = at_least_one::<u32>)]
+    rate: Option<u32>,
 }
 
 impl ConnectBench {
@@ -30,9 +38,16 @@ impl ConnectBench {
         let (resident, cpu) = (servers.resident_kib(), servers.cpu_seconds());
         let (whole, tcp, upgrade, ready) = (Latency::new(), Latency::new(), Latency::new(), Latency::new());
         let mut held = Vec::with_capacity(self.sockets);
-        let mut told = Instant::now();
-        for number in 0..self.sockets {
-            let (client, timing) = BenchClient::connect(self.common.target(number), None).await?;
+        let (begun, mut told) = (Instant::now(), Instant::now());
+        let due = stream::iter(0..self.sockets).then(async |number| {
+            if let Some(rate) = self.rate {
+                sleep_until((begun + Duration::from_secs(number as u64) / rate).into()).await;
+            }
+            number
+        });
+        let connects = due.map(|number| BenchClient::connect(self.common.target(number), None));
+        let mut connected = pin!(connects.buffer_unordered(self.rate.map_or(1, |_| self.sockets)));
+        while let Some((client, timing)) = connected.try_next().await? {
             held.push(client);
             whole.record(timing.whole());
             tcp.record(timing.tcp);
@@ -43,10 +58,11 @@ impl ConnectBench {
                 told = Instant::now();
             }
         }
-        let cpu = servers.cpu_seconds() - cpu;
+        let (took, cpu) = (begun.elapsed(), servers.cpu_seconds() - cpu);
         tokio::time::sleep(SETTLE).await;
         let mut report = Figures::new("connect");
         report.add("sockets", self.sockets as f64);
+        report.add("connects_per_second", self.sockets as f64 / took.as_secs_f64());
         report.add_latency("", &whole);
         report.add_latency("tcp_", &tcp);
         report.add_latency("upgrade_", &upgrade);

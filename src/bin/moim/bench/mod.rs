@@ -44,7 +44,7 @@ pub struct Bench {
 
 #[derive(Subcommand)]
 enum BenchKind {
-    /// Connect one after another: time to `ready`, memory of an idle connection
+    /// Connect one after another, or at a rate: time to `ready`, memory of an idle connection
     Connect(connect::ConnectBench),
     /// One room: messages at a steady rate to all of its members
     Fanout(fanout::Fanout),
