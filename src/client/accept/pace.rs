@@ -59,7 +59,7 @@ impl Default for Allowed {
 }
 
 /// Amounts that one client has sent lately, measured against the allowed rates.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ClientPace {
     allowed: Allowed,
     packets: Meter,
@@ -69,7 +69,7 @@ pub struct ClientPace {
 
 impl ClientPace {
     pub fn new(allowed: Allowed) -> Self {
-        Self { allowed, ..Self::default() }
+        Self { allowed, packets: Meter::default(), events: Meter::default(), bytes: Meter::default() }
     }
 
     /// Counts packets and bytes that were read. Returns the pause before more is read, if one is needed and worth a
