@@ -38,6 +38,8 @@ const STEP: Duration = Duration::from_millis(250);
 const PLAYED: Duration = Duration::from_secs(1);
 /// Longest time for the team's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const WORK: Duration = Duration::from_secs(7);
+/// Longest wait for the machine's disks, while the clients are still served.
+const SYNCED: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
 
 /// A node that has ended, and the connections that it leaves open for its successor.
@@ -118,6 +120,7 @@ impl<'a> Resting<'a> {
             node.handover.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
         }
         take_token(node).await?;
+        sync_disks().await;
         let mut resting = Self {
             node,
             program: program.clone(),
@@ -265,6 +268,13 @@ impl Drop for Resting<'_> {
             store.propose(store.undrain(store.incarnation()), Ticket::nobody());
         }
     }
+}
+
+/// Writes everything that the machine has not written yet, such as the new program. sled waits for that when the successor
+/// opens its checkpoint, and the clients are silent by then.
+async fn sync_disks() {
+    // The successor waits for the rest if this takes longer.
+    _ = timeout(SYNCED, tokio::task::spawn_blocking(rustix::fs::sync)).await;
 }
 
 /// The seats of each transport, by its id.

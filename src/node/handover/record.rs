@@ -93,7 +93,8 @@ impl HandoverRecord {
     pub fn read(fd: RawFd) -> io::Result<Self> {
         let mut file = File::from(take(fd, NAME)?);
         file.seek(SeekFrom::Start(0))?;
-        let record: Self = serde_json::from_reader(io::BufReader::new(file))?;
+        // Read as a whole, because parsing from a reader takes several times as long, and the clients wait.
+        let record: Self = serde_json::from_str(&io::read_to_string(file)?)?;
         match record.version {
             VERSION => Ok(record),
             other => Err(io::Error::other(format!("the record has version {other}, and this program knows {VERSION}"))),
