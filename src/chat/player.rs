@@ -10,6 +10,8 @@
 //!   socket writers a short time to catch up (`pace`).
 //! - Events that are no messages may be held for `HOLD` in a crowded room. Their place among a socket's
 //!   packets stays the same.
+//! - Messages that follow each other in the feed reach a crowded room as one burst. They are written before any other
+//!   command is played, and before a task that waits for one of them goes on.
 //! - When the node's incarnation is over, or its state skipped entries, every seat is let go.
 
 mod pace;
@@ -72,8 +74,10 @@ pub async fn play(
         };
         match play {
             Some(Play::Commands(commands)) => {
-                for (applied, ticket) in commands {
+                let count = commands.len();
+                for (nth, (applied, ticket)) in commands.into_iter().enumerate() {
                     played = applied.position;
+                    touched.may_gather = nth + 1 < count || !feed.is_empty();
                     play_one(&seats, records, applied, ticket, &mut touched);
                     pace.ease(&std::mem::take(&mut touched.half_full)).await;
                 }
@@ -85,6 +89,10 @@ pub async fn play(
                 seats.let_all_go();
             }
             None => return played,
+        }
+        if feed.is_empty() {
+            touched.flush_messages();
+            pace.ease(&std::mem::take(&mut touched.half_full)).await;
         }
         if due.is_none() && !touched.holding.is_empty() {
             due = Some(Instant::now() + HOLD);
@@ -102,6 +110,10 @@ async fn until(due: Option<Instant>) {
 /// Plays one command and answers it.
 fn play_one(seats: &Seats, records: &Records, mut applied: Applied, ticket: Ticket, touched: &mut Touched) {
     records.events.note(&applied);
+    let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());
+    if !applied.effects.iter().all(is_message) {
+        touched.flush_messages();
+    }
     for effect in std::mem::take(&mut applied.effects) {
         records.report.note(&applied, &effect);
         if let Effect::Down { node, incarnation } = &effect
@@ -115,6 +127,9 @@ fn play_one(seats: &Seats, records: &Records, mut applied: Applied, ticket: Tick
             seats.let_all_go();
         }
         seats.play(applied.position, effect, touched);
+    }
+    if ticket.resumes_task() {
+        touched.flush_messages();
     }
     ticket.answer(Ok(&applied));
 }

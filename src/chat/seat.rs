@@ -83,7 +83,7 @@ enum Stage {
 struct Live {
     outlet: Outlet,
     /// Events that may wait a moment. They are written before the next packet, so the order stays.
-    held: Vec<SeatPacket>,
+    held: Vec<Encoded>,
 }
 
 /// The place of one attached session on this node.

@@ -9,6 +9,7 @@ mod broadcast;
 mod changes;
 mod play;
 mod tables;
+mod touched;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -24,17 +25,12 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use self::tables::{Expectation, SeatRooms, SeatTables};
-use super::{
-    event::Encoder,
-    seat::{Fill, Gone, Played, Seat},
-};
+pub use self::touched::Touched;
+use super::{event::Encoder, seat::Seat};
 use crate::{auth::Rights, client::Transport, observe::metrics::Metrics, socketio::Encoded};
 
 /// Time that a seat waits for its socket.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Smallest number of this node's seats in a room with which they get everything but messages in batches. These events are the
-/// largest cost of a large room if they are written one at a time.
-const CROWD: usize = 32;
 
 /// The seats of this node, and the rooms of each.
 pub struct Seats {
@@ -44,41 +40,6 @@ pub struct Seats {
     slow: IntCounter,
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
-}
-
-/// Seats that the player has written to and that need something more from it.
-#[derive(Default)]
-pub struct Touched {
-    /// Seats whose queue became half full.
-    pub half_full: Vec<Arc<Seat>>,
-    /// Seats that hold events, which have to be flushed soon.
-    pub holding: Vec<Arc<Seat>>,
-}
-
-impl Touched {
-    /// Writes one packet to each seat. A seat that cannot take it ends itself, and its loss is reported later
-    /// ([`Seats::abandoned`]).
-    fn write(&mut self, seats: Vec<Arc<Seat>>, write: impl Fn(&Seat) -> Result<Fill, Gone>) {
-        for seat in seats {
-            match write(&seat) {
-                Ok(Fill::HalfFull) => self.half_full.push(seat),
-                Ok(Fill::Held) => self.holding.push(seat),
-                Ok(Fill::Unchanged) | Err(Gone) => {}
-            }
-        }
-    }
-
-    /// Writes an event that is no message. The seats of a crowd hold it for a moment.
-    fn write_minor(&mut self, seats: Vec<Arc<Seat>>, event: &Played) {
-        let write = if seats.len() >= CROWD { Seat::event_soon } else { Seat::event };
-        self.write(seats, |seat| write(seat, event));
-    }
-
-    /// Writes the events that the seats hold.
-    pub fn flush(&mut self) {
-        let holding = std::mem::take(&mut self.holding);
-        self.write(holding, Seat::flush);
-    }
 }
 
 impl Seats {

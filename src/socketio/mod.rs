@@ -39,7 +39,7 @@ pub use self::{
     hub::Hub,
     names::public_sid,
     namespaces::name_rule,
-    outlet::{Ack, Encoded, Lost, Outlet},
+    outlet::{Ack, Encoded, LastBurst, Lost, Outlet},
     saved::{SavedSocket, SocketData},
     select::Reach,
     server_side::ServerSide,

@@ -7,6 +7,8 @@
 //! Each socket is written to separately, so that an error belongs to a socket. socketioxide's broadcast returns
 //! errors without naming the socket, and no error at all for a socket that it does not have.
 
+mod several;
+
 use std::{collections::VecDeque, convert::Infallible, fmt, sync::Arc};
 
 use bytes::Bytes;
@@ -19,6 +21,7 @@ use socketioxide::{
 };
 use socketioxide_core::Str;
 
+pub use self::several::LastBurst;
 use super::{AckSender, Hub, PeerAdapter, SocketRef, bound::extra_room, service::Prefix};
 use crate::client::{
     Transport,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::{error::Error, state::Applied};
 
@@ -10,20 +10,33 @@ use crate::{error::Error, state::Applied};
 type OnOutcome = Box<dyn FnOnce(Result<&Applied, Error>) + Send>;
 
 /// Waits for the outcome of one command. A ticket that is dropped without an answer gets `unavailable`.
-pub struct Ticket(Option<OnOutcome>);
+pub struct Ticket {
+    answer: Option<OnOutcome>,
+    resumes_task: bool,
+}
 
 impl Ticket {
     pub fn new(answer: impl FnOnce(Result<&Applied, Error>) + Send + 'static) -> Self {
-        Self(Some(Box::new(answer)))
+        Self { answer: Some(Box::new(answer)), resumes_task: false }
+    }
+
+    /// A ticket whose outcome is sent to a task that waits for it.
+    pub(crate) fn for_task(task: oneshot::Sender<Result<Applied, Error>>) -> Self {
+        Self { answer: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
+    }
+
+    /// True if a task goes on after the answer. It expects that everything before has been played completely.
+    pub fn resumes_task(&self) -> bool {
+        self.resumes_task
     }
 
     /// A ticket for a command whose outcome nobody waits for.
     pub fn nobody() -> Self {
-        Self(None)
+        Self { answer: None, resumes_task: false }
     }
 
     pub fn answer(mut self, result: Result<&Applied, Error>) {
-        if let Some(answer) = self.0.take() {
+        if let Some(answer) = self.answer.take() {
             answer(result);
         }
     }
@@ -31,7 +44,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some(answer) = self.0.take() {
+        if let Some(answer) = self.answer.take() {
             answer(Err(Error::unavailable("the outcome is not known; try again")));
         }
     }

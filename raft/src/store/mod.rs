@@ -88,7 +88,7 @@ pub struct Config {
     /// Time for which a user without a transport still counts as online.
     pub presence_grace: Duration,
     pub heartbeat: Duration,
-    /// Shortest time without a leader before a node stands for election. The longest is twice this time.
+    /// Unit of the times of an election: see [`ELECTION`](crate::cluster::limits::ELECTION).
     pub election: Duration,
     /// Number of entries after which a snapshot is due even if they have few bytes; normally bytes decide (see
     /// `retention`). The log reaches back to the last snapshot but one, so this bounds the memory that many tiny
@@ -205,7 +205,7 @@ impl Store {
     /// Proposes a command and waits until this node has played it.
     pub async fn call(&self, command: Command) -> Result<Applied> {
         let (tell, told) = oneshot::channel();
-        self.propose(command, Ticket::new(move |outcome| _ = tell.send(outcome.cloned())));
+        self.propose(command, Ticket::for_task(tell));
         told.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
@@ -388,6 +388,9 @@ impl Store {
         let disk_full = self.0.consensus.space.full();
         let leads = self.0.consensus.leading_term().is_some();
         let elsewhere = self.0.elsewhere.borrow().clone();
+        // The first contact is not left to the next look of the duties, because clients may wait for it after an upgrade.
+        let contact = *self.0.contact.borrow();
+        let contact = contact.or_else(|| self.0.consensus.last_contact());
         Status {
             node: self.node(),
             cluster: self.cluster(),
@@ -409,7 +412,7 @@ impl Store {
             },
             started: *self.0.started.borrow() && !(leads && self.0.clock.is_late()),
             refused: self.0.local.refused(),
-            silent_for: self.0.contact.borrow().map(|at| at.elapsed()),
+            silent_for: contact.map(|at| at.elapsed()),
             stuck_for: self.0.proposals.stuck_for().filter(|_| disk_full.is_none()),
             clock_off_ms: self.0.clock.off_ms(),
             clock_leap: self.0.clock.leap(),

@@ -3,7 +3,7 @@
 use serde_json::value::RawValue;
 
 use super::{Fill, Gone, Live, Played, Seat, SeatPacket, Stage};
-use crate::socketio::{Ack, Encoded, Lost, Outlet, service};
+use crate::socketio::{Ack, Encoded, LastBurst, Lost, Outlet, service};
 
 /// Largest number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is let go if one
 /// of the limits is exceeded.
@@ -26,27 +26,31 @@ impl Seat {
     /// Writes an event of the log, or holds it for a moment. Writing twenty packets at once takes little longer than
     /// writing one.
     pub fn event_soon(&self, event: &Played) -> Result<Fill, Gone> {
-        self.write_soon(SeatPacket::Event(event.clone()))
+        self.hold(self.form_of(event)).map_or_else(|| self.event(event), Ok)
     }
 
     /// The same as [`Seat::live`], but the event may be held for a moment.
     pub fn live_soon(&self, event: &Encoded) -> Result<Fill, Gone> {
-        self.write_soon(SeatPacket::Live(event.clone()))
+        self.hold(event).map_or_else(|| self.live(event), Ok)
     }
 
-    fn write_soon(&self, packet: SeatPacket) -> Result<Fill, Gone> {
-        if let Stage::Live(live) = &mut *self.stage.lock()
-            && live.held.len() < HELD_MAX
-        {
-            live.held.push(packet);
-            return Ok(if live.held.len() == 1 { Fill::Held } else { Fill::Unchanged });
-        }
-        self.write(packet)
+    /// Holds an event. `None` if the seat is not live, or holds enough.
+    fn hold(&self, event: &Encoded) -> Option<Fill> {
+        let Stage::Live(Live { held, .. }) = &mut *self.stage.lock() else { return None };
+        (held.len() < HELD_MAX).then(|| {
+            held.push(event.clone());
+            if held.len() == 1 { Fill::Held } else { Fill::Unchanged }
+        })
     }
 
     /// Writes the events that the seat holds.
     pub fn flush(&self) -> Result<Fill, Gone> {
-        self.write_all(None)
+        self.flush_like(&mut LastBurst::default())
+    }
+
+    /// The same as [`Seat::flush`]. The seat shares the `last` burst if it holds the same events.
+    pub fn flush_like(&self, last: &mut LastBurst) -> Result<Fill, Gone> {
+        self.write_all(None, last)
     }
 
     /// Writes the answer to a request.
@@ -60,7 +64,7 @@ impl Seat {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
             Stage::Live(live) => {
-                let held = live.held.drain(..).try_for_each(|packet| self.pass(&live.outlet, packet));
+                let held = self.pass_held(live, &mut LastBurst::default());
                 held.and_then(|()| live.outlet.page(ack, answer).map_err(|lost| self.count(lost)))
             }
             _ => return Err(Gone),
@@ -101,19 +105,20 @@ impl Seat {
     }
 
     fn write(&self, packet: SeatPacket) -> Result<Fill, Gone> {
-        self.write_all(Some(packet))
+        self.write_all(Some(packet), &mut LastBurst::default())
     }
 
     /// Writes the held events, then this packet.
-    fn write_all(&self, packet: Option<SeatPacket>) -> Result<Fill, Gone> {
+    fn write_all(&self, packet: Option<SeatPacket>, last: &mut LastBurst) -> Result<Fill, Gone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
             Stage::Gone => return Err(Gone),
-            Stage::Live(Live { outlet, held }) => {
-                let above = || outlet.transport().queued_bytes() > self.half();
-                let was_above = above();
-                let fill = || if above() && !was_above { Fill::HalfFull } else { Fill::Unchanged };
-                held.drain(..).chain(packet).try_for_each(|packet| self.pass(outlet, packet)).map(|()| fill())
+            Stage::Live(live) => {
+                let is_above = |live: &Live| live.outlet.transport().queued_bytes() > self.half();
+                let was_above = is_above(live);
+                let held = self.pass_held(live, last);
+                let written = held.and_then(|()| packet.map_or(Ok(()), |packet| self.pass(&live.outlet, packet)));
+                written.map(|()| if is_above(live) && !was_above { Fill::HalfFull } else { Fill::Unchanged })
             }
             Stage::Waiting { queue, bytes, .. } => {
                 let Some(packet) = packet else { return Ok(Fill::Unchanged) };
@@ -128,6 +133,10 @@ impl Seat {
             self.leave(stage);
         }
         written
+    }
+
+    fn pass_held(&self, live: &mut Live, last: &mut LastBurst) -> Result<(), Gone> {
+        live.outlet.events(&std::mem::take(&mut live.held), last).map_err(|lost| self.count(lost))
     }
 
     pub(super) fn pass(&self, outlet: &Outlet, packet: SeatPacket) -> Result<(), Gone> {

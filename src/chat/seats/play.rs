@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::command::{Attached, Effect, Holder, Namespace, Position, Room, RoomEntry, Sid, Stamp, Unseated, User};
 
-use super::{CROWD, Seats, Touched, tables::SeatRooms};
+use super::{Seats, Touched, tables::SeatRooms};
 use crate::chat::{
     event,
     seat::{Seat, SeatBounds},
@@ -160,7 +160,7 @@ impl Seats {
         // The event is encoded once for all seats.
         let event = self.encoder.played(room, entry);
         match entry.what.message() {
-            Some(_) => touched.write(seats, |seat| seat.event(&event)),
+            Some(_) => touched.write_message(seats, &event, event.with_offset.bytes(ns.as_str()), self.queue_bytes_max),
             None => touched.write_minor(seats, &event),
         }
     }
@@ -178,10 +178,6 @@ impl Seats {
         if seats.is_empty() {
             return;
         }
-        let event = event::presence(room, user, online, seen);
-        match seats.len() >= CROWD {
-            true => touched.write(seats, |seat| seat.live_soon(&event)),
-            false => touched.write(seats, |seat| seat.live(&event)),
-        }
+        touched.write_live(seats, &event::presence(room, user, online, seen));
     }
 }

@@ -17,6 +17,7 @@ use crate::client::{
     accept::pace::{Allowed, ClientPace},
     packet::{
         asked::Asked,
+        burst::{self, Bursts},
         frame::{self, Edit, Packet},
         offsets::Offsets,
         rewrite,
@@ -69,6 +70,7 @@ pub struct Outgoing {
     /// Namespaces that the client has asked for, whether answered or not.
     pub(in crate::client) asked: Asked,
     pub(in crate::client) offsets: Offsets,
+    pub(in crate::client) bursts: Bursts,
     /// Counts what the client sends, and limits its speed.
     pub(in crate::client) pace: ClientPace,
     /// Wakes the reader of a WebSocket, which may be waiting for the answer to a CONNECT.
@@ -95,6 +97,7 @@ impl Outgoing {
             progress: Notify::new(),
             asked: Asked::default(),
             offsets: Offsets::default(),
+            bursts: Bursts::default(),
             pace: ClientPace::new(allowed),
             reader: AtomicWaker::new(),
         }
@@ -144,8 +147,18 @@ impl Outgoing {
         let is_armed = self.is_armed();
         frame::edit(frames, |packet| match packet {
             Packet::Text(rewrite::CLOSE) => Some(Edit::Instead(Vec::new())),
+            Packet::Text(text) if let Some(number) = burst::placeholder(text) => Some(self.burst(number)),
             packet => self.edit(packet, is_armed),
         })
+    }
+
+    /// Replaces the placeholder of a burst.
+    fn burst(&self, number: u64) -> Edit {
+        let Some(burst) = self.bursts.take(number) else { return Edit::Instead(Vec::new()) };
+        if let Some(packet) = burst.last_offset() {
+            self.offsets.after(packet);
+        }
+        Edit::Frames(burst.frames)
     }
 
     /// The body to write to a client that polls, instead of `body`. `None` if nothing in it has to be changed.

@@ -125,6 +125,8 @@ impl ClientStream {
             let taken = ready!(self.poll_kernel(cx, &out.rest))?;
             out.rest.drain(..taken);
         }
+        // The buffer is freed, because most connections are idle most of the time.
+        out.rest = Vec::new();
         loop {
             match self.wire.try_flush() {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.wire.tcp.poll_write_ready(cx))?,
@@ -156,7 +158,10 @@ impl ClientStream {
             let taken = ready!(self.poll_kernel(cx, bytes))?;
             out.rest.extend_from_slice(&bytes[taken..]);
         } else {
-            out.rest.extend_from_slice(edited.as_deref().unwrap_or(bytes));
+            match edited {
+                Some(edited) if out.rest.is_empty() => out.rest = edited,
+                edited => out.rest.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
+            }
             out.handshake = out.handshake.next();
             if let Poll::Ready(Err(e)) = self.poll_drain(cx, out) {
                 return Poll::Ready(Err(e));

@@ -1,6 +1,8 @@
 //! The part of WebSocket framing (RFC 6455, section 5.2) that is needed to recognise a frame that a server writes:
 //! unmasked, in one piece. Payload bytes are never interpreted.
 
+use bytes::Bytes;
+
 /// A close frame with code 1012, "service restart" (RFC 6455's registry): the client should reconnect.
 pub const CLOSE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
@@ -38,16 +40,21 @@ pub const fn frame_bytes(payload: usize) -> usize {
 pub fn text(payload: &[u8]) -> Vec<u8> {
     let length = u16::try_from(payload.len()).expect("moim's own packets are far below 64 KiB");
     let mut frame = Vec::with_capacity(frame_bytes(payload.len()));
-    frame.push(TEXT);
-    match length {
-        0..126 => frame.push(length as u8),
-        _ => {
-            frame.push(126);
-            frame.extend(length.to_be_bytes());
-        }
-    }
+    begin_text(&mut frame, length);
     frame.extend(payload);
     frame
+}
+
+/// Appends the header of a text frame whose payload has this length.
+pub(super) fn begin_text(frames: &mut Vec<u8>, length: u16) {
+    frames.push(TEXT);
+    match length {
+        0..126 => frames.push(length as u8),
+        _ => {
+            frames.push(126);
+            frames.extend(length.to_be_bytes());
+        }
+    }
 }
 
 /// Builds the text frame for `payload`, as a client writes it. The mask is zero, so the payload is readable.
@@ -88,6 +95,8 @@ pub enum Edit {
     Instead(Vec<u8>),
     /// One more packet is written after it.
     After(Vec<u8>),
+    /// These frames are written instead. Only a WebSocket has any.
+    Frames(Bytes),
 }
 
 /// Changes the packets in `written` as `edit` says. Returns `None` if nothing changes.
@@ -106,13 +115,12 @@ pub fn edit(written: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option
         };
         if let Some(change) = change {
             let out = edited.get_or_insert_with(|| Vec::with_capacity(written.len() + 64));
-            let (kept, packet) = match change {
-                Edit::Instead(packet) => (at, packet),
-                Edit::After(packet) => (end, packet),
-            };
+            let kept = if matches!(change, Edit::After(_)) { end } else { at };
             out.extend(&written[copied..kept]);
-            if !packet.is_empty() {
-                out.extend(text(&packet));
+            match change {
+                Edit::Instead(packet) if packet.is_empty() => {}
+                Edit::Instead(packet) | Edit::After(packet) => out.extend(text(&packet)),
+                Edit::Frames(frames) => out.extend_from_slice(&frames),
             }
             copied = end;
         }

@@ -29,6 +29,7 @@ pub fn edit(body: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option<Ve
         Some(match edit(read)? {
             Edit::Instead(other) => other,
             Edit::After(next) => [packet, &[SEPARATOR], &next].concat(),
+            Edit::Frames(_) => return None,
         })
     })
 }

@@ -215,6 +215,7 @@ where
         match transport.begin_poll() {
             Ok(turn) => poll::poll(turn, connection, self.inner.call(request)).await,
             Err(NotNow::Unknown) => UNKNOWN_SID.response(),
+            Err(NotNow::Upgraded) => BAD_REQUEST.response(),
             Err(NotNow::Second) => {
                 transport.part_with(rewrite::CLOSE);
                 transport.cut();

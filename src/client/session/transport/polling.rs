@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Transport;
-use crate::client::packet::rewrite;
+use crate::client::packet::{burst::Bursts, rewrite};
 
 /// Largest number of packets in the answer to one poll. python-engineio accepts no more, and throws away a longer
 /// answer as a whole.
@@ -15,6 +15,8 @@ pub(in crate::client) enum NotNow {
     Unknown,
     /// Another poll is waiting.
     Second,
+    /// The transport is a WebSocket by now.
+    Upgraded,
 }
 
 impl Transport {
@@ -31,6 +33,9 @@ impl Transport {
         let mut state = self.lock();
         if state.ended {
             return Err(NotNow::Unknown);
+        }
+        if state.websocket.is_some() {
+            return Err(NotNow::Upgraded);
         }
         if std::mem::replace(&mut state.polled, true) {
             return Err(NotNow::Second);
@@ -65,6 +70,12 @@ impl Transport {
     /// True if a poll is waiting for its answer.
     pub fn is_polled(&self) -> bool {
         self.lock().polled
+    }
+
+    /// The place for this client's bursts. `None` as long as a poll may get the next packets.
+    pub(crate) fn bursts(&self) -> Option<&Bursts> {
+        let state = self.lock();
+        (state.websocket.is_some() && !state.polled).then(|| &self.outgoing().bursts)
     }
 
     /// Sets the packet that ends a waiting poll when the transport ends. Meant for a client that has caused the end

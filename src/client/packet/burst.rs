@@ -1,0 +1,168 @@
+//! Bursts: several events that are framed once, and written to many WebSockets as they are.
+//!
+//! socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy room. A burst
+//! passes through socketioxide's queue as one short placeholder, so it keeps its place among all other packets. The
+//! placeholder is replaced by the burst's frames when it is written.
+//!
+//! Invariants:
+//! - A placeholder never reaches a client.
+//! - No other packet looks like a placeholder. It is an event of the form `[17 ]`, and every real event begins with its
+//!   name.
+
+use std::{collections::VecDeque, ops::Range};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{
+    frame,
+    head::{PacketHead, PacketKind},
+    offsets,
+};
+
+/// End of a placeholder, after its number.
+const END: &str = " ]";
+
+/// The frames of several events. Cheap to clone.
+#[derive(Clone)]
+pub struct Burst {
+    pub frames: Bytes,
+    /// Place of the last packet that gives its client a new offset.
+    last_offset: Option<Range<usize>>,
+}
+
+impl Burst {
+    /// Frames these events, each `["name",…]`, behind the `head` of their packets. `None` if one of them cannot be in a
+    /// burst: it is too long, or it has to be followed by the client's own offset (see [`offsets`]).
+    pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
+        let bytes = events.clone().map(|json| frame::frame_bytes(head.len() + json.len())).sum();
+        let (mut frames, mut last_offset) = (Vec::with_capacity(bytes), None);
+        for json in events {
+            if json.ends_with("\"]") {
+                return None;
+            }
+            frame::begin_text(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
+            let start = frames.len();
+            frames.extend_from_slice(head.as_bytes());
+            frames.extend_from_slice(json.as_bytes());
+            if json.ends_with(offsets::END) {
+                last_offset = Some(start..frames.len());
+            }
+        }
+        Some(Self { frames: frames.into(), last_offset })
+    }
+
+    /// The last packet that gives its client a new offset.
+    pub fn last_offset(&self) -> Option<&[u8]> {
+        self.frames.get(self.last_offset.clone()?)
+    }
+}
+
+/// The bursts of one client whose placeholders are not written yet.
+#[derive(Default)]
+pub struct Bursts(Mutex<WaitingBursts>);
+
+#[derive(Default)]
+struct WaitingBursts {
+    last: u64,
+    /// Bursts by their numbers, oldest first.
+    waiting: VecDeque<(u64, Burst)>,
+}
+
+impl Bursts {
+    /// Keeps a burst, and has its placeholder queued by `send`.
+    ///
+    /// # Errors
+    /// The error of `send`. The burst is not written then.
+    pub fn queue<E>(&self, burst: &Burst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
+        let number = {
+            let mut bursts = self.0.lock();
+            bursts.last += 1;
+            let number = bursts.last;
+            bursts.waiting.push_back((number, burst.clone()));
+            number
+        };
+        send(format!("[{number}{END}")).inspect_err(|_| drop(self.take(number)))
+    }
+
+    /// Takes the burst with this number out. `None` if its placeholder was reported as not queued.
+    pub fn take(&self, number: u64) -> Option<Burst> {
+        let waiting = &mut self.0.lock().waiting;
+        let nth = waiting.iter().position(|(known, _)| *known == number)?;
+        waiting.remove(nth).map(|(_, burst)| burst)
+    }
+}
+
+/// Number of the burst that this packet stands for, if it is a placeholder.
+pub fn placeholder(packet: &[u8]) -> Option<u64> {
+    let packet = packet.strip_suffix(END.as_bytes()).filter(|start| start.last().is_some_and(u8::is_ascii_digit))?;
+    let head = PacketHead::read(packet).ok().filter(|head| head.kind == PacketKind::Event)?;
+    std::str::from_utf8(head.rest?.strip_prefix(b"[")?).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::bytes::outgoing::Outgoing;
+
+    fn frames(packets: &[&str]) -> Vec<u8> {
+        packets.iter().flat_map(|packet| frame::text(packet.as_bytes())).collect()
+    }
+
+    /// Queues a burst in the namespace `/g`, and returns the packet of its placeholder.
+    fn queue(outgoing: &Outgoing, events: &[&str]) -> String {
+        let burst = Burst::new("42/g,", events.iter().copied()).expect("these fit");
+        let mut packet = "42/g,".to_owned();
+        let send = |json: String| {
+            packet.push_str(&json);
+            Ok::<_, ()>(())
+        };
+        outgoing.bursts.queue(&burst, send).expect("queued");
+        packet
+    }
+
+    #[test]
+    fn a_burst_is_written_in_the_place_of_its_placeholder_and_moves_the_offset() {
+        let outgoing = Outgoing::default();
+        outgoing.offsets.begin("/g", "m0");
+        let long = format!(r#"["message","{}","m2" ]"#, "x".repeat(300));
+        let first = queue(&outgoing, &[r#"["message",{},"m1" ]"#, &long, r#"["online",{}]"#]);
+        let second = queue(&outgoing, &[r#"["left",{}]"#]);
+        let written = outgoing.edited(&frames(&["2", &first, r#"42/g,["hi","you"]"#, &second]));
+        let wanted = [
+            "2",
+            r#"42/g,["message",{},"m1" ]"#,
+            &format!("42/g,{long}"),
+            r#"42/g,["online",{}]"#,
+            r#"42/g,["hi","you"]"#,
+            r#"42/g,["moim:offset","m2" ]"#,
+            r#"42/g,["left",{}]"#,
+        ];
+        assert_eq!(written, Some(frames(&wanted)));
+        assert_eq!(outgoing.edited(&frames(&[&first, "2"])), Some(frames(&["2"])), "a burst is written once");
+    }
+
+    #[test]
+    fn a_burst_that_could_not_be_queued_is_not_kept() {
+        let bursts = Bursts::default();
+        let burst = Burst::new("42", [r#"["a",1]"#].into_iter()).expect("it fits");
+        assert_eq!(bursts.queue(&burst, |_| Err("closed")), Err("closed"));
+        assert!(bursts.take(1).is_none());
+    }
+
+    #[test]
+    fn events_that_need_more_than_a_short_frame_make_no_burst() {
+        let long = format!(r#"["a","{}",1]"#, "x".repeat(1 << 16));
+        for event in [&long, r#"["ends in","a string"]"#] {
+            assert!(Burst::new("42", [r#"["a",1]"#, event].into_iter()).is_none());
+        }
+    }
+
+    #[test]
+    fn no_event_or_ack_is_taken_for_a_placeholder() {
+        assert_eq!([b"42[17 ]".as_slice(), b"42/g,[3 ]"].map(placeholder), [Some(17), Some(3)]);
+        for packet in ["42[17]", r#"42["a",17 ]"#, r#"42["a","17" ]"#, "43[17 ]", "431[17 ]", "421[17 ]", "42[ ]", ""] {
+            assert_eq!(placeholder(packet.as_bytes()), None, "{packet}");
+        }
+    }
+}
