@@ -91,6 +91,22 @@ impl Cluster {
         Self::begin(listeners, addrs, expect, KNOWN, LEASE).await
     }
 
+    /// Starts all nodes again, the followers with a lease that outlasts the test. So only a failover can replace the leader,
+    /// which is returned.
+    pub async fn with_endless_lease(&mut self) -> usize {
+        let (leader, size) = (self.leader().await, self.nodes.len());
+        // The leader stops last, so that its log is the longest.
+        for nth in 1..=size {
+            self.stop((leader + nth) % size).await;
+        }
+        for i in 0..size {
+            self.election = if i == leader { ELECTION } else { PATIENCE * 2 };
+            self.reopen(i).await;
+        }
+        self.all_started().await;
+        leader
+    }
+
     /// Like [`Cluster::of`], with programs that know these levels.
     pub async fn knowing(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = listeners(size).await;

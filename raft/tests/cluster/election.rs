@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::say;
+use crate::cluster::{Cluster, say, until};
 use crate::linked::behind_links;
 use crate::proxy::Mode;
 
@@ -44,4 +44,34 @@ async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
     c.node(hears).open("two", "two").await;
     links.heal();
     c.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
+    let mut c = Cluster::new(3).await;
+    let leader = c.with_endless_lease().await;
+    let follower = (leader + 1) % 3;
+    let by = c.node(follower).open_in_lobby("one").await;
+    // No entry is under way, so the voters agree on their turns.
+    c.agree().await;
+    let term = c.store(follower).status().term;
+    c.stop(leader).await;
+    c.node(follower).call(say(&by, "under a new leader")).await;
+    assert_eq!(c.store(follower).status().term, term + 1);
+    c.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
+    let (mut c, links) = behind_links(3).await;
+    let leader = c.with_endless_lease().await;
+    let [behind_firewall, other] = [1, 2].map(|nth| (leader + nth) % 3);
+    let by = c.node(other).open_in_lobby("one").await;
+    let (id, term) = (c.store(leader).node(), c.store(leader).status().term);
+    links.set_both(leader, behind_firewall, Mode::Reset);
+    until(|| c.store(behind_firewall).signs(id).is_gone()).await;
+    c.node(other).write(&by, 30).await;
+    links.heal();
+    c.agree().await;
+    assert!(c.running().all(|node| node.store.status().term == term), "nobody stood for election");
 }
