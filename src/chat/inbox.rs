@@ -70,9 +70,10 @@ pub fn parts(json: &str) -> (String, Option<&str>) {
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
 }
 
+/// A job in the queue. Its data is boxed, because the queue of an idle socket reserves memory for 32 jobs.
 enum ClientJob {
-    Event(ClientEvent),
-    /// An event that may have a handler of the team. Boxed, because every queue reserves memory for its jobs.
+    Event(Box<ClientEvent>),
+    /// An event that may have a handler of the team.
     Call(Box<Call>),
     /// The end of the session, because the client or a handler has called `disconnect()`.
     Close,
@@ -105,7 +106,8 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
     socket.on_disconnect(Goodbye { chat: chat.clone(), transport: transport.clone(), seat, queue, own });
 }
 
-/// Carries out the events in the queue. Ends when the socket is gone, because the queue's other end goes with it.
+/// Carries out the events in the queue. Ends when the socket is gone, because the queue's other end goes with it. The futures
+/// of the jobs are boxed, because otherwise the task of every idle socket would reserve memory for them.
 async fn work(mut worker: Worker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
     let seat = worker.seat.clone();
     let is_done = |size| {
@@ -126,7 +128,7 @@ async fn work(mut worker: Worker, mut jobs: mpsc::Receiver<ClientJob>, transport
             Some(ClientJob::Close) => worker.chat.end_session(worker.seat.holder.clone()),
             Some(ClientJob::Event(event)) => {
                 let size = event.size();
-                worker.carry_out(event).await;
+                Box::pin(worker.carry_out(*event)).await;
                 is_done(size);
             }
             Some(ClientJob::Call(call)) => {
@@ -140,7 +142,6 @@ async fn work(mut worker: Worker, mut jobs: mpsc::Receiver<ClientJob>, transport
             Some(ClientJob::End(end)) => return end.tell(),
         }
     }
-    // Boxed, because otherwise every task would reserve memory for this future.
     Box::pin(worker.let_go()).await;
     while let Some(job) = jobs.recv().await {
         match job {
@@ -174,8 +175,9 @@ impl MessageHandler<PeerAdapter, Inbox> for Inbox {
         if self.seat.begin_event(event.size()) > BYTES_MAX || !self.transport.take_event() {
             return self.turn_away(event);
         }
-        if let Err(TrySendError::Full(ClientJob::Event(event))) = self.queue.try_send(ClientJob::Event(event)) {
-            self.turn_away(event);
+        if let Err(TrySendError::Full(ClientJob::Event(event))) = self.queue.try_send(ClientJob::Event(Box::new(event)))
+        {
+            self.turn_away(*event);
         }
     }
 }

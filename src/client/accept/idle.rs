@@ -80,6 +80,11 @@ impl Wait {
         }
     }
 
+    /// True if the connection will be closed as soon as it is idle.
+    pub fn closes_soon(&self) -> bool {
+        self.idle.0.closes_all.load(Relaxed)
+    }
+
     /// Marks the connection as busy, because a request has come.
     pub fn end(&self) {
         self.idle.0.all.lock().remove(&self.turn.load(Relaxed));

@@ -171,8 +171,11 @@ pub async fn serve<S>(
     let of_clients = limits.clone();
     let of_exceptions = PortLimits { header_timeout: BEYOND_TIMEOUT, ..limits.clone() };
     let of_tunnels = PortLimits { header_timeout: TUNNEL_TIMEOUT, idle_timeout: TUNNEL_TIMEOUT, ..limits.clone() };
+    // Tunnels wait like clients until the sessions of the process before this one are known.
+    let mut has_opened = false;
     loop {
         let is_open = *accepts.now.borrow_and_update();
+        has_opened |= is_open;
         let (tcp, is_tunnel) = tokio::select! {
             () = token.cancelled() => break,
             () = routes.close.cancelled() => break idle.close_all(true),
@@ -182,7 +185,7 @@ pub async fn serve<S>(
                 continue;
             }
             tcp = accept(&listener, localhost.as_ref()), if is_open => (tcp, false),
-            Some(tcp) = tunnels.recv() => (tcp, true),
+            Some(tcp) = tunnels.recv(), if has_opened => (tcp, true),
             Some(Serving { client, serve }) = inherited.recv() => {
                 // A connection that gets no share is closed, and its client comes back like after any restart.
                 let share = (limits.room.slot(), limits.places.take(client, &limits.proxies));
@@ -212,19 +215,25 @@ pub async fn serve<S>(
         let wait = Wait::new(idle.clone());
         let own_requests = routes.requests.clone();
         let arriving = accepts.arriving.token();
-        tasks.spawn(async move {
-            let _exception = exception;
+        // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
+        let requests = Box::pin(async move {
             let until = Instant::now() + limits.header_timeout;
-            let arriving = timeout_at(until, arrive(tcp, slot, arriving, is_tunnel, &limits));
-            match token.run_until_cancelled(arriving).await {
-                Some(Ok(Ok(arrived))) => {
-                    requests::serve(arrived, until, service, gate, limits, (wait, own_requests), token).await
-                }
+            match timeout_at(until, arrive(tcp, slot, arriving, is_tunnel, &limits)).await.ok()? {
+                Ok(arrived) => Some(requests::serve(arrived, until, service, gate, limits, (wait, own_requests)).await),
                 // The client has gone already, sent something that cannot be read, or has too many connections.
-                Some(Ok(Err(error))) => tracing::debug!(%error, "a client connection ended before its first request"),
-                Some(Err(_)) | None => {}
+                Err(error) => {
+                    tracing::debug!(%error, "a client connection ended before its first request");
+                    None
+                }
             }
         });
+        tasks.spawn(token.run_until_cancelled_owned(async move {
+            let _exception = exception;
+            let served = requests.await;
+            if let Some(served) = served {
+                served.ended().await;
+            }
+        }));
     }
     drop((listener, localhost, tunnels));
     tasks.close();

@@ -1,10 +1,10 @@
 //! The requests of one connection. Each is checked before it is answered: the client's address is determined, and the
 //! origin of its page must be allowed.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::CONNECTION};
 use hyper::{body::Incoming, server::conn::http1, service::Service as _};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -12,7 +12,6 @@ use hyper_util::{
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 use tower::Service;
 
 use super::{
@@ -22,10 +21,11 @@ use super::{
     idle::Wait,
     listener::PortLimits,
     origins::{self, Judged, Way, preflight},
-    places::{Full, Places},
+    places::{Full, Place, Places},
 };
 use crate::{
     client::{
+        bytes::connection::Connection,
         session::{
             ask::{PATH, is_opening, is_poll},
             tunnel,
@@ -42,8 +42,30 @@ static TOO_LARGE: Seldom = Seldom::new(Duration::from_secs(60));
 #[derive(Clone, Copy, Debug)]
 pub(in crate::client) struct Relayed;
 
-/// Serves one connection until its descriptor is closed, upgraded or not. The header of its first request must arrive
-/// before `until`.
+/// A connection whose last request was answered. It may be a WebSocket now.
+pub(super) struct Served {
+    connection: Connection,
+    _place: Option<Place>,
+}
+
+impl Served {
+    /// Waits until the connection has ended. socketioxide or the relay has its stream if it was upgraded.
+    pub async fn ended(&self) {
+        tokio::select! {
+            () = self.connection.closed() => {}
+            () = self.connection.refused() => {}
+        }
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        self.connection.cut();
+    }
+}
+
+/// Serves the requests of one connection. The header of the first one must arrive before `until`. The connection is cut
+/// when this future or its result is dropped.
 pub(super) async fn serve<S>(
     Arrived { stream, from, place, arriving }: Arrived,
     until: Instant,
@@ -51,12 +73,13 @@ pub(super) async fn serve<S>(
     gate: Gate,
     limits: PortLimits,
     (wait, own_requests): (Wait, Work),
-    token: CancellationToken,
-) where
+) -> Served
+where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
 {
     let connection = stream.connection();
+    let served = Served { connection: connection.clone(), _place: place };
     let service = TowerToHyperService::new(service);
     let of = connection.clone();
     // Empty once the client has sent its first request. A poll may wait for long, and its client has arrived before.
@@ -117,6 +140,10 @@ pub(super) async fn serve<S>(
             }
             if from != From::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 waits.begin();
+                // The client is told, because it would otherwise send its next poll on this connection at once.
+                if waits.closes_soon() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
             }
             Ok::<_, Infallible>(response)
         }
@@ -129,8 +156,7 @@ pub(super) async fn serve<S>(
         .max_buf_size(limits.header_bytes.max(8 * 1024))
         .serve_connection(TokioIo::new(stream), answer)
         .with_upgrades();
-    // Boxed, so that its memory can be freed. A WebSocket needs it only for its first request, but lives on.
-    let mut http = Box::pin(http);
+    let mut http = pin!(http);
     let says_nothing = async {
         sleep_until(until).await;
         if arriving.lock().is_none() {
@@ -147,7 +173,6 @@ pub(super) async fn serve<S>(
                 (&mut http).await
             }
         };
-        drop(http);
         match ended {
             Err(error) if error.is_parse_too_large() => {
                 if TOO_LARGE.is_due(&network(connection.peer().ip()).to_string()) {
@@ -160,18 +185,12 @@ pub(super) async fn serve<S>(
             Err(error) => tracing::debug!(peer = %connection.peer(), %error, "client connection ended"),
             Ok(()) => {}
         }
-        // socketioxide has the stream if the connection was upgraded.
-        tokio::select! {
-            () = connection.closed() => {}
-            () = connection.refused() => {}
-        }
     };
     tokio::select! {
-        _ = token.run_until_cancelled(whole) => {}
-        () = says_nothing => {}
+        () = whole => {}
+        () = says_nothing => connection.cut(),
     }
-    connection.cut();
-    drop(place);
+    served
 }
 
 /// Takes a place among those of the client's address for a session that is opened through a balancer. Any other client

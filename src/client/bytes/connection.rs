@@ -163,7 +163,8 @@ impl Connection {
     /// Waits until the connection is [refused](Self::refuse), and then ends it.
     pub(in crate::client) async fn refused(&self) {
         self.0.refused.notified().await;
-        self.end_close().await;
+        // Boxed, because otherwise every idle connection would reserve memory for this future.
+        Box::pin(self.end_close()).await;
     }
 
     /// Stops new writes. Only the bytes accepted so far still go out, followed by `frame` if this is a WebSocket.
