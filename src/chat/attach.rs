@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
 use moim_raft::{
     command::{Command, Holder, NodeId, PidHash, Position, Refusal, Reply, Sid, User},
     state::{Applied, Session, State, replay::Replay},
@@ -84,7 +85,11 @@ impl Chat {
             None => Resumed::No,
         };
         match resumed {
-            Resumed::Whole(attachment) => Ok(*attachment),
+            Resumed::Whole(attachment) => {
+                let seat = &attachment.seat;
+                self.complete(&seat.holder, &seat.user, client).await.inspect_err(|_| self.give_up(seat))?;
+                Ok(*attachment)
+            }
             Resumed::No => {
                 let former = if client.recovery { FormerSession::None } else { FormerSession::Lost };
                 Ok(Attachment { former, ..self.open(client, transport).await? })
@@ -116,10 +121,17 @@ impl Chat {
             pid: if client.recovery { pid_hash(&pid) } else { no_pid(&sid) },
         };
         let _expected = self.seats.expect(&sid, &client.rights);
-        let applied = self.store.call(command).await.map_err(|_| PassingRefusal::Cut("no quorum"))?;
+        // A new session has generation 1, so the commands that complete it can follow in the same batch. The log refuses them
+        // if it refuses the session.
+        let holder = Holder { sid: sid.clone(), generation: 1 };
+        let (opened, completed) = join(self.store.call(command), self.complete(&holder, &client.user, client)).await;
+        let applied = opened.map_err(|_| PassingRefusal::Cut("no quorum"))?;
         match applied.reply {
             Reply::Seated { generation, .. } => {
                 let seat = self.seat(Holder { sid, generation }, client, transport)?;
+                completed.inspect_err(|_| self.give_up(&seat))?;
+                // The profile may have ended with the user's last session, after it was compared.
+                self.describe(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 let (has, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
                 Ok(Attachment {
                     seat,
@@ -140,6 +152,15 @@ impl Chat {
                 Err(PassingRefusal::Cut("an unexpected answer"))
             }
         }
+    }
+
+    /// Stores what belongs to a session beside its seat: the wait for its end, the backend's note, and its user's profile. All
+    /// commands are proposed before the first one is awaited, so that they share a commit.
+    async fn complete(&self, holder: &Holder, user: &User, client: &IdentifiedClient) -> Result<(), PassingRefusal> {
+        self.note(holder, client.note.as_ref());
+        let described = self.describe(holder, &client.ns, user, client.info.as_deref(), client.guest);
+        let (awaited, ()) = join(self.await_end(client.ns.as_str(), holder), described).await;
+        awaited.map_err(|_| PassingRefusal::Cut("no quorum"))
     }
 
     /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is

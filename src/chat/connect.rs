@@ -213,13 +213,6 @@ impl Chat {
                 return Err(Final::Cut);
             }
         };
-        if self.await_end(socket.ns(), &attachment.seat.holder).await.is_err() {
-            transport.cut();
-            self.give_up(&attachment.seat);
-            return Err(Final::Cut);
-        }
-        self.note(&attachment.seat.holder, client.note.as_ref());
-        self.describe(&attachment.seat, client.info.as_deref(), client.guest).await;
         let sid = attachment.seat.holder.sid.as_str();
         let reply = match client.recovery {
             true => service::our_reply(socket.ns(), sid, &attachment.pid),

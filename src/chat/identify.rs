@@ -2,7 +2,7 @@
 
 use moim_raft::{
     Ticket,
-    command::{Command, Holder},
+    command::{Command, Holder, Namespace, User},
     level,
 };
 use serde_json::value::RawValue;
@@ -11,7 +11,6 @@ use super::{
     Chat,
     attach::pid_hash,
     connect::Final,
-    seat::Seat,
     who::{ConnectRequest, IdentifiedClient},
 };
 use crate::{
@@ -72,14 +71,14 @@ impl Chat {
         Ok(IdentifiedClient { note, ..connect.client(&self.auth, Some(identity))? })
     }
 
-    /// Stores the data that others may see of a seat's user, if the state has something else. A failure is ignored: the user's
+    /// Stores the data that others may see of a session's user, if the state has something else. A failure is ignored: the user's
     /// next connection tries again.
-    pub(super) async fn describe(&self, seat: &Seat, info: Option<&str>, is_guest: bool) {
+    pub(super) async fn describe(&self, by: &Holder, ns: &Namespace, user: &User, info: Option<&str>, is_guest: bool) {
         let info = self.auth.info.as_ref().filter(|_| !is_guest).map(|_| info.unwrap_or("null").to_owned());
-        let stored = self.store.read(|state| state.profile(&seat.ns, &seat.user)).map(|profile| profile.info);
+        let stored = self.store.read(|state| state.profile(ns, user)).map(|profile| profile.info);
         if stored != info {
             // Boxed, because otherwise every task would reserve memory for this future.
-            _ = Box::pin(self.store.call(Command::Describe { by: seat.holder.clone(), info })).await;
+            _ = Box::pin(self.store.call(Command::Describe { by: by.clone(), info })).await;
         }
     }
 

@@ -53,7 +53,7 @@ impl Worker {
         self.chat.seats.limit(&self.seat.holder, identity.rights.clone());
         self.rights = identity.rights;
         self.seat.is_proved(identity.expires, identity.key);
-        self.chat.describe(&self.seat, identity.info.as_deref(), false).await;
+        self.chat.describe(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false).await;
         Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
     }
 
