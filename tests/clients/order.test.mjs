@@ -35,6 +35,30 @@ test("order", withCluster({}, async ({ cluster, step, cleanup }) => {
     assert.deepEqual(acks.map(([, , { id }]) => id), sender.messages(room).map(({ id }) => id));
   });
 
+  await step("a crowded room gets a flood in order, and its clients recover from the offset of its last message", async () => {
+    const { room, sender, near, far } = await scene(cluster);
+    // The crowd has every way of receiving: with offsets and without, and by polling.
+    const kinds = [{}, {}, {}, { auth: { csr: false } }, { transports: ["polling"] }];
+    const crowd = await Promise.all(numbers(40).map((n) => {
+      const [kind, user] = [kinds[n % kinds.length], unique("u")];
+      return Client.ready(cluster.nodes[0].url, { user, ...kind, auth: { user, ...kind.auth } });
+    }));
+    await Promise.all(crowd.map((client) => client.ok("join", room)));
+    await Promise.all(numbers(300).map((n) => (n < 150 ? sender : far).ok("message", { room, text: n })));
+    for (const client of [near, ...crowd]) await all(client, room, 300);
+    const order = heard(near, room);
+    assert.deepEqual(order.toSorted((a, b) => a - b), numbers(300));
+    crowd[0].dropTransport();
+    assert.equal((await crowd[0].waitReady(2)).recovered, true);
+    await sender.ok("message", { room, text: 300 });
+    for (const client of crowd) {
+      await all(client, room, 301);
+      assert.deepEqual(heard(client, room), [...order, 300]);
+      assert.deepEqual(client.raw.filter((packet) => !/^(0|2\["|3\d)/.test(packet)), [], "every packet is a reply, an event or an ack");
+      client.close();
+    }
+  });
+
   await step("2,000 messages in bursts of 100, with reconnects in the middle of them", async () => {
     const doors = [];
     const { room, sender, near, far } = await scene(cluster, async (node) => {
