@@ -34,7 +34,12 @@ row() {
 }
 wanted=${1:-all}
 is_wanted() { [ "$wanted" = all ] || [ "$wanted" = "$1" ]; }
-if is_wanted connect; then row connect --sockets 1000; fi
+if is_wanted connect; then
+  # The memory of a connection is measured first, while the processes have none to use again.
+  row connect --sockets 5000 --rate 1000
+  for rate in 100 300; do row connect --sockets 1000 --rate "$rate"; done
+  row connect --sockets 1000
+fi
 if is_wanted rooms; then row rooms --seconds 10; fi
 if is_wanted fanout; then for rate in 400 2000; do row fanout --rate "$rate" --seconds 10; done; fi
 if is_wanted storm; then row storm --rounds 3; fi
