@@ -6,7 +6,7 @@
 //! | `transport`, `transports` | one record per session, the handle of all layers above; the table of all |
 //! | `poll`, `post` | long-polling: how a poll waits and ends, how a post is read |
 //! | `handshake`, `upgrade` | the answer to a WebSocket handshake; the upgrade from long-polling to a WebSocket |
-//! | `inherited` | WebSockets of the process before this one, after an upgrade in place |
+//! | `inherited` | sessions of the process before this one, after an upgrade in place |
 //! | `relay`, `tunnel` | requests for sessions of other nodes, passed on to those nodes |
 //! | `tag` | the id of a session that polls, which names its node |
 

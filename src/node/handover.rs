@@ -17,8 +17,9 @@
 //! - A client that does not come to rest in time is cut off, and recovers like after any restart.
 //! - A team's handlers and requests are finished by the old process, or the upgrade is refused.
 //!
-//! Only WebSockets over plain TCP are kept, and in namespaces with a team's handlers only if it allows that. Clients that poll, that
-//! speak TLS with this node, or that come through another node are moved away as in a drain.
+//! Clients in namespaces with a team's handlers are kept only if it allows that. WebSockets that speak TLS with this node are moved
+//! away as in a drain, because their keys end with the process. So are relayed WebSockets and sessions that poll, as long as one
+//! node runs a version that cannot keep them.
 
 mod arrive;
 mod client;
@@ -27,6 +28,8 @@ mod next;
 mod presence;
 pub mod program;
 pub mod record;
+mod relayed;
+mod resume;
 pub(crate) mod team;
 
 pub use arrive::Legacy;
@@ -155,6 +158,11 @@ impl Handover {
     /// Waits until it is clear that the process before this one has to go on, and returns the reason.
     pub(crate) async fn has_failed(&self) -> String {
         known(&self.refused).await
+    }
+
+    /// True until all clients that this process has taken over are served.
+    pub(crate) fn is_arriving(&self) -> bool {
+        self.is_successor && self.outcome.borrow().is_none()
     }
 
     /// Waits until all clients that this process has taken over are served.

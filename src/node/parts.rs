@@ -86,7 +86,9 @@ impl Node {
         }));
         let room = Room::new(config.limits.connections, chat.metrics.reached.clone());
         let health = Health::new(store.clone(), room.clone());
-        let relay = Relay::new(others(&chat, config.drain.for_work()));
+        let asking = store.clone();
+        let relay =
+            Relay::new(others(&chat, config.drain.for_work())).waiting_for(move |node| asking.is_replaced(node));
         let drain = Drainer {
             chat: chat.clone(),
             relay: relay.clone(),

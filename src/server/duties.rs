@@ -163,7 +163,8 @@ impl Node {
         let me = self.store.node();
         let held = self.store.read(|state| state.drain()).filter(|held| held.node == me);
         let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
-        if self.health.reasons().is_empty() {
+        // The next node must not be replaced while tunnels to it are parked.
+        if self.health.reasons().is_empty() && !self.handover.is_arriving() {
             // The command names the token that was read, because an operator may have asked for another drain
             // meanwhile.
             self.store.propose(self.store.undrain(held.incarnation), moim_raft::Ticket::nobody());

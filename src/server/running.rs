@@ -107,6 +107,7 @@ struct RunningNode {
     /// Receives the upgrades that operators ask for.
     asked: mpsc::Receiver<UpgradeAnswer>,
     listener: Weak<TcpListener>,
+    service: service::Service,
     /// Connections of the process before this one, which may have to go on with them.
     legacy: Option<Legacy>,
 }
@@ -218,22 +219,22 @@ impl Start {
         let localhost = ports::on_localhost(&listener);
         let sources =
             Sources { listener, localhost, accepted, routes, accepts: node.handover.accepts(), tunnels, inherited };
-        tasks.spawn(client::serve(sources, service, gate, limits, stop.child_token()));
+        tasks.spawn(client::serve(sources, service.clone(), gate, limits, stop.child_token()));
 
         // This runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
         // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
         // wake-up.
         let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().serve(plays, bus, io, stop.clone())));
         tell(NotifyState::Ready);
-        Ok(RunningNode { node, stop, tasks, serving, asked, listener: open, legacy })
+        Ok(RunningNode { node, stop, tasks, serving, asked, listener: open, service, legacy })
     }
 }
 
 impl RunningNode {
     async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
-        let Self { node, stop, tasks, mut serving, asked, listener, legacy } = self;
+        let Self { node, stop, tasks, mut serving, asked, listener, service, legacy } = self;
         let outcome = tokio::select! {
-            resting = handover::leave(&node, asked, listener) => Ok(Ended::Upgrade(resting.end().await)),
+            resting = handover::leave(&node, asked, listener) => Ok(Ended::Upgrade(resting.end(&service).await)),
             error = node.store.fatal() => ended(error),
             why = node.handover.has_failed() => Err(Error::fatal(why)),
             error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
@@ -247,6 +248,7 @@ impl RunningNode {
                 error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
             },
         };
+        drop(service);
         node.health.set_stopping();
         // systemd ends a process that says this, also if another program goes on in it.
         let is_last = match &outcome {

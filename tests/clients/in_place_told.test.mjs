@@ -26,18 +26,20 @@ test("nobody is told anything wrong about an upgrade in place",
     await step("operators hear of the clients that were closed, and of no others", async () => {
       const node = await cluster.follower();
       const kept = await Promise.all([node, node, node].map((at) => come(at)));
-      const polls = await come(node, { transports: ["polling"] });
+      // This client is in the middle of a packet that it never finishes, so it cannot be kept.
+      const stuck = await come(node);
+      stuck.manager.engine.transport.ws._socket.write(Buffer.from([0x81, 0xfe, 0x7f, 0xff, 0, 0, 0, 0, ...Buffer.from('42["message",{')]));
       const { stdout } = await promisify(execFile)(BIN, ["rolling-restart", "--in-place", "--json", "--admin", `127.0.0.1:${node.admin}`], { timeout: 300_000 });
       const { nodes, moved, recovered } = JSON.parse(stdout);
       const of = nodes.find((each) => each.node === node.name);
       assert.deepEqual([of.in_place.kept, of.in_place.closed, moved, recovered], [3, 1, 1, 1]);
-      assert.equal(polls.last.recovered, true);
+      assert.equal(stuck.last.recovered, true);
       const { deploy } = await cluster.admin(node, "/v1/cluster");
       assert.deepEqual([deploy.nodes.length, deploy.moved, deploy.recovered, deploy.lost, deploy.away], [3, 1, 1, 0, 0]);
       const metrics = await Promise.all(cluster.nodes.map(async ({ admin }) => (await http(admin, "/metrics")).text));
       const sum = (name) => metrics.map((text) => Number(text.match(new RegExp(`^${name} (\\d+)$`, "m"))[1])).reduce((a, b) => a + b);
       assert.equal(sum("moim_sessions_resumed_total"), 1);
-      assert.equal(sum('moim_connections_opened_total{transport="websocket"}'), 0);
+      assert.equal(sum('moim_connections_opened_total{transport="websocket"}'), 1);
       kept.forEach(stayed);
     });
 

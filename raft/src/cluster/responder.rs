@@ -16,7 +16,7 @@ use crate::{
     command::{Batch, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{App, Ask, CallRequest, CallResponse, Forwarded, FromLeader, Remote},
+    net::{App, Ask, CallRequest, CallResponse, Forwarded, FromLeader, Local, Remote},
     raft::Peer,
 };
 
@@ -25,6 +25,7 @@ const ASK_LEADER_MAX: Duration = Duration::from_millis(500);
 
 /// Answers the requests of other nodes.
 pub(crate) struct Responder {
+    pub local: Arc<Local>,
     pub consensus: Consensus,
     pub clock: Arc<Clock>,
     pub former: Arc<Formation>,
@@ -73,6 +74,11 @@ impl Responder {
             }
             CallRequest::Members => CallResponse::Members(self.members.list()),
             CallRequest::HasLost { term } => CallResponse::Lost(self.failover.has_lost(term).await),
+            CallRequest::ParkTunnels(ids) => {
+                self.must_be_member(&from)?;
+                self.local.tunnels.wait_for(from.node, &ids);
+                CallResponse::Parking
+            }
             CallRequest::Probe | CallRequest::Form { .. } => {
                 let answer = self.former.answer(&from, &request).await;
                 answer.ok_or_else(|| Error::refused("a request that this version does not know"))?

@@ -27,7 +27,7 @@ fn bytes(text: &'static str) -> Bytes {
 
 #[test]
 fn golden_handshake() {
-    let lanes = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
+    let lanes = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel, Lane::Resume];
     let hello = Hello {
         lane: Lane::Raft,
         cluster: Some(CLUSTER.to_owned()),
@@ -85,6 +85,7 @@ fn golden_calls() {
             CallRequest::Change(Change::Remove { node: 3 }),
             CallRequest::Members,
             CallRequest::HasLost { term: 5 },
+            CallRequest::ParkTunnels(vec![[0xab; 16]]),
         ],
     );
     let probed = Probed {
@@ -111,6 +112,7 @@ fn golden_calls() {
             CallResponse::Changed(Leadership::Leader(Err("why".to_owned()))),
             CallResponse::Members(Leadership::Leader(vec![member])),
             CallResponse::Lost(Some(812)),
+            CallResponse::Parking,
         ],
     );
     variants("forwarded", vec![Forwarded::Accepted { index: 812 }, Forwarded::NotLeader { leader: Some(1) }]);

@@ -64,6 +64,8 @@ pub enum Lane {
     Bus,
     /// A plain stream of bytes for the layers above, after the handshake.
     Tunnel,
+    /// The id of a parked tunnel, and then its bytes.
+    Resume,
 }
 
 /// The node at the other end. Its claims are proved as far as knowing the secret proves them.

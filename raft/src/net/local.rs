@@ -18,6 +18,7 @@ use super::{
     secret::Secret,
     signs::{AllSigns, Signs},
     tls::{self, PeerTlsConfig},
+    tunnel::parking::Tunnels,
 };
 use crate::{
     disk::identity::{ClusterId, Identity},
@@ -76,6 +77,7 @@ pub struct Local {
     pub(super) refusals: Refusals,
     pub(super) moved: MovedNodes,
     pub(super) originals: Originals,
+    pub(crate) tunnels: Tunnels,
 }
 
 impl Local {
@@ -106,6 +108,7 @@ impl Local {
             refusals: Refusals::default(),
             moved: MovedNodes::default(),
             originals: Originals::default(),
+            tunnels: Tunnels::default(),
         }
     }
 

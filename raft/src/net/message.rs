@@ -8,7 +8,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Member};
+use super::{Change, Member, TunnelId};
 use crate::{
     disk::identity::{ClusterId, Members},
     error::{Error, Result},
@@ -43,6 +43,9 @@ pub enum CallRequest {
     Members,
     /// Asks a voter whether it has lost the leader of this term. Answered by [`CallResponse::Lost`].
     HasLost { term: u64 },
+    /// Tells a node that the sender's process is replaced, and that these tunnels have to wait for its successor. Answered
+    /// by [`CallResponse::Parking`].
+    ParkTunnels(Vec<TunnelId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +64,7 @@ pub enum CallResponse {
     Members(FromLeader<Vec<Member>>),
     /// The index of the voter's last entry; `None` if it has not lost the leader.
     Lost(Option<u64>),
+    Parking,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -99,3 +99,8 @@ pub use signs::Signs;
 pub use snapshot::SnapshotFile;
 pub use stream::Stream;
 pub use transfers::Transfers;
+pub use tunnel::{
+    Pumped,
+    parking::{ParkedTunnel, TunnelEnd, TunnelId},
+    pump,
+};

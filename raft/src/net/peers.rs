@@ -3,19 +3,40 @@
 //! `call` uses one connection for each peer, made when it is first needed and shared by all callers. A tunnel is a
 //! separate connection that the layers above use as they like, so its traffic delays nothing else.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::{net::TcpStream, task::JoinSet, time::Instant};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+    time::{Instant, sleep, timeout, timeout_at},
+};
 
-use super::{CallRequest, CallResponse, Lane, Local, Stream, bus::Bus, dial::Slot, reach, tunnel};
+use super::{
+    CallRequest, CallResponse, Lane, Local, Stream,
+    bus::Bus,
+    dial::Slot,
+    reach,
+    tunnel::{
+        self,
+        parking::{self, Leaving, ParkedTunnel, TunnelEnd, TunnelId},
+    },
+};
 use crate::{
     codec,
-    error::Result,
+    error::{Error, Result},
     raft::{NodeId, Peer},
 };
 
+/// Pause before a node is dialed again whose process is being replaced.
+const DIAL_AGAIN: Duration = Duration::from_millis(20);
 /// Connections for `call`. Closed ones are removed when there are more.
 const LINKS_MAX: usize = 256;
 
@@ -69,21 +90,70 @@ impl Peers {
         codec::from_body(&answer)
     }
 
-    /// Opens a connection to a node for the layers above on both sides.
+    /// Opens a connection to a node for the layers above on both sides. Waits for a node whose process is being replaced.
     ///
     /// # Errors
     /// `Unavailable` when the node is not reached. `Refused` when another node answers, or the node refuses.
     pub async fn tunnel(&self, node: NodeId, addr: &str) -> Result<TcpStream> {
-        let encrypted = match reach::dial(&self.local, addr, Lane::Tunnel, Some(node)).await?.0 {
+        let dialed = loop {
+            match reach::dial(&self.local, addr, Lane::Tunnel, Some(node)).await {
+                Err(Error::Unavailable(_)) if self.local.tunnels.is_leaving(node) => sleep(DIAL_AGAIN).await,
+                dialed => break dialed?.0,
+            }
+        };
+        let encrypted = match dialed {
             Stream::Plain(stream) => return Ok(stream),
             encrypted => encrypted,
         };
-        tunnel::notice_death(encrypted.tcp())?;
         let (here, other_end) = tunnel::pair().await?;
-        let mut tunnels = self.tunnels.lock();
-        while tunnels.try_join_next().is_some() {}
-        tunnels.spawn(tunnel::carry(encrypted, other_end));
+        self.carry(node, parking::id_of(&encrypted)?, encrypted, other_end)?;
         Ok(here)
+    }
+
+    fn carry(&self, node: NodeId, id: TunnelId, there: Stream, here: TcpStream) -> Result<()> {
+        tunnel::notice_death(there.tcp())?;
+        let (local, mut tunnels) = (self.local.clone(), self.tunnels.lock());
+        while tunnels.try_join_next().is_some() {}
+        tunnels.spawn(async move { tunnel::carry(&local, node, id, there, here).await });
+        Ok(())
+    }
+
+    /// [Parks](parking) the encrypted ones of these tunnels, and tells all `nodes` that this process is replaced. Returns the
+    /// tunnels that were parked within the time, and whether all nodes have answered.
+    pub(crate) async fn park_tunnels(
+        &self,
+        nodes: &[(NodeId, Peer)],
+        ends: &HashSet<TunnelEnd>,
+        within: Duration,
+    ) -> (Vec<ParkedTunnel>, bool) {
+        let (leaving, until) = (self.local.tunnels.leave(ends), Instant::now() + within);
+        let told = join_all(nodes.iter().map(|(node, peer)| {
+            let ids = leaving.iter().filter(|tunnel| tunnel.node == *node).map(|tunnel| tunnel.id).collect();
+            async move { self.call(*node, &peer.addr, &CallRequest::ParkTunnels(ids), within).await.is_ok() }
+        }));
+        let are_all_told = told.await.into_iter().all(|is_told| is_told);
+        let mut parked = Vec::new();
+        for Leaving { id, node, end } in leaving {
+            let end = timeout_at(until, end).await.ok().and_then(|end| end.ok()?.into_std().ok());
+            parked.extend(end.map(|end| ParkedTunnel { id, node, end: end.into() }));
+        }
+        (parked, are_all_told)
+    }
+
+    /// Connects a tunnel again that the process before this one has parked.
+    ///
+    /// # Errors
+    /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
+    pub(crate) async fn resume_tunnel(&self, ParkedTunnel { id, node, end }: ParkedTunnel, addr: &str) -> Result<()> {
+        let here = TcpStream::from_std(end.into()).map_err(Error::unavailable)?;
+        let (mut there, _) = reach::dial(&self.local, addr, Lane::Resume, Some(node)).await?;
+        let resumed = async {
+            there.write_all(&id).await?;
+            there.flush().await?;
+            there.read_u8().await
+        };
+        timeout(parking::RESUMED_WITHIN, resumed).await.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+        self.carry(node, id, there, here)
     }
 
     /// Notes that a member has said, over its own connection, that it is at `addr`. That address is tried first from

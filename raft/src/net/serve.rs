@@ -5,7 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{
-    io::{AsyncRead, BufReader},
+    io::{AsyncRead, AsyncReadExt, BufReader},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
     task::JoinSet,
@@ -14,13 +14,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CallRequest, CallResponse, Consensus, Lane, Local, Remote, Stream,
+    CallRequest, CallResponse, Consensus, Lane, Local, Remote, Stream, TunnelId,
     frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NOT_AWAITED},
     handshake,
     link::{Outbox, write_all},
     message::{RaftReply, RaftRequest, append_request, transfer_request},
     originals::admit,
-    snapshot, tunnel,
+    snapshot,
+    tunnel::{self, parking},
 };
 use crate::{
     codec,
@@ -126,9 +127,18 @@ impl Server {
                     encrypted => {
                         let (here, other_end) = tunnel::pair().await?;
                         self.app.tunnel(here);
-                        tunnel::carry(encrypted, other_end).await;
+                        tunnel::carry(&self.local, remote.node, parking::id_of(&encrypted)?, encrypted, other_end)
+                            .await;
                     }
                 }
+                Ok(())
+            }
+            Lane::Resume => {
+                let mut id = TunnelId::default();
+                let read = timeout(handshake::HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await;
+                read.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+                tunnel::notice_death(stream.tcp())?;
+                self.local.tunnels.resume(remote.node, &id, stream);
                 Ok(())
             }
         }

@@ -4,20 +4,31 @@
 //! that takes effect at once. So when the connection to the other node is encrypted, they get one end of a connection
 //! within this machine instead, and the bytes are carried between its other end and the other node.
 //!
-//! Invariant: when either side closes, so does the other.
+//! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](parking).
 
-use std::{pin::pin, time::Duration};
+pub(super) mod parking;
 
+use std::{io, pin::pin, time::Duration};
+
+use futures_util::{FutureExt, future::join};
 use rustix::net::sockopt;
 use tokio::{
-    io::{AsyncWriteExt, copy},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    sync::mpsc,
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 
-use super::Stream;
-use crate::error::{Error, Result};
+use self::parking::{Order, RESUMED, RESUMED_WITHIN, TunnelId};
+use super::{Local, Stream};
+use crate::{
+    error::{Error, Result},
+    raft::NodeId,
+};
 
+/// Bytes that are carried at once.
+const PUMP_BYTES: usize = 8 << 10;
 /// Time that one direction has left once the other one has ended.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(5);
 /// Pause between two probes of a silent connection, and number of them without an answer that end it.
@@ -42,23 +53,89 @@ pub(super) async fn pair() -> Result<(TcpStream, TcpStream)> {
     connected.await.map_err(|e: std::io::Error| Error::unavailable(format!("no connection within this machine: {e}")))
 }
 
-/// Carries bytes between another node and the layers above until one of them closes.
-pub(super) async fn carry(there: Stream, here: TcpStream) {
-    let ((mut from_there, mut to_there), (mut from_here, mut to_here)) = (there.into_split(), here.into_split());
-    // An error means that this direction has ended.
-    let inward = async {
-        _ = copy(&mut from_there, &mut to_here).await;
-        _ = to_here.shutdown().await;
-    };
-    let outward = async {
-        _ = copy(&mut from_here, &mut to_there).await;
-        _ = to_there.shutdown().await;
-    };
-    let (mut inward, mut outward) = (pin!(inward), pin!(outward));
-    tokio::select! {
-        () = &mut inward => drop(timeout(LAST_WORDS_MAX, outward).await),
-        () = &mut outward => drop(timeout(LAST_WORDS_MAX, inward).await),
+/// Reason why [`pump`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pumped {
+    /// The reader has ended.
+    Ended,
+    /// The token was cancelled. Everything that was read is written.
+    Stopped,
+}
+
+/// Copies bytes until the reader ends or `stop` is cancelled.
+///
+/// # Errors
+/// The first error of the reader or the writer.
+pub async fn pump(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    stop: &CancellationToken,
+) -> io::Result<Pumped> {
+    let (mut buffer, mut stopped) = (Vec::with_capacity(PUMP_BYTES), pin!(stop.cancelled()));
+    loop {
+        buffer.clear();
+        tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(Pumped::Stopped),
+            read = from.read_buf(&mut buffer) => if read? == 0 {
+                return Ok(Pumped::Ended);
+            },
+        }
+        to.write_all(&buffer).await?;
+        to.flush().await?;
     }
+}
+
+/// Carries bytes between `node` and the layers above until one of them closes.
+pub(super) async fn carry(local: &Local, node: NodeId, id: TunnelId, mut there: Stream, mut here: TcpStream) {
+    // An error means that the layers above have closed their end already.
+    let Ok((_listed, mut orders)) = local.tunnels.list(id, node, &here) else { return };
+    loop {
+        match flow(there, &mut here, &mut orders).await {
+            Some(Order::Wait) => {}
+            Some(Order::Leave(successor)) => return drop(successor.send(here)),
+            Some(Order::Resume(_)) | None => return,
+        }
+        let Ok(Some(Order::Resume(resumed))) = timeout(RESUMED_WITHIN, orders.recv()).await else { return };
+        there = resumed;
+        if there.write_u8(RESUMED).await.and(there.flush().await).is_err() {
+            return;
+        }
+    }
+}
+
+/// Carries bytes over one connection. Returns the order that has parked the tunnel, once both directions are empty, and
+/// `None` if the tunnel has ended.
+async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
+    let ((mut from_there, mut to_there), (mut from_here, mut to_here)) = (there.into_split(), here.split());
+    let (stop, never) = (CancellationToken::new(), CancellationToken::new());
+    let mut outward = pin!(async {
+        let pumped = pump(&mut from_here, &mut to_there, &stop).await;
+        to_there.shutdown().await.and(pumped)
+    });
+    {
+        let mut inward = pin!(pump(&mut from_there, &mut to_here, &never));
+        tokio::select! {
+            biased;
+            Some(order) = orders.recv() => {
+                // The node that waits stops first. The one that leaves knows by that end that it was heard.
+                if matches!(order, Order::Wait) {
+                    stop.cancel();
+                }
+                let inward = inward.inspect(|_| stop.cancel());
+                return matches!(join(inward, outward).await, (Ok(_), Ok(Pumped::Stopped))).then_some(order);
+            }
+            _ = &mut outward => {
+                _ = timeout(LAST_WORDS_MAX, inward).await;
+                return None;
+            }
+            _ = &mut inward => {}
+        }
+    }
+    // An error means that the layers above have closed their end too.
+    _ = to_here.shutdown().await;
+    _ = timeout(LAST_WORDS_MAX, outward).await;
+    None
 }
 
 /// Lets the kernel probe a silent connection, so that a node that vanished is noticed within a few seconds.

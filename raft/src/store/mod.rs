@@ -4,6 +4,7 @@ mod enter;
 pub(crate) mod files;
 mod measure;
 mod open;
+mod parking;
 mod snapshot;
 mod tasks;
 #[cfg(test)]

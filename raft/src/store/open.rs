@@ -192,6 +192,7 @@ impl Core {
         let (tunnel_feed, tunnels) = mpsc::channel(TUNNELS_MAX);
         let ask = Arc::new(OnceLock::new());
         let responder = Arc::new(Responder {
+            local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
             former: former.clone(),

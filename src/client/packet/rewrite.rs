@@ -82,6 +82,11 @@ pub fn packets(body: &[u8]) -> impl Iterator<Item = &[u8]> {
     body.split(is_separator)
 }
 
+/// Joins packets to a body, and leaves out empty ones.
+pub fn join<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&SEPARATOR)
+}
+
 /// Splits `body` into its first packets, at most `most` of them, and the others.
 pub fn split(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
     match body.iter().enumerate().filter(|(_, byte)| is_separator(byte)).nth(most - 1) {

@@ -53,6 +53,8 @@ pub(super) enum Operation {
     Upgrade,
     /// Another node that relays requests of this session is leaving: see [`Relay::leave`](super::relay::Relay::leave).
     Release,
+    /// Another node waits until the session takes requests again, after an upgrade in place of this node.
+    Wait,
 }
 
 /// True if a request opens an Engine.IO session.
@@ -92,6 +94,7 @@ pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, RefusedRequest>
     let (node, sid) = tag::parse(id).ok_or(UNKNOWN_SID)?;
     let what = match (websocket, &parts.method) {
         (_, &Method::DELETE) if parts.extensions.get::<Relayed>().is_some() => Operation::Release,
+        (_, &Method::HEAD) if parts.extensions.get::<Relayed>().is_some() => Operation::Wait,
         (false, &Method::GET) => Operation::Poll,
         (false, &Method::POST) => Operation::Post,
         (true, &Method::GET) if is_upgrade(&parts.headers) => Operation::Upgrade,

@@ -40,7 +40,7 @@ use super::{
     ask::{BAD_PROTOCOL, BAD_REQUEST, Operation, PATH, SessionRequest, UNKNOWN_SID, is_engine, parse},
     handshake, poll,
     post::{self, PATIENCE, Unread},
-    relay::Relay,
+    relay::{AGAIN, Relay},
     tag,
     transport::{self, Hangup, Ids, NotNow, Opened, Transport},
     transports::{Begins, Transports},
@@ -121,15 +121,26 @@ where
         if found.is_none() && (!elsewhere || relayed) {
             return UNKNOWN_SID.response();
         }
-        // This guard marks the session as busy with a post until the request is answered.
-        let posting = found
-            .as_ref()
-            .filter(|_| what == Operation::Post)
-            .map(|(_, transport)| transport.begin_post().ok_or(transport));
-        if let Some(Err(transport)) = posting {
-            transport.cut();
-            return empty(StatusCode::BAD_REQUEST);
+        if let Some((_, transport)) = &found {
+            transport.takes_requests(what == Operation::Wait).await;
         }
+        // This guard marks the session as busy with a post until the request is answered.
+        let _posting = match found.as_ref().filter(|_| what == Operation::Post) {
+            None => None,
+            Some((_, transport)) => match transport.begin_post() {
+                Ok(posting) => Some(posting),
+                Err(NotNow::Resting) if relayed => return empty(AGAIN),
+                // A client does not repeat a post, and later packets would follow a gap.
+                Err(why) => {
+                    transport.cut();
+                    return if why == NotNow::Resting {
+                        UNKNOWN_SID.response()
+                    } else {
+                        empty(StatusCode::BAD_REQUEST)
+                    };
+                }
+            },
+        };
         let may_send = found.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_max());
         let body = match what {
             Operation::Post => match post::read(body, may_send, PATIENCE).await {
@@ -146,19 +157,22 @@ where
                     return why.response(may_send);
                 }
             },
-            Operation::Poll | Operation::Upgrade | Operation::Release => Bytes::new(),
+            Operation::Poll | Operation::Upgrade | Operation::Release | Operation::Wait => Bytes::new(),
         };
         let Some((sid, transport)) = found else {
             return self.relay.pass_on(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         };
         parts.uri = address(what, sid);
         match what {
-            Operation::Poll => self.poll(transport, Request::from_parts(parts, Full::default()), &connection).await,
+            Operation::Poll => {
+                self.poll(transport, Request::from_parts(parts, Full::default()), &connection, relayed).await
+            }
             Operation::Post => self.post(transport, parts, body).await,
             Operation::Upgrade => {
                 self.offer(transport, Request::from_parts(parts, Full::default()), sid, connection, client, relayed)
             }
             Operation::Release => self.relay.release(transport).await,
+            Operation::Wait => empty(StatusCode::OK),
         }
     }
 
@@ -211,11 +225,15 @@ where
         transport: Transport,
         request: Request<Full<Bytes>>,
         connection: &Connection,
+        relayed: bool,
     ) -> Response<Body> {
         match transport.begin_poll() {
             Ok(turn) => poll::poll(turn, connection, self.inner.call(request)).await,
             Err(NotNow::Unknown) => UNKNOWN_SID.response(),
             Err(NotNow::Upgraded) => BAD_REQUEST.response(),
+            Err(NotNow::Resting) if relayed => empty(AGAIN),
+            // The connection is closed after this answer, so the client's next poll waits for the next process.
+            Err(NotNow::Resting) => poll::text(Body::from(rewrite::NOOP), rewrite::NOOP.len()),
             Err(NotNow::Second) => {
                 transport.part_with(rewrite::CLOSE);
                 transport.cut();
@@ -279,10 +297,10 @@ where
             return UNKNOWN_SID.response();
         }
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let (Some(response), Some(upgrade), Some(offer)) =
-            (handshake::accept(request.headers()), upgrade, transport.offer())
-        else {
-            return BAD_REQUEST.response();
+        let (response, upgrade, offer) = match (handshake::accept(request.headers()), upgrade, transport.offer()) {
+            (Some(response), Some(upgrade), Ok(offer)) => (response, upgrade, offer),
+            (_, _, Err(NotNow::Resting)) if relayed => return empty(AGAIN),
+            _ => return BAD_REQUEST.response(),
         };
         let mut inner = self.inner.clone();
         self.transports.spawn(async move {
@@ -346,16 +364,20 @@ fn address(what: Operation, sid: Sid) -> Uri {
     uri.try_into().expect("letters, digits and what is allowed between them")
 }
 
+/// A poll or a post that this node makes in the place of a client.
+pub(super) fn own_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(body));
+    (*request.method_mut(), *request.uri_mut()) = (method, address(Operation::Poll, sid));
+    request
+}
+
 /// Posts a session's close packet to socketioxide, as its client would. The call completes at once, because the whole
 /// body is there.
 fn hang_up<S, B>(mut inner: S, sid: Sid)
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
 {
-    let mut post = Request::new(Full::new(Bytes::from_static(rewrite::CLOSE)));
-    *post.method_mut() = Method::POST;
-    *post.uri_mut() = address(Operation::Post, sid);
-    if inner.call(post).now_or_never().is_none() {
+    if inner.call(own_request(Method::POST, sid, Bytes::from_static(rewrite::CLOSE))).now_or_never().is_none() {
         tracing::error!("a closed session could not be removed at once. It ends when its next ping is not answered");
     }
 }

@@ -4,15 +4,19 @@
 //! each namespace that the client is in, and the answers are removed on their way out. The client notices nothing.
 //! Nothing that the client sends is read before all of these CONNECTs are answered.
 
+mod polling;
+
 use std::{io, net::SocketAddr, time::Duration};
 
 use http::Request;
+use socketioxide::socket::Sid;
 use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, time::timeout};
 use tower::Service;
 
+pub(crate) use self::polling::InheritedPolling;
 use super::{
     engine::Engine,
-    transport::{Opened, Transport},
+    transport::{Ids, Opened, Transport},
     transports::Begins,
 };
 use crate::client::{
@@ -37,6 +41,8 @@ pub(crate) struct Inherited {
     pub namespaces: Vec<String>,
     /// The request that opened the client's session.
     pub request: Request<()>,
+    /// Id by which another node names the session, if the WebSocket comes through that node.
+    pub relayed_as: Option<Sid>,
 }
 
 impl<S> Engine<S>
@@ -55,7 +61,7 @@ where
         place: Place,
         then: impl FnOnce(),
     ) -> io::Result<()> {
-        let Inherited { tcp, peer, client, unread, namespaces, mut request } = websocket;
+        let Inherited { tcp, peer, client, unread, namespaces, mut request, relayed_as } = websocket;
         let connects: Vec<Vec<u8>> = namespaces.iter().map(|ns| connect(ns)).collect();
         let packets: Vec<u8> = connects.iter().flat_map(|packet| frame::masked(packet)).collect();
         let stream = ClientStream::taken_over(Wire::plain(tcp), peer, packets.into(), unread, slot)?;
@@ -66,7 +72,11 @@ where
         transport.has_place(Some(place));
         transport.outgoing().arm_second_open();
         connects.iter().for_each(|packet| _ = transport.outgoing().asked.hear(packet));
-        transport.upgraded(&connection, client, false);
+        transport.upgraded(&connection, client, relayed_as.is_some());
+        if let Some(secret) = relayed_as {
+            // socketioxide's own id is not known here, and only a session that polls needs it.
+            transport.name(Ids { secret, own: Sid::new() });
+        }
         request.extensions_mut().insert(Opened::new(transport.clone()));
         // The result is not needed, because the stream is dropped if socketioxide does not take it.
         _ = self.inner.call((stream, request)).await;

@@ -11,22 +11,25 @@
 //! The other node serves a tunnel like any client's connection, within the same limits.
 //!
 //! Invariants:
-//! * A request is passed on at most once: requests that come out of a tunnel never go into another one.
+//! * A request passes through one node at most: requests that come out of a tunnel never go into another one.
 //! * Every failure on the way is answered with "session unknown". The client then starts a new session on any node, and
 //!   recovers.
 //! * No client waits for a node that does not answer: this node probes the other one as long as anything is on its way
 //!   to it. A process that has ended closes its tunnels by itself, but a machine that is cut off or a process that
 //!   hangs does not.
 //!
-//! Relayed WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops.
-//! Clients that set `transports: ["websocket"]` never have a relayed one.
+//! Relayed WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops,
+//! except in an upgrade in place. Clients that set `transports: ["websocket"]` never have a relayed one.
+
+mod waiting;
+mod websocket;
 
 use std::{
     collections::HashMap,
-    io,
+    io, iter,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -42,15 +45,20 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(super) use self::waiting::AGAIN;
+pub(crate) use self::websocket::RelayedWebSocket;
 use super::{
     ask::{PATH, UNKNOWN_SID},
     transport::Transport,
-    tunnel::{TunnelBody, Tunnels, carry, inward, outward},
+    tunnel::{TunnelBody, Tunnels, inward, outward},
 };
-use crate::client::bytes::connection::CLOSE_TIMEOUT;
+use crate::client::bytes::connection::{CLOSE_TIMEOUT, Connection, MovedConnection};
 pub use crate::client::session::tunnel::Dial;
 
 /// Number of relayed polls that a leaving node releases at the same time.
@@ -89,6 +97,12 @@ struct RelayInner {
     last: AtomicU64,
     tasks: TaskTracker,
     stop: CancellationToken,
+    /// Tells whether a node has said a moment ago that its process is replaced.
+    is_replaced: OnceLock<waiting::IsReplaced>,
+    /// Cancelled when the WebSockets have to stop for an upgrade in place.
+    moving: CancellationToken,
+    /// Takes the WebSockets that have stopped.
+    collector: OnceLock<mpsc::UnboundedSender<RelayedWebSocket<MovedConnection>>>,
 }
 
 /// A node to which requests or WebSockets are on their way.
@@ -103,7 +117,15 @@ struct WatchedNode {
 struct PassingRequest {
     to: u64,
     id: String,
-    websocket: bool,
+    carries: Carries,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Carries {
+    Request,
+    /// A WebSocket that this node does not encrypt. It can be kept in an upgrade in place.
+    PlainWebSocket,
+    TlsWebSocket,
 }
 
 impl Relay {
@@ -111,7 +133,20 @@ impl Relay {
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let tunnels = Tunnels::new(others.dial.clone(), tasks.clone(), stop.clone());
         let (passing, watched) = (Mutex::default(), Mutex::default());
-        Self(Arc::new(RelayInner { others, tunnels, passing, watched, last: AtomicU64::new(0), tasks, stop }))
+        let (last, moving, collector) = (AtomicU64::new(0), CancellationToken::new(), OnceLock::new());
+        let is_replaced = OnceLock::new();
+        Self(Arc::new(RelayInner {
+            others,
+            tunnels,
+            passing,
+            watched,
+            last,
+            tasks,
+            stop,
+            is_replaced,
+            moving,
+            collector,
+        }))
     }
 
     /// The relay of a node that is alone in its cluster.
@@ -128,7 +163,16 @@ impl Relay {
 
     /// Number of WebSockets that pass through this node to others.
     pub fn websockets(&self) -> usize {
-        self.0.passing.lock().values().filter(|passing| passing.websocket).count()
+        self.count(|carries| carries != Carries::Request)
+    }
+
+    /// Number of those WebSockets that this node encrypts.
+    pub(crate) fn tls_websockets(&self) -> usize {
+        self.count(|carries| carries == Carries::TlsWebSocket)
+    }
+
+    fn count(&self, counts: impl Fn(Carries) -> bool) -> usize {
+        self.0.passing.lock().values().filter(|passing| counts(passing.carries)).count()
     }
 
     /// Passes a request for the session `id` on to its node.
@@ -142,8 +186,7 @@ impl Relay {
         if !(self.0.others.is_up)(to) {
             return UNKNOWN_SID.response();
         }
-        let passing = self.enter(PassingRequest { to, id: id.to_owned(), websocket: false });
-        match self.exchange(passing, request, client).await {
+        match self.exchange_when_taken(to, id, request, client).await {
             Ok(response) => response,
             Err(why) => {
                 tracing::debug!(node = %format_args!("{to:016x}"), "a request was not passed on: {why}");
@@ -161,6 +204,7 @@ impl Relay {
         let to = passing.to;
         let mut tunnel = self.0.tunnels.get(to).await?;
         let from = request.extensions_mut().remove::<OnUpgrade>();
+        let is_plain = request.extensions().get().is_some_and(Connection::is_plain);
         let mut response = tokio::select! {
             response = tunnel.send_request(outward(request, client)) => response?,
             () = passing.over.cancelled() => return Err("its node does not answer".into()),
@@ -172,14 +216,13 @@ impl Relay {
         }
         let from = from.ok_or("it was not an upgrade")?;
         let there = hyper::upgrade::on(&mut response);
-        let stop = self.0.stop.clone();
-        passing.is_websocket();
+        let (relay, stop) = (self.clone(), self.0.stop.clone());
+        passing.carries(if is_plain { Carries::PlainWebSocket } else { Carries::TlsWebSocket });
         self.0.tasks.spawn(stop.run_until_cancelled_owned(async move {
-            if let (Ok(here), Ok(there)) = tokio::join!(from, there) {
-                tokio::select! {
-                    () = carry(here, there) => {}
-                    () = passing.over.cancelled() => {}
-                }
+            if let (Ok(here), Ok(there)) = tokio::join!(from, there)
+                && let Err(error) = relay.carry_upgraded(here, there, passing).await
+            {
+                tracing::debug!(%error, "a relayed WebSocket ended at its start");
             }
         }));
         Ok(response.map(|_| Body::empty()))
@@ -205,8 +248,13 @@ impl Relay {
     }
 
     async fn probe(&self, node: u64) -> Result<(), axum::BoxError> {
+        self.send(node, Request::get("/livez").body(Full::default())?).await
+    }
+
+    /// Sends a request whose answer does not matter, and waits for that answer.
+    async fn send(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
         let mut tunnel = self.0.tunnels.get(node).await?;
-        let response = tunnel.send_request(Request::get("/livez").body(Full::default())?).await?;
+        let response = tunnel.send_request(request).await?;
         response.into_body().collect().await?;
         self.0.tunnels.keep(node, tunnel);
         Ok(())
@@ -216,8 +264,18 @@ impl Relay {
     /// clients poll again through another node. WebSockets are closed by their own nodes as in a drain, one at each of
     /// these `moments`.
     pub async fn leave(&self, moments: impl Iterator<Item = Instant>) {
-        let all: Vec<PassingRequest> = self.0.passing.lock().values().cloned().collect();
-        let (websockets, polls): (Vec<_>, Vec<_>) = all.into_iter().partition(|passing| passing.websocket);
+        self.release_all(|_| true, moments).await;
+    }
+
+    /// The same as [`leave`](Self::leave), at once, for all but the WebSockets that an upgrade in place can keep.
+    pub(crate) async fn leave_except_plain(&self) {
+        self.release_all(|carries| carries != Carries::PlainWebSocket, iter::repeat_with(Instant::now)).await;
+    }
+
+    async fn release_all(&self, goes: impl Fn(Carries) -> bool, moments: impl Iterator<Item = Instant>) {
+        let all: Vec<PassingRequest> =
+            self.0.passing.lock().values().filter(|each| goes(each.carries)).cloned().collect();
+        let (polls, websockets): (Vec<_>, Vec<_>) = all.into_iter().partition(|each| each.carries == Carries::Request);
         stream::iter(polls).for_each_concurrent(RELEASES, |passing| self.ask_release(passing)).await;
         for (passing, moment) in websockets.into_iter().zip(moments) {
             sleep_until(moment).await;
@@ -227,17 +285,17 @@ impl Relay {
     }
 
     async fn ask_release(&self, passing: PassingRequest) {
-        let asked = async {
-            let mut tunnel = self.0.tunnels.get(passing.to).await?;
-            let mut request = Request::new(Full::default());
-            *request.method_mut() = Method::DELETE;
-            *request.uri_mut() = format!("{PATH}/?EIO=4&transport=polling&sid={}", passing.id).try_into()?;
-            Ok::<_, axum::BoxError>(tunnel.send_request(request).await?)
-        };
+        let asked = self.ask(Method::DELETE, passing.to, &passing.id);
         // A client that is not released is cut when this node stops, and recovers then.
         if let Ok(Err(why)) = timeout(CLOSE_TIMEOUT * 2, asked).await {
             tracing::debug!("a relayed connection could not be closed: {why}");
         }
+    }
+
+    /// Makes a request of this node's own about the session `id`, and waits for the answer.
+    async fn ask(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
+        let uri = format!("{PATH}/?EIO=4&transport=polling&sid={id}");
+        self.send(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
     }
 
     /// Releases a client that comes through a leaving node, which has asked for it in [`leave`](Self::leave).
@@ -296,10 +354,15 @@ struct RelayEntry {
 }
 
 impl RelayEntry {
-    fn is_websocket(&self) {
+    fn carries(&self, carries: Carries) {
         if let Some(passing) = self.relay.0.passing.lock().get_mut(&self.key) {
-            passing.websocket = true;
+            passing.carries = carries;
         }
+    }
+
+    /// Id of the session.
+    fn id(&self) -> String {
+        self.relay.0.passing.lock().get(&self.key).map(|passing| passing.id.clone()).unwrap_or_default()
     }
 }
 

@@ -13,6 +13,7 @@
 //!   packets are lost.
 
 mod polling;
+mod resting;
 
 use std::{
     net::SocketAddr,
@@ -33,6 +34,7 @@ use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::polling::{NotNow, PollTurn};
+use self::resting::Rest;
 use super::transports::{self, Registry};
 use crate::{
     client::{
@@ -105,6 +107,8 @@ struct TransportState {
     offered: bool,
     /// True if the node that the WebSocket comes through is leaving.
     leaving: bool,
+    /// Set while a session that polls moves to another process.
+    rest: Option<Rest>,
     ended: bool,
     /// Packets that socketioxide gave for a poll, kept for the next poll.
     later: Bytes,
@@ -131,6 +135,7 @@ impl Transport {
                 posted: false,
                 offered: false,
                 leaving: false,
+                rest: None,
                 ended: false,
                 later: Bytes::new(),
                 newcomer: None,

@@ -29,7 +29,7 @@ const NEWCOMERS_MAX: usize = 10_000;
 pub(super) enum Begins {
     WebSocket,
     Polling,
-    /// The WebSocket was opened in the process before this one.
+    /// The session was opened in the process before this one.
     Inherited,
 }
 

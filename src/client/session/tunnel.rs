@@ -7,7 +7,7 @@ use std::{
     collections::HashMap,
     io,
     net::SocketAddr,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -24,18 +24,13 @@ use http_body_util::Full;
 use hyper::{
     body::Incoming,
     client::conn::http1::{self, SendRequest},
-    upgrade::Upgraded,
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    io::{AsyncWriteExt, copy, split},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::{net::TcpStream, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{client::bytes::connection::CLOSE_TIMEOUT, limits::descriptors::is_reserved};
+use crate::limits::descriptors::is_reserved;
 
 /// Header that tells the other node the address of the client. Accepted from a tunnel only.
 pub(in crate::client) const CLIENT: HeaderName = HeaderName::from_static("moim-client");
@@ -141,27 +136,6 @@ fn notice_death(stream: &TcpStream) -> io::Result<()> {
     let second = Duration::from_secs(1);
     let probes = socket2::TcpKeepalive::new().with_time(second).with_interval(second).with_retries(2);
     socket2::SockRef::from(stream).set_tcp_keepalive(&probes)
-}
-
-/// Carries bytes between a client and its node until one direction ends. The other direction then has `CLOSE_TIMEOUT`
-/// to finish.
-pub(super) async fn carry(here: Upgraded, there: Upgraded) {
-    let (mut from_client, mut to_client) = split(TokioIo::new(here));
-    let (mut from_node, mut to_node) = split(TokioIo::new(there));
-    // An error means that this direction has ended.
-    let up = async {
-        copy(&mut from_client, &mut to_node).await.ok();
-        to_node.shutdown().await.ok();
-    };
-    let down = async {
-        copy(&mut from_node, &mut to_client).await.ok();
-        to_client.shutdown().await.ok();
-    };
-    let (mut up, mut down) = (pin!(up), pin!(down));
-    tokio::select! {
-        () = &mut up => { timeout(CLOSE_TIMEOUT, down).await.ok(); }
-        () = &mut down => { timeout(CLOSE_TIMEOUT, up).await.ok(); }
-    }
 }
 
 /// The body of an answer. Its tunnel is free again when the whole body was read.

@@ -8,9 +8,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
-use http::{HeaderName, HeaderValue, Request, Uri};
-use moim_raft::command::Position;
 use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
@@ -21,14 +18,11 @@ use tokio::{
 use super::{
     Outcome, presence,
     program::Program,
-    record::{self, FormerProcess, HandoverRecord, take_socket},
+    record::{FormerProcess, HandoverRecord, take_socket},
+    relayed::ArrivingRelayed,
+    resume::Resuming,
 };
-use crate::{
-    chat::carried::Carried,
-    client::{accept::listener::Serving, session::inherited::Inherited},
-    node::Node,
-    socketio::service::Service,
-};
+use crate::{client::accept::listener::Serving, node::Node, socketio::service::Service};
 
 /// Longest time until this node is in its cluster. The clients are cut off if it takes longer, and recover on other nodes.
 const STARTED: Duration = Duration::from_secs(5);
@@ -47,6 +41,7 @@ struct Left {
     accepted: Vec<std::net::TcpStream>,
     /// The connections of clients, which are open and at rest, in the order of the record.
     sockets: Vec<OwnedFd>,
+    relayed: ArrivingRelayed,
     former: Option<FormerProcess>,
 }
 
@@ -59,8 +54,9 @@ impl Legacy {
         let record = HandoverRecord::read(fd)?;
         let listener = record.listener.map(take_socket).transpose()?.map(Into::into);
         let sockets = record.clients.iter().map(|client| take_socket(client.fd)).collect::<io::Result<_>>()?;
+        let relayed = ArrivingRelayed::take(&record.relayed)?;
         let former = record.former.map(FormerProcess::take).transpose()?;
-        Ok(Self(Arc::new(Mutex::new(Some(Left { record, listener, accepted: Vec::new(), sockets, former })))))
+        Ok(Self(Arc::new(Mutex::new(Some(Left { record, listener, accepted: Vec::new(), sockets, relayed, former })))))
     }
 
     /// The client port, if it is the one at this address. If not, it is closed, because the new one may have the same number.
@@ -102,12 +98,14 @@ impl Legacy {
     }
 
     pub(super) fn go_back_as(&self, program: &Program, why: &str) -> io::Error {
-        let Some(Left { mut record, listener, sockets, former: Some(former), .. }) = self.0.lock().take() else {
+        let Some(Left { mut record, listener, sockets, relayed, former: Some(former), .. }) = self.0.lock().take()
+        else {
             return io::Error::other("there is no process to go back to");
         };
         (record.former, record.failed) = (None, Some(why.to_owned()));
         record.listener = listener.as_ref().map(AsRawFd::as_raw_fd);
-        let kept: Vec<_> = sockets.iter().map(AsFd::as_fd).chain(listener.as_ref().map(AsFd::as_fd)).collect();
+        let kept: Vec<_> =
+            sockets.iter().map(AsFd::as_fd).chain(relayed.fds()).chain(listener.as_ref().map(AsFd::as_fd)).collect();
         let run = || Ok(program.go_back(&former, &record.write()?, &kept));
         run().unwrap_or_else(|error: io::Error| error)
     }
@@ -126,51 +124,37 @@ pub(crate) async fn arrive(node: &Node, legacy: Legacy, service: Service, servin
         node.handover.refused.send_replace(Some(why));
         return;
     }
-    let Some(Left { record, mut sockets, .. }) = legacy.0.lock().take() else { return };
-    let HandoverRecord { played, online, silent_since, closed, clients, failed, .. } = record;
-    let total = clients.len() + closed;
+    let Some(Left { record, mut sockets, mut relayed, .. }) = legacy.0.lock().take() else { return };
+    let HandoverRecord { played, online, silent_since, closed, clients, mut polling, failed, .. } = record;
+    let total = clients.len() + polling.len() + relayed.passing() + closed;
     match ready {
-        Ok(()) => tracing::info!(clients = clients.len(), "upgrading in place: the clients are resumed"),
+        Ok(()) => {
+            tracing::info!(clients = clients.len() + polling.len(), "upgrading in place: the clients are resumed")
+        }
         Err(_) => {
             tracing::warn!(
                 "this node does not find its cluster. Its clients are disconnected, and recover on other nodes"
             );
             sockets.clear();
+            polling.clear();
+            relayed = ArrivingRelayed::default();
         }
     }
-    node.handover.accepts.send_replace(true);
-    let (tell, mut told) = mpsc::unbounded_channel();
-    for (socket, client) in sockets.into_iter().zip(clients) {
-        let (service, tell, address) = (service.clone(), tell.clone(), client.client.ip());
-        let websocket = match inherited(socket, client, played) {
-            Ok(websocket) => websocket,
-            Err(error) => {
-                tracing::warn!(%error, "the connection of a client could not be kept, and is closed. The client reconnects");
-                continue;
-            }
-        };
-        let serve = Box::new(move |slot, place| {
-            async move {
-                // An error means that nobody waits for the result any more.
-                let then = move || _ = tell.send(());
-                if let Err(error) = service.take_over(websocket, slot, place, then).await {
-                    tracing::info!(%error, "the connection of a client could not be kept, and is closed. The client reconnects");
-                }
-            }
-            .boxed()
-        });
-        if serving.send(Serving { client: address, serve }).await.is_err() {
-            return;
+    let own = async {
+        let resuming = Resuming::new(played, service, &serving);
+        // The requests of clients that poll wait at the port, and have to find their sessions.
+        resuming.polling(polling).await;
+        node.handover.accepts.send_replace(true);
+        resuming.websockets(sockets.into_iter().zip(clients)).await;
+        let kept = resuming.kept().await;
+        if kept > 0 {
+            presence::tell(node, &online);
         }
-    }
-    drop(tell);
-    let mut kept = 0;
-    while told.recv().await.is_some() {
-        kept += 1;
-    }
-    if kept > 0 {
-        presence::tell(node, &online);
-    }
+        kept
+    };
+    let passing = relayed.passing();
+    let (own, lost) = tokio::join!(own, relayed.resume(node, &serving));
+    let kept = (own + passing).saturating_sub(lost);
     let silence_ms = silent_since.elapsed().unwrap_or_default().as_millis() as u64;
     let outcome = Outcome { kept, closed: total - kept, silence_ms, failed };
     match &outcome.failed {
@@ -180,22 +164,4 @@ pub(crate) async fn arrive(node: &Node, legacy: Legacy, service: Service, servin
         }
     }
     node.handover.outcome.send_replace(Some(outcome));
-}
-
-fn inherited(fd: OwnedFd, client: record::ClientRecord, played: Position) -> io::Result<Inherited> {
-    let record::ClientRecord { peer, client, unread, uri, headers, seats, .. } = client;
-    let tcp = std::net::TcpStream::from(fd);
-    tcp.set_nonblocking(true)?;
-    let mut request = Request::new(());
-    // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays, because
-    // it tells clients apart.
-    *request.uri_mut() =
-        uri.replace("transport=polling", "transport=websocket").parse::<Uri>().map_err(io::Error::other)?;
-    let headers = headers.iter().filter_map(|(name, value)| {
-        Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
-    });
-    headers.for_each(|(name, value)| _ = request.headers_mut().append(name, value));
-    let namespaces = seats.iter().map(|seat| seat.ns.as_str().to_owned()).collect();
-    request.extensions_mut().insert(Carried::new(seats, played));
-    Ok(Inherited { tcp: TcpStream::from_std(tcp)?, peer, client, unread, namespaces, request })
 }

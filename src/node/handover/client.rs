@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::record;
+use super::record::{ClientRecord, PollingRecord};
 use crate::{
     auth::Rights,
     chat::{
@@ -26,6 +26,7 @@ use crate::{
         Transport,
         bytes::connection::{Connection, MovedConnection},
     },
+    socketio::service::Service,
 };
 
 /// Longest time that clients which cannot be kept get to receive everything that is due to them.
@@ -34,7 +35,8 @@ pub(super) const MOVED_AWAY: Duration = Duration::from_secs(1);
 /// A client that may be kept.
 pub(super) struct KeptClient {
     pub transport: Transport,
-    connection: Connection,
+    /// The client's WebSocket. `None` if it polls.
+    connection: Option<Connection>,
     /// One for each namespace that the client is in. Known when it is at rest.
     seats: Vec<Arc<Seat>>,
     /// Permits that keep further commands of the client from beginning.
@@ -46,9 +48,13 @@ pub(super) struct KeptClient {
 
 impl KeptClient {
     /// `None` if a client with these seats cannot be kept.
-    pub fn new(team: &Team, transport: &Transport, seats: &[Arc<Seat>]) -> Option<Self> {
-        let connection = transport.websocket().filter(Connection::is_plain)?;
-        let is_kept = !transport.is_relayed() && can_be_kept(team, seats);
+    pub fn new(team: &Team, transport: &Transport, seats: &[Arc<Seat>], keeps_all_kinds: bool) -> Option<Self> {
+        let connection = transport.websocket();
+        let can_move = match &connection {
+            Some(websocket) => websocket.is_plain() && (keeps_all_kinds || !transport.is_relayed()),
+            None => keeps_all_kinds && transport.polls_as().is_some(),
+        };
+        let is_kept = can_move && can_be_kept(team, seats);
         let (transport, seats) = (transport.clone(), Vec::new());
         is_kept.then(|| Self { transport, connection, seats, quiet: Vec::new(), is_at_rest: false, is_late: false })
     }
@@ -56,9 +62,16 @@ impl KeptClient {
     /// Stops reading from the client after its last packet, and waits until its CONNECTs are answered. It enters no further
     /// namespace after that.
     pub async fn stop_reading(&mut self, within: Duration) {
-        self.connection.rest();
+        // A client that polled may have got its WebSocket since it was sorted.
+        self.connection = self.transport.websocket();
         let has_stopped = async {
-            self.transport.until(|| self.connection.is_at_rest()).await;
+            match &self.connection {
+                Some(connection) => {
+                    connection.rest();
+                    self.transport.until(|| connection.is_at_rest()).await;
+                }
+                None => self.transport.rest().await,
+            }
             self.transport.unarmed().await;
         };
         self.is_late = timeout(within, has_stopped).await.is_err();
@@ -82,13 +95,14 @@ impl KeptClient {
 
     /// Reads from the client again, and carries out its commands.
     pub fn go_on(&self) {
-        self.connection.go_on();
+        match &self.connection {
+            Some(connection) => connection.go_on(),
+            None => self.transport.go_on(),
+        }
     }
 
-    /// Waits until everything that was written has left this process, and takes the connection out of it. `None` if that
-    /// takes too long.
-    pub async fn move_out(&self, all: &Seats, within: Duration) -> Option<(MovedConnection, record::ClientRecord)> {
-        let seat = self.seats.first()?;
+    /// Takes the client out of this process. `None` if that takes too long.
+    pub async fn move_out(&self, all: &Seats, service: &Service, within: Duration) -> Option<Moved> {
         let seats = self.seats.iter().map(|seat| {
             Some(CarriedSeat {
                 holder: seat.holder.clone(),
@@ -101,35 +115,46 @@ impl KeptClient {
                 auth: seat.socket()?.extensions.get::<HandshakeAuth>().and_then(|auth| auth.without_pid()),
             })
         });
-        let (seats, request) = (seats.collect::<Option<Vec<_>>>()?, seat.socket()?.req_parts().clone());
+        let (seats, request) = (seats.collect::<Option<Vec<_>>>()?, self.seats.first()?.socket()?.req_parts().clone());
         let handlers: Vec<_> = self.seats.iter().filter_map(|seat| Own::of(&*seat.socket()?)).collect();
-        let mut moved = None;
-        let written = async {
-            if seat.written().await.is_err() {
-                return;
-            }
-            let has_moved = || {
-                moved = self.connection.move_out();
-                moved.is_some()
-            };
-            self.transport.until(has_moved).await;
-        };
-        _ = timeout(within, written).await;
-        let mut moved = moved?;
-        handlers.iter().for_each(|own| own.hand_over());
         let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
         let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
-        let client = record::ClientRecord {
-            fd: moved.as_fd().as_raw_fd(),
-            peer: self.connection.peer(),
-            client: self.transport.peer(),
-            unread: std::mem::take(&mut moved.unread),
-            uri: request.uri.to_string(),
-            headers: headers.collect(),
-            seats,
+        let (client, uri, headers) = (self.transport.peer(), request.uri.to_string(), headers.collect());
+        let moved = match &self.connection {
+            Some(connection) => {
+                let mut moved = timeout(within, self.written(connection)).await.ok()??;
+                let (fd, peer, unread) =
+                    (moved.as_fd().as_raw_fd(), connection.peer(), std::mem::take(&mut moved.unread));
+                let relayed_as = self.transport.relayed_as();
+                Moved::WebSocket(moved, ClientRecord { fd, peer, client, unread, uri, headers, seats, relayed_as })
+            }
+            None => {
+                timeout(within, self.transport.work().commits.so_far()).await.ok()?;
+                let (secret, unpolled) = (self.transport.polls_as()?, service.unpolled(&self.transport)?);
+                Moved::Polling(PollingRecord { secret, client, unpolled, uri, headers, seats })
+            }
         };
-        Some((moved, client))
+        handlers.iter().for_each(|own| own.hand_over());
+        Some(moved)
     }
+
+    /// Waits until everything that was written has left this process, and takes the connection out of it.
+    async fn written(&self, connection: &Connection) -> Option<MovedConnection> {
+        self.seats.first()?.written().await.ok()?;
+        let mut moved = None;
+        let has_moved = || {
+            moved = connection.move_out();
+            moved.is_some()
+        };
+        self.transport.until(has_moved).await;
+        moved
+    }
+}
+
+/// A client that was taken out of this process.
+pub(super) enum Moved {
+    WebSocket(MovedConnection, ClientRecord),
+    Polling(PollingRecord),
 }
 
 /// True if a client with these seats can be kept. A team has to allow it, because everything that its handlers hold in memory

@@ -18,14 +18,16 @@ use tokio::{
 
 use super::{
     UpgradeAnswer, UpgradeRefused,
-    client::{KeptClient, MOVED_AWAY, move_away},
+    client::{KeptClient, MOVED_AWAY, Moved, move_away},
     program::Program,
     record::{self, FormerProcess, HandoverRecord},
+    relayed::LeavingRelayed,
 };
 use crate::{
     chat::{Chat, parting, seat::Seat},
     client::{Transport, bytes::connection::MovedConnection},
     node::Node,
+    socketio::service::Service,
 };
 
 /// Longest time that clients which are connecting get to arrive.
@@ -40,6 +42,8 @@ const PLAYED: Duration = Duration::from_secs(1);
 const WORK: Duration = Duration::from_secs(7);
 /// Longest wait for the machine's disks, while the clients are still served.
 const SYNCED: Duration = Duration::from_secs(1);
+/// Longest time that the other nodes get to say whether they can keep relayed WebSockets.
+const TOLD: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
 
 /// A node that has ended, and the connections that it leaves open for its successor.
@@ -48,6 +52,7 @@ pub struct Leaving {
     record: HandoverRecord,
     listener: Arc<TcpListener>,
     clients: Vec<MovedConnection>,
+    relayed: LeavingRelayed,
     /// This process, for a successor that cannot start.
     former: Option<FormerProcess>,
 }
@@ -57,7 +62,7 @@ impl Leaving {
     pub fn replace(mut self) -> io::Error {
         self.record.former = self.former.as_ref().map(FormerProcess::record);
         let former = self.former.iter().flat_map(|former| [former.program.as_fd(), former.settings.as_fd()]);
-        let clients = self.clients.iter().map(MovedConnection::as_fd);
+        let clients = self.clients.iter().map(MovedConnection::as_fd).chain(self.relayed.fds());
         let kept: Vec<_> = clients.chain([self.listener.as_fd()]).chain(former).collect();
         match self.record.write() {
             Ok(record) => self.program.replace(&record, &kept),
@@ -104,6 +109,8 @@ pub struct Resting<'a> {
     closed: usize,
     /// True if the successor has named its settings.
     names_settings: bool,
+    /// True if the successor and all other nodes can keep relayed WebSockets and sessions that poll.
+    keeps_all_kinds: bool,
     is_final: bool,
 }
 
@@ -121,6 +128,8 @@ impl<'a> Resting<'a> {
         }
         take_token(node).await?;
         sync_disks().await;
+        let keeps_all_kinds =
+            next.as_ref().is_some_and(|next| next.keeps_all_kinds) && node.store.can_park_tunnels(TOLD).await;
         let mut resting = Self {
             node,
             program: program.clone(),
@@ -130,6 +139,7 @@ impl<'a> Resting<'a> {
             silent_since: SystemTime::now(),
             closed: 0,
             names_settings: next.is_some(),
+            keeps_all_kinds,
             is_final: false,
         };
         node.store.hand_over().await;
@@ -185,15 +195,19 @@ impl<'a> Resting<'a> {
         let (mut seated, mut closing) = (seated(chat), Vec::new());
         for transport in chat.transports.all() {
             let seats = seated.remove(&transport.id()).unwrap_or_default();
-            match KeptClient::new(&chat.team, &transport, &seats) {
+            match KeptClient::new(&chat.team, &transport, &seats, self.keeps_all_kinds) {
                 Some(client) => self.clients.push(client),
                 None => closing.push(move_away(transport, seats, self.step, until)),
             }
         }
-        self.closed = closing.len() + relay.websockets();
+        let passing = || if self.keeps_all_kinds { relay.tls_websockets() } else { relay.websockets() };
+        self.closed = closing.len() + passing();
         let relayed = async {
-            relay.leave(iter::repeat_with(Instant::now)).await;
-            while relay.websockets() > 0 {
+            match self.keeps_all_kinds {
+                true => relay.leave_except_plain().await,
+                false => relay.leave(iter::repeat_with(Instant::now)).await,
+            }
+            while passing() > 0 {
                 sleep(LOOK).await;
             }
         };
@@ -227,31 +241,57 @@ impl<'a> Resting<'a> {
 
     /// Stops the player and takes all connections out of this process. This cannot be undone. Clients that are not at rest
     /// are cut off.
-    pub async fn end(mut self) -> Leaving {
+    pub async fn end(mut self, service: &Service) -> Leaving {
         self.is_final = true;
         let Node { store, chat, handover, .. } = self.node;
         let stopped = timeout(PLAYED, handover.stop_player(store)).await.ok();
         let at_rest = |client: &&KeptClient| client.is_at_rest && stopped.is_some();
         self.clients.iter().filter(|client| !at_rest(client)).for_each(|client| client.transport.cut());
-        let moving = self.clients.iter().filter(at_rest).map(|client| client.move_out(&chat.seats, self.step));
-        let (moved, clients): (Vec<MovedConnection>, Vec<record::ClientRecord>) =
-            join_all(moving).await.into_iter().flatten().unzip();
-        tracing::info!(clients = moved.len(), "upgrading in place: the new program takes over the clients");
+        let moving = self.clients.iter().filter(at_rest).map(|client| client.move_out(&chat.seats, service, self.step));
+        let (mut moved, mut clients, mut polling) = (Vec::new(), Vec::new(), Vec::new());
+        for client in join_all(moving).await.into_iter().flatten() {
+            match client {
+                Moved::WebSocket(connection, record) => {
+                    moved.push(connection);
+                    clients.push(record);
+                }
+                Moved::Polling(record) => polling.push(record),
+            }
+        }
+        let kept = clients.len() + polling.len();
+        let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
+        let relayed = match self.keeps_all_kinds {
+            true => {
+                LeavingRelayed::move_out(self.node, tunnels.map(|(moved, _)| moved.tcp()).collect(), self.step + TOLD)
+                    .await
+            }
+            false => LeavingRelayed::default(),
+        };
+        tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
         let (played, online) = stopped.unwrap_or_default();
         let record = HandoverRecord {
             version: record::VERSION,
             played,
             online,
             silent_since: self.silent_since,
-            closed: self.closed + self.clients.len() - clients.len(),
+            closed: self.closed + self.clients.len() - kept + relayed.closed,
             listener: Some(self.listener.as_raw_fd()),
             clients,
+            polling,
+            relayed: relayed.record(),
             former: None,
             failed: None,
         };
         // A successor of an earlier version does not name its settings, and cannot go back.
         let former = self.names_settings.then(|| FormerProcess::here(&self.node.config).ok()).flatten();
-        Leaving { program: self.program.clone(), record, listener: self.listener.clone(), clients: moved, former }
+        Leaving {
+            program: self.program.clone(),
+            record,
+            listener: self.listener.clone(),
+            clients: moved,
+            relayed,
+            former,
+        }
     }
 }
 

@@ -24,12 +24,15 @@ pub struct NextSettings {
     pub admin: SocketAddr,
     pub peer: SocketAddr,
     pub cluster_secret_file: Option<PathBuf>,
+    /// True if the program takes over relayed WebSockets and sessions that poll. Earlier versions do not.
+    #[serde(default)]
+    pub keeps_all_kinds: bool,
 }
 
 impl NextSettings {
     pub fn of(config: &Config) -> Self {
         let Config { data, client, admin, peer, cluster_secret_file, .. } = config.clone();
-        Self { data, client, admin, peer, cluster_secret_file }
+        Self { data, client, admin, peer, cluster_secret_file, keeps_all_kinds: true }
     }
 
     /// Tries these settings on this node.

@@ -1,8 +1,7 @@
 //! The record that a process leaves for its successor: the descriptors of its clients, and the data of each client.
 //!
 //! The record is a file in memory, whose descriptor the successor gets as an argument. Nobody else can read it: it holds the
-//! headers and the `auth` of the clients. No secret of a session is in it, because the replicated state has all that is
-//! needed to resume one.
+//! headers and the `auth` of the clients, and the Engine.IO ids of those that poll or are relayed.
 
 use std::{
     collections::BTreeMap,
@@ -16,8 +15,9 @@ use std::{
 use moim_raft::command::Position;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
+use socketioxide::socket::Sid;
 
-use super::presence::Online;
+use super::{presence::Online, relayed::RelayedRecord};
 use crate::{chat::carried::CarriedSeat, config::Config};
 
 /// Version of the format. A process only hands over to a program that knows the same one.
@@ -39,6 +39,10 @@ pub struct HandoverRecord {
     /// The client port. `None` if it has to be opened again.
     pub listener: Option<RawFd>,
     pub clients: Vec<ClientRecord>,
+    #[serde(default)]
+    pub polling: Vec<PollingRecord>,
+    #[serde(default)]
+    pub relayed: RelayedRecord,
     /// The process that can go on if the successor cannot start.
     #[serde(default)]
     pub former: Option<FormerRecord>,
@@ -70,6 +74,23 @@ pub struct ClientRecord {
     /// Bytes that were read from the connection and not handled.
     pub unread: Vec<u8>,
     /// Address and headers of the request that opened the client's session. They decide about later CONNECTs.
+    pub uri: String,
+    pub headers: Vec<(String, String)>,
+    pub seats: Vec<CarriedSeat>,
+    /// Id by which another node names the session, if the WebSocket comes through that node.
+    #[serde(default)]
+    pub relayed_as: Option<Sid>,
+}
+
+/// One session that polls.
+#[derive(Serialize, Deserialize)]
+pub struct PollingRecord {
+    /// Id by which the client's requests name the session.
+    pub secret: Sid,
+    pub client: SocketAddr,
+    /// Packets that the client has not polled yet, as one body.
+    pub unpolled: String,
+    /// The same as in a [`ClientRecord`].
     pub uri: String,
     pub headers: Vec<(String, String)>,
     pub seats: Vec<CarriedSeat>,

@@ -6,13 +6,21 @@ use std::{
     sync::Arc,
 };
 
-use super::{Connection, Phase, Wire};
+use tokio::net::TcpStream;
+
+use super::{Connection, Out, Phase, Wire};
 
 /// A connection that was taken out of this process. The descriptor stays open as long as this value exists.
 pub(crate) struct MovedConnection {
     wire: Arc<Wire>,
     /// Bytes that were read from the connection, and that its next owner has to handle first.
     pub unread: Vec<u8>,
+}
+
+impl MovedConnection {
+    pub fn tcp(&self) -> &TcpStream {
+        &self.wire.tcp
+    }
 }
 
 impl AsFd for MovedConnection {
@@ -55,12 +63,22 @@ impl Connection {
     /// Takes the connection out of this process, unnoticed by the peer. `None` if it is not at rest, if bytes
     /// still wait to be written, or if it is encrypted.
     pub(crate) fn move_out(&self) -> Option<MovedConnection> {
+        self.move_out_with(|out| if out.phase == Phase::Resting { out.unread.take() } else { None })
+    }
+
+    /// The same as [`move_out`](Self::move_out), for a connection whose bytes are only passed on. It needs no rest, but
+    /// nobody may read it any more.
+    pub(crate) fn move_out_unread(&self) -> Option<MovedConnection> {
+        self.move_out_with(|out| (out.phase == Phase::Open).then(Vec::new))
+    }
+
+    fn move_out_with(&self, unread: impl FnOnce(&mut Out) -> Option<Vec<u8>>) -> Option<MovedConnection> {
         let wire = self.0.wire.upgrade().filter(|wire| wire.is_plain())?;
         let mut out = self.lock();
-        if out.phase != Phase::Resting || !out.rest.is_empty() {
+        if !out.rest.is_empty() {
             return None;
         }
-        let unread = out.unread.take()?;
+        let unread = unread(&mut out)?;
         out.phase = Phase::Moved;
         Some(MovedConnection { wire, unread })
     }

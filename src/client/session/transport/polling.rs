@@ -1,6 +1,7 @@
 //! Requests of a client that polls: its polls, its posts, and the upgrade to a WebSocket.
 
 use bytes::Bytes;
+use socketioxide::socket::Sid;
 
 use super::Transport;
 use crate::client::packet::{burst::Bursts, rewrite};
@@ -9,38 +10,42 @@ use crate::client::packet::{burst::Bursts, rewrite};
 /// answer as a whole.
 const PACKETS_MAX: usize = 16;
 
-/// Reason why a poll is not accepted.
+/// Reason why a poll or a post is not accepted.
+#[derive(Debug, PartialEq, Eq)]
 pub(in crate::client) enum NotNow {
     /// The transport has ended.
     Unknown,
-    /// Another poll is waiting.
+    /// Another one is in progress. Nobody can say which of two posts comes first.
     Second,
     /// The transport is a WebSocket by now.
     Upgraded,
+    /// The session is moving to the next process.
+    Resting,
 }
 
 impl Transport {
-    /// Begins an upgrade. `None` if another one has begun, or the transport has ended.
-    pub(in crate::client) fn offer(&self) -> Option<Offer> {
+    /// Begins an upgrade.
+    pub(in crate::client) fn offer(&self) -> Result<Offer, NotNow> {
         let mut state = self.lock();
-        let free = !state.ended && state.websocket.is_none() && !state.offered;
-        state.offered |= free;
-        free.then(|| Offer(self.clone()))
+        match () {
+            () if state.ended => Err(NotNow::Unknown),
+            () if state.websocket.is_some() => Err(NotNow::Upgraded),
+            () if state.rest.is_some() => Err(NotNow::Resting),
+            () if std::mem::replace(&mut state.offered, true) => Err(NotNow::Second),
+            () => Ok(Offer(self.clone())),
+        }
     }
 
     /// Begins to answer a poll.
     pub(in crate::client) fn begin_poll(&self) -> Result<PollTurn, NotNow> {
         let mut state = self.lock();
-        if state.ended {
-            return Err(NotNow::Unknown);
+        match () {
+            () if state.ended => Err(NotNow::Unknown),
+            () if state.websocket.is_some() => Err(NotNow::Upgraded),
+            () if state.rest.is_some() => Err(NotNow::Resting),
+            () if std::mem::replace(&mut state.polled, true) => Err(NotNow::Second),
+            () => Ok(PollTurn { transport: self.clone(), done: false }),
         }
-        if state.websocket.is_some() {
-            return Err(NotNow::Upgraded);
-        }
-        if std::mem::replace(&mut state.polled, true) {
-            return Err(NotNow::Second);
-        }
-        Ok(PollTurn { transport: self.clone(), done: false })
     }
 
     /// Returns as many packets of the answer to a poll as every client can read, and keeps the others for the next
@@ -72,6 +77,11 @@ impl Transport {
         self.lock().polled
     }
 
+    /// Id by which requests name the session, if its WebSocket comes through another node. That node needs it when it stops.
+    pub(crate) fn relayed_as(&self) -> Option<Sid> {
+        self.lock().ids.filter(|_| self.is_relayed()).map(|ids| ids.secret)
+    }
+
     /// The place for this client's bursts. `None` as long as a poll may get the next packets.
     pub(crate) fn bursts(&self) -> Option<&Bursts> {
         let state = self.lock();
@@ -89,11 +99,14 @@ impl Transport {
         self.lock().last_word
     }
 
-    /// Begins to read a post. `None` if another one is in progress, because nobody can say which of the two comes
-    /// first.
-    pub(in crate::client) fn begin_post(&self) -> Option<OpenPost> {
-        let free = !std::mem::replace(&mut self.lock().posted, true);
-        free.then(|| OpenPost(self.clone()))
+    /// Begins to read a post.
+    pub(in crate::client) fn begin_post(&self) -> Result<OpenPost, NotNow> {
+        let mut state = self.lock();
+        match () {
+            () if state.rest.is_some() => Err(NotNow::Resting),
+            () if std::mem::replace(&mut state.posted, true) => Err(NotNow::Second),
+            () => Ok(OpenPost(self.clone())),
+        }
     }
 }
 

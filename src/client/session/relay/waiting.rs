@@ -1,0 +1,65 @@
+//! Requests for a node whose process is replaced in place. They wait here until their session takes requests again.
+//!
+//! Invariant: a request is sent again only after its node has answered [`AGAIN`]. A request that has failed in any other way
+//! may have taken effect. So the relay first waits with a request that has no effect, and may be repeated.
+
+use std::{net::SocketAddr, time::Duration};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use tokio::time::{sleep, timeout};
+
+use super::{Carries, PassingRequest, Relay};
+
+/// Answer to another node: the request was not carried out, because its session is moving to the next process.
+pub(in crate::client) const AGAIN: StatusCode = StatusCode::TOO_EARLY;
+
+/// Longest wait for the next process.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Pause after the old process has ended a wait by its own end.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Largest number of times that one request is sent. It meets one upgrade, or two that follow each other at once.
+const TRIES: usize = 3;
+
+pub(super) type IsReplaced = Box<dyn Fn(u64) -> bool + Send + Sync>;
+
+impl Relay {
+    /// Sets the function that tells whether a node has said a moment ago that its process is replaced.
+    pub(crate) fn waiting_for(self, is_replaced: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
+        self.0.is_replaced.get_or_init(|| Box::new(is_replaced));
+        self
+    }
+
+    /// Sends a request to the node `to` as soon as the session `id` takes it, and returns the answer.
+    pub(super) async fn exchange_when_taken(
+        &self,
+        to: u64,
+        id: &str,
+        request: Request<Full<Bytes>>,
+        client: SocketAddr,
+    ) -> Result<Response<Body>, axum::BoxError> {
+        let mut has_to_wait = self.0.is_replaced.get().is_some_and(|is_replaced| is_replaced(to));
+        for _ in 0..TRIES {
+            let passing = self.enter(PassingRequest { to, id: id.to_owned(), carries: Carries::Request });
+            if has_to_wait {
+                let waited = passing.over.run_until_cancelled(timeout(WAIT_MAX, self.wait(to, id))).await;
+                waited.ok_or("its node does not answer")??;
+            }
+            let response = self.exchange(passing, request.clone(), client).await?;
+            if response.status() != AGAIN {
+                return Ok(response);
+            }
+            has_to_wait = true;
+        }
+        Err("its node is upgraded again and again".into())
+    }
+
+    /// Waits until the session takes requests, or has ended.
+    async fn wait(&self, to: u64, id: &str) {
+        while self.ask(Method::HEAD, to, id).await.is_err() {
+            sleep(PAUSE).await;
+        }
+    }
+}

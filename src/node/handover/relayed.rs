@@ -1,0 +1,138 @@
+//! WebSockets that pass through two nodes, in an upgrade in place of either node.
+//!
+//! The session's node keeps the tunnel like any client's connection. The node in front keeps two connections, the client's
+//! and the tunnel. Both have the store park the tunnel if it is encrypted.
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream};
+use moim_raft::net::{ParkedTunnel, TunnelId};
+use serde::{Deserialize, Serialize};
+use tokio::{net::TcpStream, sync::mpsc};
+
+use super::{
+    record::take_socket,
+    resume::{not_kept, serve_with_share},
+};
+use crate::{
+    client::{accept::listener::Serving, bytes::connection::MovedConnection, session::relay::RelayedWebSocket},
+    node::Node,
+};
+
+/// Number of tunnels that are connected again at the same time. Each needs a TLS handshake.
+const RESUMING_MAX: usize = 32;
+
+/// The part of the record about relayed WebSockets.
+#[derive(Default, Serialize, Deserialize)]
+pub struct RelayedRecord {
+    /// WebSockets for which this node is in front.
+    passing: Vec<PassingRecord>,
+    /// Parked tunnels, of these and of this node's own sessions.
+    tunnels: Vec<TunnelRecord>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct PassingRecord {
+    client: RawFd,
+    peer: SocketAddr,
+    tunnel: RawFd,
+    to: u64,
+    id: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct TunnelRecord {
+    id: TunnelId,
+    node: u64,
+    end: RawFd,
+}
+
+/// Relayed WebSockets that a process leaves to its successor.
+#[derive(Default)]
+pub(super) struct LeavingRelayed {
+    passing: Vec<RelayedWebSocket<MovedConnection>>,
+    tunnels: Vec<ParkedTunnel>,
+    /// Number of passing WebSockets that could not be kept.
+    pub closed: usize,
+}
+
+impl LeavingRelayed {
+    /// Takes the passing WebSockets out of this process, and parks their tunnels and those of the node's `own` clients. Each
+    /// of the two steps gets the time `within`.
+    pub async fn move_out(node: &Node, own: Vec<&TcpStream>, within: Duration) -> Self {
+        let count = node.relay.websockets();
+        let passing = node.relay.move_out(within).await;
+        let end = |tunnel: &TcpStream| tunnel.local_addr().ok().zip(tunnel.peer_addr().ok());
+        let ends = own.into_iter().chain(passing.iter().map(|each| &each.tunnel)).filter_map(end).collect();
+        let tunnels = node.store.park_tunnels(ends, within).await;
+        Self { closed: count.saturating_sub(passing.len()), passing, tunnels }
+    }
+
+    pub fn record(&self) -> RelayedRecord {
+        let passing = self.passing.iter().map(|websocket| {
+            let ([client, tunnel], RelayedWebSocket { peer, to, id, .. }) =
+                (websocket.fds().map(|fd| fd.as_raw_fd()), websocket);
+            PassingRecord { client, peer: *peer, tunnel, to: *to, id: id.clone() }
+        });
+        let tunnels =
+            self.tunnels.iter().map(|each| TunnelRecord { id: each.id, node: each.node, end: each.end.as_raw_fd() });
+        RelayedRecord { passing: passing.collect(), tunnels: tunnels.collect() }
+    }
+
+    /// The descriptors that have to stay open.
+    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.passing.iter().flat_map(RelayedWebSocket::fds).chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+    }
+}
+
+/// Relayed WebSockets that the process before this one has left open.
+#[derive(Default)]
+pub(super) struct ArrivingRelayed {
+    /// Each WebSocket with the connection of its client, and its tunnel.
+    passing: Vec<(PassingRecord, [OwnedFd; 2])>,
+    tunnels: Vec<ParkedTunnel>,
+}
+
+impl ArrivingRelayed {
+    /// Takes over the descriptors in the record.
+    pub fn take(record: &RelayedRecord) -> io::Result<Self> {
+        let passing = |each: &PassingRecord| Ok((each.clone(), [take_socket(each.client)?, take_socket(each.tunnel)?]));
+        let tunnel =
+            |each: &TunnelRecord| Ok(ParkedTunnel { id: each.id, node: each.node, end: take_socket(each.end)? });
+        Ok(Self {
+            passing: record.passing.iter().map(passing).collect::<io::Result<_>>()?,
+            tunnels: record.tunnels.iter().map(tunnel).collect::<io::Result<_>>()?,
+        })
+    }
+
+    /// Number of WebSockets for which this node is in front.
+    pub fn passing(&self) -> usize {
+        self.passing.len()
+    }
+
+    /// The descriptors that have to stay open.
+    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let passing = self.passing.iter().flat_map(|(_, fds)| fds).map(AsFd::as_fd);
+        passing.chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+    }
+
+    /// Carries the passing WebSockets again, and resumes all tunnels. Returns the number of WebSockets that were lost.
+    pub async fn resume(self, node: &Node, serving: &mpsc::Sender<Serving>) -> usize {
+        for (PassingRecord { peer, to, id, .. }, fds) in self.passing {
+            let relay = node.relay.clone();
+            let serve = move |slot, place| async move {
+                let (_place, [client, tunnel]) = (place, fds.map(|fd| TcpStream::from_std(fd.into())));
+                relay.take_over(RelayedWebSocket { client: client?, peer, tunnel: tunnel?, to, id }, slot).await
+            };
+            serve_with_share(serving, peer, serve).await;
+        }
+        let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
+        let failed = resumed.buffer_unordered(RESUMING_MAX).filter_map(async |resumed| resumed.err());
+        failed.map(|error| not_kept(&error)).count().await
+    }
+}

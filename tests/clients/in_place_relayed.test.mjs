@@ -1,0 +1,78 @@
+// Upgrades in place with WebSockets that pass through two nodes: clients that began by polling, without sticky sessions.
+import test from "node:test";
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { Client, unique } from "./harness/client.mjs";
+import { withCluster } from "./harness/cluster.mjs";
+import { LEFT, ask, logOf, stayed, upgrade } from "./harness/in_place.mjs";
+import { Load } from "./harness/load.mjs";
+import { newSecret } from "./harness/tokens.mjs";
+import { eventually } from "./harness/wait.mjs";
+
+/// Options of a client whose WebSocket goes to `front`, wherever its session is.
+const through = (front) => ({ transports: ["polling", "websocket"], transportOptions: { websocket: { port: front.client } } });
+
+for (const encrypted of [true, false]) {
+  test(`relayed WebSockets stay connected while either node is upgraded, with ${encrypted ? "encrypted" : "plain"} tunnels`,
+    withCluster({ start: false }, async ({ cluster, step }) => {
+      if (encrypted) {
+        cluster.settings["cluster-secret-file"] = join(cluster.folder, "secret");
+        writeFileSync(cluster.settings["cluster-secret-file"], newSecret());
+      }
+      for (const node of cluster.nodes) node.start();
+      await cluster.allReady();
+      const [owner, front, third] = cluster.nodes;
+      const relayed = async () => (await cluster.admin(third, "/v1/cluster")).nodes.find(({ name }) => name === front.name).relayed;
+      const come = async () => {
+        const client = await Client.ready(owner.url, { user: unique("user"), ...through(front) });
+        await eventually("it has a WebSocket", () => client.manager.engine.transport.name === "websocket");
+        return client;
+      };
+
+      await step("under load, with large messages in both directions", async () => {
+        const load = await Load.start({ urls: [owner.url], clients: 12, rooms: 3, rate: 40, options: through(front) });
+        const [big, room] = [await come(), unique("room")];
+        await big.ok("join", room);
+        await eventually("all are relayed", async () => (await relayed()) === 13);
+        let [over, said] = [false, 0];
+        const talking = (async () => {
+          while (!over) await big.ok("message", { room, text: `${said++} ${"x".repeat(20_000)}` });
+        })();
+        talking.catch(() => {}); // it is awaited below
+        for (const node of [owner, front, front, owner]) assert.deepEqual(await upgrade(node), [13, 0], node.name);
+        over = true;
+        await talking;
+        assert.deepEqual(big.messages(room).map(({ text }) => parseInt(text)), Array.from({ length: said }, (_, n) => n));
+        assert.deepEqual(await load.finish({ demand: { acked: 20 } }), []);
+        [big, ...load.members.map(({ client }) => client)].forEach(stayed);
+        assert.equal(await relayed(), 13);
+        load.close();
+        big.close();
+        await eventually("their ends are noticed", async () => (await relayed()) === 0);
+      });
+
+      await step("a node that is killed in its upgrade leaves no client waiting", async () => {
+        const client = await come();
+        const reached = logOf(owner);
+        // The answer may be lost with the process.
+        const asked = eventually("it is upgraded", async () => (await ask(owner).catch(() => ({}))).status !== 409, { every: 100 });
+        await reached(LEFT);
+        await owner.kill9();
+        await asked;
+        owner.start();
+        assert.equal((await client.waitReady(2)).recovered, true);
+        await cluster.ready(owner);
+        client.close();
+      });
+
+      await step("the node in front can still send a kept client away when it stops", async () => {
+        const client = await come();
+        for (const node of [owner, front]) await upgrade(node);
+        stayed(client);
+        await front.term();
+        await client.next("moim:drain");
+        assert.equal((await client.waitReady(2)).recovered, true);
+      });
+    }));
+}
