@@ -1,38 +1,39 @@
-//! Cache of users who have left no room, as far as the state still knows.
+//! Cache of whether users have left any room, as far as the state still knows.
 //!
 //! A join checks whether its user was in that room before. There is nearly always no such row, and each search for one
-//! went through the whole checkpoint. Invariants: a user is in this cache only while the table `left` has no row of
-//! that user. Code that writes one must call [`NeverLeft::forget`].
+//! went through the whole checkpoint. Invariants: a user is cached as having left none only while the table `left` has no
+//! row of that user. Code that writes one must call [`NeverLeft::has_left`]. The opposite may be outdated, which only costs a
+//! search.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use crate::disk::kv::KeyBytes;
 
 /// Largest number of cached users. The cache is emptied at this size; users who join are soon back.
 const USERS_MAX: usize = 16_384;
 
-/// Users, each as the prefix of its rows' keys.
+/// True for users who have left no room. Each user is given as the prefix of its rows' keys.
 #[derive(Debug, Default)]
-pub struct NeverLeft(HashSet<KeyBytes>);
+pub struct NeverLeft(HashMap<KeyBytes, bool>);
 
 impl NeverLeft {
-    /// True if no row has this prefix, from the cache or else with `look`.
+    /// True if it is known that no row has this prefix, from the cache or else with `look`.
     pub fn is_known(&mut self, rows: KeyBytes, look: impl Fn(&KeyBytes) -> bool) -> bool {
-        if self.0.contains(&rows) {
-            debug_assert!(look(&rows), "a user with a row in `left` is cached as having none");
-            return true;
+        if let Some(none) = self.0.get(&rows) {
+            debug_assert!(!none || look(&rows), "a user with a row in `left` is cached as having none");
+            return *none;
         }
         let none = look(&rows);
-        if none {
-            if self.0.len() >= USERS_MAX {
-                self.0.clear();
-            }
-            self.0.insert(rows);
+        if self.0.len() >= USERS_MAX {
+            self.0.clear();
         }
+        self.0.insert(rows, none);
         none
     }
 
-    pub fn forget(&mut self, rows: &KeyBytes) {
-        self.0.remove(rows);
+    pub fn has_left(&mut self, rows: &KeyBytes) {
+        if let Some(none) = self.0.get_mut(rows) {
+            *none = false;
+        }
     }
 }

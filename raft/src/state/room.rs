@@ -156,7 +156,7 @@ impl State {
             span.left = Some(self.position);
         }
         self.kv.delete(&member);
-        self.never_left.forget(&keys::left_prefix(ns, user));
+        self.never_left.has_left(&keys::left_prefix(ns, user));
         self.put(keys::left(ns, user, room), &spans);
         self.put(keys::past(ns, room, self.position), user);
         self.unlist(ns, user, room);
