@@ -7,6 +7,7 @@ mod error;
 mod program;
 pub(crate) mod running;
 mod signals;
+mod store_runtime;
 mod supervisor;
 mod test_cluster;
 #[cfg(test)]

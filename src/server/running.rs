@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 
 use axum::Router;
 use futures_util::{FutureExt, future::BoxFuture};
-use moim_raft::{Error, Feeds, Result, Store};
+use moim_raft::{Error, Feeds, Result};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 use tokio_util::{
@@ -26,6 +26,7 @@ use tokio_util::{
 
 use super::{
     ended::{Ended, ExitReason, ended},
+    store_runtime::StoreRuntime,
     supervisor::{self, tell},
 };
 use crate::{
@@ -100,6 +101,7 @@ pub async fn run_in_place(
 /// A node that has started.
 struct RunningNode {
     node: Arc<Node>,
+    store_runtime: StoreRuntime,
     stop: CancellationToken,
     tasks: TaskTracker,
     /// Ends with an error only.
@@ -139,11 +141,11 @@ impl Start {
         let Self { config, handlers, prepared, ports, app, program, arriving } = self;
         let Prepared { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = prepared;
         let listener = Arc::new(ports::serve(ports.client)?);
-        let (admin_port, peer_port) = (ports::serve(ports.admin)?, ports::serve(ports.peer)?);
+        let admin_port = ports::serve(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, secret, certificates);
-        let (store, Feeds { plays, bus, tunnels }) =
-            supervisor::with_time_to_open(Store::open(config_of_store, peer_port)).await?;
+        let (store_runtime, store, Feeds { plays, bus, tunnels }) =
+            supervisor::with_time_to_open(StoreRuntime::open(config_of_store, ports.peer)).await?;
         let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
         tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
         config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -226,13 +228,13 @@ impl Start {
         // wake-up.
         let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().serve(plays, bus, io, stop.clone())));
         tell(NotifyState::Ready);
-        Ok(RunningNode { node, stop, tasks, serving, asked, listener: open, service, legacy })
+        Ok(RunningNode { node, store_runtime, stop, tasks, serving, asked, listener: open, service, legacy })
     }
 }
 
 impl RunningNode {
     async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
-        let Self { node, stop, tasks, mut serving, asked, listener, service, legacy } = self;
+        let Self { node, store_runtime, stop, tasks, mut serving, asked, listener, service, legacy } = self;
         let outcome = tokio::select! {
             resting = handover::leave(&node, asked, listener) => Ok(Ended::Upgrade(resting.end(&service).await)),
             error = node.store.fatal() => ended(error),
@@ -272,6 +274,7 @@ impl RunningNode {
             serving.abort();
             _ = serving.await;
         }
+        drop(store_runtime);
         tracing::info!("moim has stopped");
         if node.store.is_removed() {
             // A removed node must not be started again, even if it has ended for another reason.

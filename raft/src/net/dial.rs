@@ -67,8 +67,9 @@ impl SlotState {
             self.link = None;
         }
         if self.dialing.is_empty() {
-            let (local, addr) = (Arc::clone(local), addr.to_owned());
-            self.dialing.spawn(async move { Ok(Link::new(reach::dial(&local, &addr, lane, target).await?.0)) });
+            let (runtime, local, addr) = (local.runtimes.store(), Arc::clone(local), addr.to_owned());
+            let dial = async move { Ok(Link::new(reach::dial(&local, &addr, lane, target).await?.0)) };
+            self.dialing.spawn_on(dial, &runtime);
         }
         match self.dialing.join_next().await {
             Some(Ok(dialed)) => Ok(Arc::clone(self.link.insert(Arc::new(dialed?)))),

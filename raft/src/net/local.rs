@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{
-    Certificates,
+    Certificates, Runtimes,
     arrival::Arrival,
     moved::MovedNodes,
     originals::Originals,
@@ -78,6 +78,7 @@ pub struct Local {
     pub(super) moved: MovedNodes,
     pub(super) originals: Originals,
     pub(crate) tunnels: Tunnels,
+    pub(crate) runtimes: Runtimes,
 }
 
 impl Local {
@@ -109,6 +110,7 @@ impl Local {
             moved: MovedNodes::default(),
             originals: Originals::default(),
             tunnels: Tunnels::default(),
+            runtimes: Runtimes::default(),
         }
     }
 

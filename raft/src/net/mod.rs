@@ -40,6 +40,7 @@
 //! | [`consensus`] | openraft's side: receives |
 //! | [`serve()`] | the listener |
 //! | `acked` | whether a follower still has what it acknowledged |
+//! | `runtimes` | the runtime on which each task of the network runs |
 //! | `signs` | when another node was last alive |
 //! | `heir` | connections between a recovered cluster and nodes of the old one |
 //! | `refusals` | how often a node that refused this one is tried again |
@@ -69,6 +70,7 @@ pub mod peers;
 mod prelude;
 pub mod reach;
 mod refusals;
+mod runtimes;
 pub mod secret;
 pub mod serve;
 mod signs;
@@ -93,6 +95,7 @@ pub use message::{Ask, CallRequest, CallResponse, Forwarded, FromLeader, Probed}
 pub use network::Network;
 pub use peers::Peers;
 pub use reach::dial;
+pub(crate) use runtimes::Runtimes;
 pub use secret::Secret;
 pub use serve::{App, serve};
 pub use signs::Signs;

@@ -11,7 +11,7 @@ use tokio::{
     task::JoinSet,
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     CallRequest, CallResponse, Consensus, Lane, Local, Remote, Stream, TunnelId,
@@ -127,8 +127,11 @@ impl Server {
                     encrypted => {
                         let (here, other_end) = tunnel::pair().await?;
                         self.app.tunnel(here);
-                        tunnel::carry(&self.local, remote.node, parking::id_of(&encrypted)?, encrypted, other_end)
-                            .await;
+                        let (id, runtime) = (parking::id_of(&encrypted)?, self.local.runtimes.above());
+                        let carry =
+                            async move { tunnel::carry(&self.local, remote.node, id, encrypted, other_end).await };
+                        // An error means that the runtime above has ended, and the tunnel with it.
+                        _ = AbortOnDropHandle::new(runtime.spawn(carry)).await;
                     }
                 }
                 Ok(())

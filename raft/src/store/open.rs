@@ -7,6 +7,7 @@ use openraft::Raft;
 use parking_lot::Mutex;
 use tokio::{
     net::TcpListener,
+    runtime::Handle,
     sync::{mpsc, oneshot, watch},
 };
 use tokio_util::sync::CancellationToken;
@@ -37,7 +38,7 @@ use crate::{
     error::{Error, Result},
     level::{Level, Levels},
     machine::{FEED_ENTRIES, Machine, Play, Replica},
-    net::{ClusterView, Heard, Local, Network, Peers, RaftConsensus, serve},
+    net::{ClusterView, Heard, Local, Network, Peers, RaftConsensus, Runtimes, serve},
     propose::Proposals,
     raft::{NodeId, Peer},
 };
@@ -51,17 +52,20 @@ impl Store {
     /// Opens the data folder and starts the node. It answers its peers on `listener`, forms or finds its cluster,
     /// catches up with it, and starts its incarnation.
     ///
+    /// The store's tasks run on the runtime that polls this future. Tunnels are carried on the runtime of this call.
+    ///
     /// # Errors
     /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
     /// fails.
     pub fn open(config: Config, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
+        let above = Handle::try_current().ok();
         async move {
             becomes_free(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), Tasks::default());
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observed).await?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
-            let core = Box::pin(Core::start(&config, files, proposals, feed, tasks.stopping())).await?;
+            let core = Box::pin(Core::start(&config, above, files, proposals, feed, tasks.stopping())).await?;
             Ok(core.run(config, listener, tasks, plays))
         }
         .boxed()
@@ -85,6 +89,7 @@ struct Core {
 impl Core {
     async fn start(
         config: &Config,
+        above: Option<Handle>,
         files: NodeFiles,
         proposals: Arc<Proposals>,
         feed: mpsc::Sender<Play>,
@@ -96,6 +101,7 @@ impl Core {
         let mut local = Local::new(identity, peer, config.secret.clone());
         local.levels = levels;
         local.certificates = config.certificates.clone();
+        local.runtimes = above.map(Runtimes::new).unwrap_or_default();
         let local = Arc::new(local);
         let machine = Machine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (machine, machine_gone) = machine?;

@@ -1,0 +1,24 @@
+//! The two runtimes of a node. They may be the same.
+
+use tokio::runtime::Handle;
+
+/// Runtimes for the tasks of the network. Without them, each task runs on the runtime of its caller.
+#[derive(Clone, Default)]
+pub(crate) struct Runtimes(Option<(Handle, Handle)>);
+
+impl Runtimes {
+    /// The current runtime for the store, and `above` for the work of the layers above.
+    pub fn new(above: Handle) -> Self {
+        Self(Some((Handle::current(), above)))
+    }
+
+    /// Runtime of the links. Raft shares some of them with the layers above, and must not wait for those.
+    pub fn store(&self) -> Handle {
+        self.0.as_ref().map_or_else(Handle::current, |(store, _)| store.clone())
+    }
+
+    /// Runtime of the tunnels, which carry the bytes of clients.
+    pub fn above(&self) -> Handle {
+        self.0.as_ref().map_or_else(Handle::current, |(_, above)| above.clone())
+    }
+}

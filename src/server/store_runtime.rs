@@ -1,0 +1,47 @@
+//! Threads for the store alone, so that Raft never waits behind clients.
+//!
+//! Reason: tokio runs tasks in the order in which they became ready. Thousands of clients that connect at once delayed heartbeats
+//! by seconds. The nodes then held elections, declared each other down, and disconnected their clients, which made the crowd
+//! larger. The operating system gives these threads their turn however many clients wait.
+
+use std::net::TcpListener;
+
+use moim_raft::{Config, Error, Feeds, Result, Store};
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::node::ports;
+
+/// Number of threads. One goes on with heartbeats while the other applies a large batch, or waits for a reader of the state.
+const THREADS: usize = 2;
+
+/// The runtime of a store. Keep it until the store is closed: dropping it ends the store's tasks.
+pub(super) struct StoreRuntime(Option<Runtime>);
+
+impl StoreRuntime {
+    /// Opens a store on threads of its own. It answers its peers on `listener`.
+    ///
+    /// # Errors
+    /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
+    pub async fn open(config: Config, listener: TcpListener) -> Result<(Self, Store, Feeds)> {
+        let built = Builder::new_multi_thread().worker_threads(THREADS).thread_name("store").enable_all().build();
+        let runtime = built.map_err(|error| Error::unavailable(format!("no threads for the store: {error}")))?;
+        let (handle, runtime) = (runtime.handle().clone(), Self(Some(runtime)));
+        let listener = {
+            let _entered = handle.enter();
+            ports::serve(listener)?
+        };
+        let opened = AbortOnDropHandle::new(handle.spawn(Store::open(config, listener))).await;
+        let (store, feeds) = opened.map_err(Error::fatal)??;
+        Ok((runtime, store, feeds))
+    }
+}
+
+impl Drop for StoreRuntime {
+    fn drop(&mut self) {
+        // An ordinary drop waits for the threads, which is not allowed within another runtime.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
