@@ -17,12 +17,13 @@
 //!
 //! CORS headers are not added here: `requests` adds them to the answers, as the setting `origins` says.
 
+mod polling;
+
 use std::{
     convert::Infallible,
     net::SocketAddr,
     sync::Arc,
     task::{Context, Poll},
-    time::Instant,
 };
 
 use axum::{Router, body::Body, extract::ConnectInfo};
@@ -33,7 +34,6 @@ use http_body_util::{BodyExt, Full};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use socketioxide::socket::Sid;
-use tokio::time::timeout;
 use tower::Service;
 
 use super::{
@@ -42,14 +42,14 @@ use super::{
     post::{self, PATIENCE, Unread},
     relay::{AGAIN, Relay},
     tag,
-    transport::{self, Hangup, Ids, NotNow, Opened, Transport},
+    transport::{self, Hangup, Ids, NotNow, Opened},
     transports::{Begins, Transports},
-    upgrade::{self, Chosen},
+    upgrade::Chosen,
 };
 use crate::client::{
     accept::{address::ClientAddress, gate::TurnedAway, requests::Relayed, unsupported},
     bytes::connection::Connection,
-    packet::{asked::head, head::is_ack, rewrite},
+    packet::rewrite,
 };
 
 /// WebSocket that a polling client has switched to, with the request that names its session for socketioxide.
@@ -218,117 +218,6 @@ where
         transport.name(Ids { secret, own });
         let length = open.len();
         poll::text(Body::from(open), length)
-    }
-
-    async fn poll(
-        &mut self,
-        transport: Transport,
-        request: Request<Full<Bytes>>,
-        connection: &Connection,
-        relayed: bool,
-    ) -> Response<Body> {
-        match transport.begin_poll() {
-            Ok(turn) => poll::poll(turn, connection, self.inner.call(request)).await,
-            Err(NotNow::Unknown) => UNKNOWN_SID.response(),
-            Err(NotNow::Upgraded) => BAD_REQUEST.response(),
-            Err(NotNow::Resting) if relayed => empty(AGAIN),
-            // The connection is closed after this answer, so the client's next poll waits for the next process.
-            Err(NotNow::Resting) => poll::text(Body::from(rewrite::NOOP), rewrite::NOOP.len()),
-            Err(NotNow::Second) => {
-                transport.part_with(rewrite::CLOSE);
-                transport.cut();
-                empty(StatusCode::BAD_REQUEST)
-            }
-        }
-    }
-
-    async fn post(&mut self, transport: Transport, parts: Parts, body: Bytes) -> Response<Body> {
-        if transport.hears_nothing() {
-            // A client that gets this answer never polls again, so the transport does not wait for another poll.
-            transport.cut();
-            return UNKNOWN_SID.response();
-        }
-        let asked = &transport.outgoing().asked;
-        if body.starts_with(b"b") && asked.is_empty() {
-            unsupported::report_parser(transport.peer());
-        }
-        if !transport.is_websocket() && !rewrite::packets(&body).all(|packet| asked.hear(head(packet))) {
-            transport.cut();
-            return UNKNOWN_SID.response();
-        }
-        let says_close = rewrite::packets(&body).any(|packet| packet == rewrite::CLOSE);
-        let pause = transport.outgoing().pace.read(rewrite::packets(&body).count(), body.len(), Instant::now());
-        let acks = rewrite::packets(&body).filter(|packet| is_ack(packet)).count();
-        let body = rewrite::events(body);
-        let Ok(response) = self.inner.call(Request::from_parts(parts, Full::new(body))).await;
-        transport.work().got_acks(acks);
-        if says_close {
-            transport.part_with(rewrite::NOOP);
-            transport.ended();
-        }
-        match response.status() {
-            StatusCode::OK => {
-                // The client posts again only after this answer, so a late answer slows it down.
-                if let Some(pause) = pause {
-                    _ = timeout(pause, transport.closed()).await;
-                }
-                poll::text(Body::from("ok"), 2)
-            }
-            // The session is a WebSocket by now, so this post is not from its client and must not end it.
-            _ if transport.is_websocket() => BAD_REQUEST.response(),
-            status => {
-                transport.cut();
-                empty(status)
-            }
-        }
-    }
-
-    /// Accepts the WebSocket of a client that polls, and hands it to socketioxide once the client has switched to it.
-    fn offer(
-        &self,
-        transport: Transport,
-        mut request: Request<Full<Bytes>>,
-        sid: Sid,
-        connection: Connection,
-        client: SocketAddr,
-        relayed: bool,
-    ) -> Response<Body> {
-        if transport.hears_nothing() {
-            return UNKNOWN_SID.response();
-        }
-        let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-        let (response, upgrade, offer) = match (handshake::accept(request.headers()), upgrade, transport.offer()) {
-            (Some(response), Some(upgrade), Ok(offer)) => (response, upgrade, offer),
-            (_, _, Err(NotNow::Resting)) if relayed => return empty(AGAIN),
-            _ => return BAD_REQUEST.response(),
-        };
-        let mut inner = self.inner.clone();
-        self.transports.spawn(async move {
-            let chosen = async {
-                let io = tokio::select! {
-                    biased;
-                    () = transport.ends() => return None,
-                    io = upgrade => io.ok()?,
-                };
-                let probed = upgrade::probe(TokioIo::new(io), &transport).await.ok()?;
-                if transport.hears_nothing() {
-                    transport.cut();
-                    return None;
-                }
-                // The transport must know the WebSocket before socketioxide writes to it.
-                transport.upgraded(&connection, client, relayed).then_some(probed)
-            }
-            .await;
-            drop(offer);
-            if let Some(chosen) = chosen {
-                let mut request = Request::new(());
-                *request.uri_mut() = address(Operation::Upgrade, sid);
-                // socketioxide serves the WebSocket in a task of its own. The result is not needed, because the stream
-                // shows when the WebSocket ends.
-                _ = inner.call((chosen, request)).await;
-            }
-        });
-        response
     }
 
     /// Turns a WebSocket away for a temporary reason, so that the client tries again.

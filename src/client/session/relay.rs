@@ -21,34 +21,29 @@
 //! Relayed WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops,
 //! except in an upgrade in place. Clients that set `transports: ["websocket"]` never have a relayed one.
 
+mod leaving;
 mod waiting;
+mod watch;
 mod websocket;
 
 use std::{
     collections::HashMap,
-    io, iter,
+    io,
     net::SocketAddr,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures_util::{
-    future::BoxFuture,
-    stream::{self, StreamExt},
-};
+use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep, sleep_until, timeout},
-};
+use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) use self::waiting::AGAIN;
@@ -58,18 +53,8 @@ use super::{
     transport::Transport,
     tunnel::{TunnelBody, Tunnels, inward, outward},
 };
-use crate::client::bytes::connection::{CLOSE_TIMEOUT, Connection, MovedConnection};
+use crate::client::bytes::connection::{Connection, MovedConnection};
 pub use crate::client::session::tunnel::Dial;
-
-/// Number of relayed polls that a leaving node releases at the same time.
-const RELEASES: usize = 16;
-/// Pause between two probes of a node while something is on its way to it.
-const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Time limit of one probe.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Number of failed probes in a row after which a node counts as gone. Two, because a busy machine was seen to miss
-/// one. A node that hangs is noticed within four seconds.
-const MISSES_MAX: u32 = 2;
 
 /// Closes a transport as a drain does.
 pub type LetGo = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -228,29 +213,6 @@ impl Relay {
         Ok(response.map(|_| Body::empty()))
     }
 
-    /// Probes a node until `over` is cancelled. Cancels `over` itself if the node does not answer.
-    async fn watch(self, node: u64, over: CancellationToken) {
-        let mut misses = 0;
-        while over.run_until_cancelled(sleep(PROBE_EVERY)).await.is_some() {
-            let lives = matches!(timeout(PROBE_TIMEOUT, self.probe(node)).await, Ok(Ok(())));
-            misses = if lives { 0 } else { misses + 1 };
-            let gone = misses == MISSES_MAX || !(self.0.others.is_up)(node);
-            let mut watched = self.0.watched.lock();
-            if gone && !over.is_cancelled() {
-                tracing::info!(
-                    node = %format_args!("{node:016x}"),
-                    "a node does not answer. Connections that pass through this node to it are closed"
-                );
-                watched.remove(&node);
-                return over.cancel();
-            }
-        }
-    }
-
-    async fn probe(&self, node: u64) -> Result<(), axum::BoxError> {
-        self.send(node, Request::get("/livez").body(Full::default())?).await
-    }
-
     /// Sends a request whose answer does not matter, and waits for that answer.
     async fn send(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
         let mut tunnel = self.0.tunnels.get(node).await?;
@@ -260,57 +222,10 @@ impl Relay {
         Ok(())
     }
 
-    /// Releases everything that passes through this node, because this node is leaving. Polls end with a noop, and the
-    /// clients poll again through another node. WebSockets are closed by their own nodes as in a drain, one at each of
-    /// these `moments`.
-    pub async fn leave(&self, moments: impl Iterator<Item = Instant>) {
-        self.release_all(|_| true, moments).await;
-    }
-
-    /// The same as [`leave`](Self::leave), at once, for all but the WebSockets that an upgrade in place can keep.
-    pub(crate) async fn leave_except_plain(&self) {
-        self.release_all(|carries| carries != Carries::PlainWebSocket, iter::repeat_with(Instant::now)).await;
-    }
-
-    async fn release_all(&self, goes: impl Fn(Carries) -> bool, moments: impl Iterator<Item = Instant>) {
-        let all: Vec<PassingRequest> =
-            self.0.passing.lock().values().filter(|each| goes(each.carries)).cloned().collect();
-        let (polls, websockets): (Vec<_>, Vec<_>) = all.into_iter().partition(|each| each.carries == Carries::Request);
-        stream::iter(polls).for_each_concurrent(RELEASES, |passing| self.ask_release(passing)).await;
-        for (passing, moment) in websockets.into_iter().zip(moments) {
-            sleep_until(moment).await;
-            let relay = self.clone();
-            self.0.tasks.spawn(async move { relay.ask_release(passing).await });
-        }
-    }
-
-    async fn ask_release(&self, passing: PassingRequest) {
-        let asked = self.ask(Method::DELETE, passing.to, &passing.id);
-        // A client that is not released is cut when this node stops, and recovers then.
-        if let Ok(Err(why)) = timeout(CLOSE_TIMEOUT * 2, asked).await {
-            tracing::debug!("a relayed connection could not be closed: {why}");
-        }
-    }
-
     /// Makes a request of this node's own about the session `id`, and waits for the answer.
     async fn ask(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
         let uri = format!("{PATH}/?EIO=4&transport=polling&sid={id}");
         self.send(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
-    }
-
-    /// Releases a client that comes through a leaving node, which has asked for it in [`leave`](Self::leave).
-    pub(super) async fn release(&self, transport: Transport) -> Response<Body> {
-        match transport.is_websocket() {
-            // The leaving node asks again until nothing passes through it any more, but a client is told only once.
-            true if transport.begin_leaving() => {
-                // This is a task, because the client's handlers may take longer than the other node waits for the answer.
-                let let_go = self.0.stop.clone().run_until_cancelled_owned((self.0.others.let_go)(transport));
-                _ = self.0.tasks.spawn(let_go).await;
-            }
-            true => {}
-            false => transport.release(),
-        }
-        Response::new(Body::empty())
     }
 
     /// Number of requests and WebSockets that are passing through this node.

@@ -1,9 +1,10 @@
-//! The process that is replaced: brings its clients to rest and takes their connections out.
+//! The process that is replaced: brings its clients to rest.
+
+mod end;
 
 use std::{
     collections::HashMap,
-    io, iter,
-    os::fd::{AsFd, AsRawFd},
+    iter,
     sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
@@ -16,18 +17,16 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
+pub use self::end::Leaving;
 use super::{
     UpgradeAnswer, UpgradeRefused,
-    client::{KeptClient, MOVED_AWAY, Moved, move_away},
+    client::{KeptClient, MOVED_AWAY, move_away},
     program::Program,
-    record::{self, FormerProcess, HandoverRecord},
-    relayed::LeavingRelayed,
 };
 use crate::{
     chat::{Chat, parting, seat::Seat},
-    client::{Transport, bytes::connection::MovedConnection},
+    client::Transport,
     node::Node,
-    socketio::service::Service,
 };
 
 /// Longest time that clients which are connecting get to arrive.
@@ -36,8 +35,6 @@ const ARRIVED: Duration = Duration::from_secs(1);
 const LOG: Duration = Duration::from_secs(2);
 /// Time that each client gets for each step, beside the time that the log takes for two commands.
 const STEP: Duration = Duration::from_millis(250);
-/// Longest time until everything that is applied is also played.
-const PLAYED: Duration = Duration::from_secs(1);
 /// Longest time for the team's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const WORK: Duration = Duration::from_secs(7);
 /// Longest wait for the machine's disks, while the clients are still served.
@@ -45,31 +42,6 @@ const SYNCED: Duration = Duration::from_secs(1);
 /// Longest time that the other nodes get to say whether they can keep relayed WebSockets.
 const TOLD: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
-
-/// A node that has ended, and the connections that it leaves open for its successor.
-pub struct Leaving {
-    program: Program,
-    record: HandoverRecord,
-    listener: Arc<TcpListener>,
-    clients: Vec<MovedConnection>,
-    relayed: LeavingRelayed,
-    /// This process, for a successor that cannot start.
-    former: Option<FormerProcess>,
-}
-
-impl Leaving {
-    /// Replaces this process by the successor. Returns only if no program can be run.
-    pub fn replace(mut self) -> io::Error {
-        self.record.former = self.former.as_ref().map(FormerProcess::record);
-        let former = self.former.iter().flat_map(|former| [former.program.as_fd(), former.settings.as_fd()]);
-        let clients = self.clients.iter().map(MovedConnection::as_fd).chain(self.relayed.fds());
-        let kept: Vec<_> = clients.chain([self.listener.as_fd()]).chain(former).collect();
-        match self.record.write() {
-            Ok(record) => self.program.replace(&record, &kept),
-            Err(error) => error,
-        }
-    }
-}
 
 /// Waits until an operator asks for an upgrade, and every client is at rest for it. Refuses each if there is no program to go on
 /// with.
@@ -236,61 +208,6 @@ impl<'a> Resting<'a> {
     async fn all_have_left(&self) {
         while self.node.chat.seats.all().iter().any(|seat| seat.has_ended()) {
             sleep(LOOK).await;
-        }
-    }
-
-    /// Stops the player and takes all connections out of this process. This cannot be undone. Clients that are not at rest
-    /// are cut off.
-    pub async fn end(mut self, service: &Service) -> Leaving {
-        self.is_final = true;
-        let Node { store, chat, handover, .. } = self.node;
-        let stopped = timeout(PLAYED, handover.stop_player(store)).await.ok();
-        let at_rest = |client: &&KeptClient| client.is_at_rest && stopped.is_some();
-        self.clients.iter().filter(|client| !at_rest(client)).for_each(|client| client.transport.cut());
-        let moving = self.clients.iter().filter(at_rest).map(|client| client.move_out(&chat.seats, service, self.step));
-        let (mut moved, mut clients, mut polling) = (Vec::new(), Vec::new(), Vec::new());
-        for client in join_all(moving).await.into_iter().flatten() {
-            match client {
-                Moved::WebSocket(connection, record) => {
-                    moved.push(connection);
-                    clients.push(record);
-                }
-                Moved::Polling(record) => polling.push(record),
-            }
-        }
-        let kept = clients.len() + polling.len();
-        let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
-        let relayed = match self.keeps_all_kinds {
-            true => {
-                LeavingRelayed::move_out(self.node, tunnels.map(|(moved, _)| moved.tcp()).collect(), self.step + TOLD)
-                    .await
-            }
-            false => LeavingRelayed::default(),
-        };
-        tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
-        let (played, online) = stopped.unwrap_or_default();
-        let record = HandoverRecord {
-            version: record::VERSION,
-            played,
-            online,
-            silent_since: self.silent_since,
-            closed: self.closed + self.clients.len() - kept + relayed.closed,
-            listener: Some(self.listener.as_raw_fd()),
-            clients,
-            polling,
-            relayed: relayed.record(),
-            former: None,
-            failed: None,
-        };
-        // A successor of an earlier version does not name its settings, and cannot go back.
-        let former = self.names_settings.then(|| FormerProcess::here(&self.node.config).ok()).flatten();
-        Leaving {
-            program: self.program.clone(),
-            record,
-            listener: self.listener.clone(),
-            clients: moved,
-            relayed,
-            former,
         }
     }
 }
