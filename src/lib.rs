@@ -73,7 +73,9 @@
 //! client ◀─ client::bytes ◀─ socketioxide ◀─ socketio::outlet ◀─ seat ◀─ seats ◀─ player ◀─┘
 //! ```
 //!
-//! The sender's acknowledgement is written when its own node plays the message, so it comes after the message itself.
+//! The sender's acknowledgement is written when its own node plays the message, so it comes after the message itself. Messages that
+//! wait for the player reach a crowded room as one burst, which is framed once for all sockets (`client::packet::burst`). The
+//! store has threads of its own, so that Raft never waits behind clients (`server::store_runtime`).
 //!
 //! # Path of a client that returns
 //!

@@ -57,6 +57,7 @@
 //!   about.
 //! - Time enters the log in one place, the leader's stamp. The lifetime of sessions is measured on a leader's monotonic
 //!   clock.
+//! - Nothing depends on a leader's lease: each read asks a quorum. So a failover may elect a leader before the lease ends.
 //! - Only this crate uses openraft and sled, and it uses no web or socket library.
 //!
 //! # Known limits

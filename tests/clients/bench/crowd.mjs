@@ -63,6 +63,6 @@ try {
   print(await counts());
 } finally {
   for (const crowd of crowds) crowd.kill();
-  await cluster.destroy({ keepLogs: process.env.MOIM_TEST_KEEP === "1" });
+  await cluster.destroy();
 }
 process.exit(0);
