@@ -14,11 +14,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// most half of the limit.
 const RESERVE: u64 = 512;
 
+/// Raises the limit as far as the system allows. [`limit`] tells the result.
+pub(crate) fn raise_quietly() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+}
+
 /// Raises the limit as far as the system allows, and warns if that is too little for so many clients.
 pub fn raise(clients: usize) {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    // The result needs no check, because the next line reads the limit that is in force.
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+    raise_quietly();
     let (limit, wanted) = (limit(), clients as u64 + RESERVE);
     if limit < wanted {
         tracing::warn!(

@@ -140,6 +140,8 @@ impl Start {
     async fn begin(self) -> Result<RunningNode> {
         let Self { config, handlers, prepared, ports, app, program, arriving } = self;
         let Prepared { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = prepared;
+        // The store alone opens about a hundred files.
+        descriptors::raise_quietly();
         let listener = Arc::new(ports::serve(ports.client)?);
         let admin_port = ports::serve(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
