@@ -18,21 +18,23 @@
 //!   suspicion costs one change of the leader.
 //! - Voters stand in turns, the one with the longest log first, because two candidates of one term split the votes.
 
-use std::{cmp::Reverse, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{consensus::Consensus, leadership::Leadership};
+use super::{
+    consensus::Consensus,
+    leadership::{Leadership, succession},
+    limits::CANDIDATES_APART,
+};
 use crate::{
     error::Error,
     net::{CallRequest, CallResponse, Lane, Local, Peers, dial},
     raft::{NodeId, Peer, Vote},
 };
 
-/// Time between the turns of two voters. An election needs a round trip and two syncs.
-const TURN: Duration = Duration::from_millis(100);
 /// Pause before the voters are asked again. They may notice the leader's end a moment later than this node.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 /// Time limit for a new connection to the leader. Another voter gets twice as long for its answer.
@@ -111,7 +113,7 @@ impl Failover {
             }
             sleep(ASK_AGAIN).await;
         };
-        sleep(TURN * turn).await;
+        sleep(CANDIDATES_APART * turn).await;
         if self.may_stand(leader) {
             tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
             // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
@@ -126,13 +128,10 @@ impl Failover {
     async fn ask_voters(&self, leader: &Suspect) -> Option<u32> {
         let (me, voters) = (self.local.node(), self.consensus.voters());
         let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
-        let ask = async |(id, peer): &(NodeId, Peer)| match self
-            .peers
-            .call(*id, &peer.addr, &request, DIAL_TIMEOUT * 2)
-            .await
-        {
-            Ok(CallResponse::Lost(last)) => Some((*id, last?)),
-            _ => None,
+        let ask = async |(id, peer): &(NodeId, Peer)| {
+            let answer = self.peers.call(*id, &peer.addr, &request, DIAL_TIMEOUT * 2).await;
+            let Ok(CallResponse::Lost(last)) = answer else { return None };
+            Some((*id, last?))
         };
         let answers = join_all(voters.iter().filter(|(id, _)| ![me, leader.id].contains(id)).map(ask)).await;
         let others: Vec<(NodeId, u64)> = answers.into_iter().flatten().collect();
@@ -150,7 +149,7 @@ impl Failover {
         let turn = turn(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
         let heard = self.consensus.last_contact().unwrap_or_else(Instant::now);
         // Half a turn more, because the others may have heard the leader a moment later.
-        sleep_until(heard + lease + TURN / 2 + TURN * turn).await;
+        sleep_until(heard + lease + CANDIDATES_APART / 2 + CANDIDATES_APART * turn).await;
         if self.may_stand(leader) {
             _ = self.consensus.raft.trigger().elect(true).await;
         }
@@ -165,10 +164,10 @@ impl Failover {
     }
 }
 
-/// Number of voters that stand before `me`. Each is given by its id and the index of its last entry. Longer logs come
-/// first, and equal ones in the order of their ids after the leader's.
+/// Number of voters before `me` in the [`succession`]. Each is given by its id and the index of its last entry.
 fn turn(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
-    let order = |(id, last): (NodeId, u64)| (Reverse(last), id.wrapping_sub(leader));
+    // The leader's last entry is not known, so the lag is counted from the highest index there is.
+    let order = |(id, last): (NodeId, u64)| succession(leader, id, u64::MAX - last);
     voters.iter().filter(|voter| order(**voter) < order(me)).count() as u32
 }
 

@@ -187,10 +187,15 @@ impl Leadership {
     }
 }
 
-/// The voter that lacks the fewest entries of the log. If several are equal, leadership goes from id to id, so that
-/// each is tried if those before it fail.
+/// The first voter in the [`succession`].
 fn next_leader(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
-    voters.min_by_key(|(id, lag)| (lag.unwrap_or(u64::MAX), id.wrapping_sub(leader))).map(|(id, _)| id)
+    voters.min_by_key(|(id, lag)| succession(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
+}
+
+/// Place of a voter that lacks `lag` entries among the successors of `leader`: the fewest first. If several are equal,
+/// leadership goes from id to id, so that each is tried if those before it fail.
+pub(super) fn succession(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
+    (lag, voter.wrapping_sub(leader))
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ pub const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Unit of the times of an election. A leader's lease lasts twice this time. A node then waits between once and twice this
 /// time before it stands.
 pub const ELECTION: Duration = Duration::from_millis(300);
+/// Time between the turns of two voters in a failover. An election needs a round trip and two syncs.
+pub const CANDIDATES_APART: Duration = Duration::from_millis(100);
 /// A node that was heard within this time is up.
 pub const UP_WITHIN: Duration = Duration::from_secs(1);
 /// A node that heard a leader with a quorum within this time may be ready.
