@@ -130,7 +130,9 @@ impl Chat {
                 let seat = self.seat(Holder { sid, generation }, client, transport)?;
                 completed.inspect_err(|_| self.give_up(&seat))?;
                 // The profile may have ended with the user's last session, after it was compared.
-                self.describe(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
+                if self.auth.info.is_some() {
+                    self.describe(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
+                }
                 let (has, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
                 Ok(Attachment {
                     seat,

@@ -104,6 +104,6 @@ pub use stream::Stream;
 pub use transfers::Transfers;
 pub use tunnel::{
     Pumped,
-    parking::{ParkedTunnel, TunnelEnd, TunnelId},
+    parking::{ParkedTunnel, RESUMED_WITHIN, TunnelEnd, TunnelId},
     pump,
 };

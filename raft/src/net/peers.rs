@@ -97,7 +97,7 @@ impl Peers {
     pub async fn tunnel(&self, node: NodeId, addr: &str) -> Result<TcpStream> {
         let dialed = loop {
             match reach::dial(&self.local, addr, Lane::Tunnel, Some(node)).await {
-                Err(Error::Unavailable(_)) if self.local.tunnels.is_leaving(node) => sleep(DIAL_AGAIN).await,
+                Err(Error::Unavailable(_)) if self.local.tunnels.is_replaced(node) => sleep(DIAL_AGAIN).await,
                 dialed => break dialed?.0,
             }
         };

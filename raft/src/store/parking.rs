@@ -20,7 +20,7 @@ impl Store {
 
     /// True if `node` has said a moment ago that its process is replaced.
     pub fn is_replaced(&self, node: NodeId) -> bool {
-        self.0.local.tunnels.is_leaving(node)
+        self.0.local.tunnels.is_replaced(node)
     }
 
     /// Parks these tunnels for the successor of this process. A tunnel that is not parked within the time ends with the

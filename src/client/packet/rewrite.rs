@@ -68,8 +68,8 @@ pub fn without_close(body: Bytes) -> Option<Bytes> {
     if packets(&body).all(|packet| packet != CLOSE) {
         return Some(body);
     }
-    let others: Vec<&[u8]> = packets(&body).filter(|packet| *packet != CLOSE).collect();
-    Some(others.join(&SEPARATOR).into()).filter(|body: &Bytes| !body.is_empty())
+    let others = join(packets(&body).filter(|packet| *packet != CLOSE));
+    Some(others.into()).filter(|body: &Bytes| !body.is_empty())
 }
 
 /// Bytes that the packets of `body` would have as WebSocket frames. Packets are counted like that when they are queued.

@@ -7,9 +7,9 @@
 //! sid with another node's tag ─▶ passed on to that node (`relay`), once
 //! ```
 //!
-//! The request that opens a session carries a [`Transport`](transport::Transport) into socketioxide, by which the session's transport is
-//! found later. A connection would not do: the session has another one after an upgrade, and the first may belong to a
-//! proxy that shares it among strangers.
+//! The request that opens a session carries a [`Transport`](transport::Transport) into socketioxide, by which the
+//! session's transport is found later. A connection would not do: the session has another one after an upgrade, and the
+//! first may belong to a proxy that shares it among strangers.
 //!
 //! Invariants:
 //! - No request can name a session by socketioxide's own id, which handlers see and may send to others.

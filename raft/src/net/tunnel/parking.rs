@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// Longest time for which a node waits for the successor of another.
-pub(in crate::net) const RESUMED_WITHIN: Duration = Duration::from_secs(10);
+pub const RESUMED_WITHIN: Duration = Duration::from_secs(10);
 /// Answer to the id of a tunnel that is carried again.
 pub(in crate::net) const RESUMED: u8 = 1;
 
@@ -141,7 +141,7 @@ impl Tunnels {
     }
 
     /// True if `node` has said a moment ago that it is replaced. Its port is closed for a short time then.
-    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
+    pub(crate) fn is_replaced(&self, node: NodeId) -> bool {
         self.leaving.lock().get(&node).is_some_and(|since| since.elapsed() < RESUMED_WITHIN)
     }
 

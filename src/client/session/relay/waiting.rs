@@ -9,6 +9,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use moim_raft::net::RESUMED_WITHIN;
 use tokio::time::{sleep, timeout};
 
 use super::{Carries, PassingRequest, Relay};
@@ -16,8 +17,6 @@ use super::{Carries, PassingRequest, Relay};
 /// Answer to another node: the request was not carried out, because its session is moving to the next process.
 pub(in crate::client) const AGAIN: StatusCode = StatusCode::TOO_EARLY;
 
-/// Longest wait for the next process.
-const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Pause after the old process has ended a wait by its own end.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Largest number of times that one request is sent. It meets one upgrade, or two that follow each other at once.
@@ -44,7 +43,7 @@ impl Relay {
         for _ in 0..TRIES {
             let passing = self.enter(PassingRequest { to, id: id.to_owned(), carries: Carries::Request });
             if has_to_wait {
-                let waited = passing.over.run_until_cancelled(timeout(WAIT_MAX, self.wait(to, id))).await;
+                let waited = passing.over.run_until_cancelled(timeout(RESUMED_WITHIN, self.wait(to, id))).await;
                 waited.ok_or("its node does not answer")??;
             }
             let response = self.exchange(passing, request.clone(), client).await?;

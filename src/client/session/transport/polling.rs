@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use socketioxide::socket::Sid;
 
-use super::Transport;
+use super::{Transport, TransportState};
 use crate::client::packet::{burst::Bursts, rewrite};
 
 /// Largest number of packets in the answer to one poll. python-engineio accepts no more, and throws away a longer
@@ -27,25 +27,15 @@ impl Transport {
     /// Begins an upgrade.
     pub(in crate::client) fn offer(&self) -> Result<Offer, NotNow> {
         let mut state = self.lock();
-        match () {
-            () if state.ended => Err(NotNow::Unknown),
-            () if state.websocket.is_some() => Err(NotNow::Upgraded),
-            () if state.rest.is_some() => Err(NotNow::Resting),
-            () if std::mem::replace(&mut state.offered, true) => Err(NotNow::Second),
-            () => Ok(Offer(self.clone())),
-        }
+        state.still_polls()?;
+        begin(&mut state.offered).map(|()| Offer(self.clone()))
     }
 
     /// Begins to answer a poll.
     pub(in crate::client) fn begin_poll(&self) -> Result<PollTurn, NotNow> {
         let mut state = self.lock();
-        match () {
-            () if state.ended => Err(NotNow::Unknown),
-            () if state.websocket.is_some() => Err(NotNow::Upgraded),
-            () if state.rest.is_some() => Err(NotNow::Resting),
-            () if std::mem::replace(&mut state.polled, true) => Err(NotNow::Second),
-            () => Ok(PollTurn { transport: self.clone(), done: false }),
-        }
+        state.still_polls()?;
+        begin(&mut state.polled).map(|()| PollTurn { transport: self.clone(), done: false })
     }
 
     /// Returns as many packets of the answer to a poll as every client can read, and keeps the others for the next
@@ -102,12 +92,28 @@ impl Transport {
     /// Begins to read a post.
     pub(in crate::client) fn begin_post(&self) -> Result<OpenPost, NotNow> {
         let mut state = self.lock();
+        if state.rest.is_some() {
+            return Err(NotNow::Resting);
+        }
+        begin(&mut state.posted).map(|()| OpenPost(self.clone()))
+    }
+}
+
+impl TransportState {
+    /// Checks that the session takes polls and the offer of a WebSocket.
+    fn still_polls(&self) -> Result<(), NotNow> {
         match () {
-            () if state.rest.is_some() => Err(NotNow::Resting),
-            () if std::mem::replace(&mut state.posted, true) => Err(NotNow::Second),
-            () => Ok(OpenPost(self.clone())),
+            () if self.ended => Err(NotNow::Unknown),
+            () if self.websocket.is_some() => Err(NotNow::Upgraded),
+            () if self.rest.is_some() => Err(NotNow::Resting),
+            () => Ok(()),
         }
     }
+}
+
+/// Marks a request as in progress, unless another one of its kind is.
+fn begin(is_in_progress: &mut bool) -> Result<(), NotNow> {
+    if std::mem::replace(is_in_progress, true) { Err(NotNow::Second) } else { Ok(()) }
 }
 
 /// The answer to one poll, from the poll's arrival until the body was taken. The transport is cut if this is dropped
