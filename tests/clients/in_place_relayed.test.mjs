@@ -1,13 +1,10 @@
 // Upgrades in place with WebSockets that pass through two nodes: clients that began by polling, without sticky sessions.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
-import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { LEFT, ask, logOf, stayed, upgrade } from "./harness/in_place.mjs";
 import { Load } from "./harness/load.mjs";
-import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 /// Options of a client whose WebSocket goes to `front`, wherever its session is.
@@ -15,13 +12,7 @@ const through = (front) => ({ transports: ["polling", "websocket"], transportOpt
 
 for (const encrypted of [true, false]) {
   test(`relayed WebSockets stay connected while either node is upgraded, with ${encrypted ? "encrypted" : "plain"} tunnels`,
-    withCluster({ start: false }, async ({ cluster, step }) => {
-      if (encrypted) {
-        cluster.settings["cluster-secret-file"] = join(cluster.folder, "secret");
-        writeFileSync(cluster.settings["cluster-secret-file"], newSecret());
-      }
-      for (const node of cluster.nodes) node.start();
-      await cluster.allReady();
+    withCluster({ encrypted }, async ({ cluster, step }) => {
       const [owner, front, third] = cluster.nodes;
       const relayed = async () => (await cluster.admin(third, "/v1/cluster")).nodes.find(({ name }) => name === front.name).relayed;
       const come = async () => {

@@ -1,7 +1,6 @@
 // Receivers that do not keep up. Each is cut off alone, uses limited memory, and misses nothing when it returns.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
@@ -13,7 +12,7 @@ const SETTINGS = { "limits.queue-bytes": "1MiB", "history.bytes": "64MiB", "repl
 const BODY = "x".repeat(60_000);
 const metric = async (node, name) => Number((await http(node.admin, "/metrics")).text.match(new RegExp(`^${name} (\\d+)$`, "m"))[1]);
 const slowOn = (node) => metric(node, "moim_slow_consumers_disconnected_total");
-const residentBytes = (node) => Number(readFileSync(`/proc/${node.pid}/status`, "utf8").match(/VmRSS:\s+(\d+) kB/)[1]) * 1024;
+const residentBytes = (node) => node.residentKib * 1024;
 
 /// A client that polls when it is told to.
 class Poller {

@@ -5,8 +5,8 @@
 // The links are encrypted. Each figure is the sum over all nodes. Needs `ss`; MOIM_BIN names the moim to measure.
 import { execFile, execFileSync } from "node:child_process";
 import { promisify } from "node:util";
-import { BIN } from "../harness/cluster.mjs";
-import { encrypted, print, processorTime, sum } from "./common.mjs";
+import { BIN, Cluster } from "../harness/cluster.mjs";
+import { print, processorTime, sum } from "./common.mjs";
 
 /// Bytes that the nodes have sent to each other over the links that are open.
 function linkBytes({ nodes }) {
@@ -26,7 +26,7 @@ const RUNS = {
 
 for (const size of process.argv.length > 2 ? process.argv.slice(2).map(Number) : [3, 5, 7]) {
   console.log(`== ${size} nodes`);
-  const cluster = await encrypted(size);
+  const cluster = await Cluster.start({ nodes: size, encrypted: true });
   const used = () => [sum(cluster.nodes.map(processorTime)), linkBytes(cluster)];
   for (const [name, [args, count]] of Object.entries(RUNS)) {
     const before = used();

@@ -9,9 +9,10 @@
 import { fork } from "node:child_process";
 import { once } from "node:events";
 import { parseArgs } from "node:util";
+import { Cluster } from "../harness/cluster.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
-import { encrypted, print, processorTime, resident, sum } from "./common.mjs";
+import { print, processorTime, sum } from "./common.mjs";
 
 /// Largest number of clients in one process. Each process connects from a loopback address of its own.
 const SHARE = 17_000;
@@ -23,7 +24,8 @@ const options = { clients: text("100000"), nodes: text("3"), rate: text("1000"),
 const { values } = parseArgs({ options });
 const [count, processes] = [Number(values.clients), Math.ceil(Number(values.clients) / SHARE)];
 const settings = { "limits.connections": count * 2, "drain.delay": "1s", "drain.window": values.window, "drain.deadline": "120s" };
-const cluster = await encrypted(Number(values.nodes), settings);
+const cluster = await Cluster.start({ nodes: Number(values.nodes), settings, encrypted: true });
+const resident = (node) => node.residentKib;
 const all = (figure) => sum(cluster.nodes.map(figure));
 const [emptyKib, begun] = [all(resident), performance.now()];
 

@@ -6,15 +6,16 @@
 // the longest time that one of these messages waited for its ack on a node that lived on. MOIM_BIN names the moim to measure.
 import { parseArgs } from "node:util";
 import { Client } from "../harness/client.mjs";
+import { Cluster } from "../harness/cluster.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
-import { encrypted, print } from "./common.mjs";
+import { print } from "./common.mjs";
 
 /// Time that the messages get after a kill. It is longer than an election without a failover.
 const AFTER = 1500;
 
 const number = (given) => ({ type: "string", default: given });
 const { values } = parseArgs({ options: { kill: { type: "string", default: "leader" }, times: number("50"), clients: number("60"), rate: number("300") } });
-const cluster = await encrypted(3);
+const cluster = await Cluster.start({ encrypted: true });
 const members = await Promise.all(Array.from({ length: Number(values.clients) }, async (_, n) => {
   const [node, room] = [cluster.nodes[n % 3], `room-${n % 10}`];
   const client = await Client.ready(node.url, { user: `user-${n}` });

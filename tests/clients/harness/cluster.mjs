@@ -45,6 +45,11 @@ export class Node {
     return this.child?.pid;
   }
 
+  /// Resident memory of the process, in KiB.
+  get residentKib() {
+    return Number(readFileSync(`/proc/${this.pid}/status`, "utf8").match(/^VmRSS:\s+(\d+)/m)[1]);
+  }
+
   get running() {
     return this.child?.running === true;
   }
@@ -98,16 +103,18 @@ export class Node {
 export class Cluster {
   /// `links: true` puts a proxy on every peer link (see `link`); `start: false` leaves the nodes to the test. `trace: true`
   /// makes the logs as long as they can be and gives the nodes a secret, for the search at the end (see `leaks`).
+  /// `encrypted: true` only gives them the secret, and so encrypted links.
   /// `program` is the path of a team's own program, which is run in place of moim's.
-  static async start({ nodes = 3, settings = {}, auth = "open", links = false, start = true, trace = false, program } = {}) {
+  static async start({ nodes = 3, settings = {}, auth = "open", links = false, start = true, trace = false, encrypted = trace, program } = {}) {
     if (!existsSync(program ?? BIN)) throw new Error(`no binary at ${program ?? BIN}: build it, or name one in MOIM_BIN`);
     const cluster = new Cluster();
     cluster.folder = mkdtempSync(join(tmpdir(), "moim-test-"));
-    if (trace) {
+    if (encrypted) {
       const file = join(cluster.folder, "secret");
       writeFileSync(file, newSecret());
-      settings = { ...settings, "log.filter": "trace", "cluster-secret-file": file };
+      settings = { ...settings, "cluster-secret-file": file };
     }
+    if (trace) settings = { ...settings, "log.filter": "trace" };
     Object.assign(cluster, { settings, auth, trace, program });
     cluster.proxies = [];
     cluster.nodes = [];
