@@ -156,16 +156,26 @@ async fn a_post_past_the_bound_is_answered_with_it_and_ends_the_session_like_one
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_poll_that_waits_gets_the_same_answer_as_a_post_past_the_bound() {
+async fn a_poll_gets_the_same_answer_as_a_post_past_the_bound() {
     let node = answering().await;
-    let path = node.polling().await;
-    node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
-    let mut waiting = node.ask("GET", &path, "").await;
-    poll_waits(&node).await;
-    let refused = node.request("POST", &path, &event(service::SocketIoSettings::default().max_payload + 1)).await;
-    assert_eq!(refused.0, 413);
-    assert_eq!(answer(&mut waiting).await, refused);
+    let too_long = event(service::SocketIoSettings::default().max_payload + 1);
+    for poll_is_first in [true, false] {
+        let path = node.polling().await;
+        node.post(&path, "40").await;
+        polled(&node, &path, "42").await;
+        let (mut poll, mut post);
+        if poll_is_first {
+            poll = node.ask("GET", &path, "").await;
+            poll_waits(&node).await;
+            post = node.ask("POST", &path, &too_long).await;
+        } else {
+            post = node.ask("POST", &path, &too_long).await;
+            poll = node.ask("GET", &path, "").await;
+        }
+        let refused = answer(&mut post).await;
+        assert_eq!(refused.0, 413);
+        assert_eq!(answer(&mut poll).await, refused);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -146,14 +146,16 @@ where
             Operation::Post => match post::read(body, may_send, PATIENCE).await {
                 Ok(body) => body,
                 Err(why) => {
-                    if let Unread::TooLong(bytes) = why {
-                        match &found {
-                            Some((_, transport)) => transport.outgoing().said_too_much(bytes),
-                            None => transport::said_too_much("unknown", client, bytes, may_send),
+                    // The packets of this post are lost, so the transport ends: later packets would follow a gap.
+                    match (&why, found) {
+                        (&Unread::TooLong(bytes), Some((_, transport))) => {
+                            transport.outgoing().said_too_much(bytes);
+                            // A poll may still be on its way. It must get the reason too, not "session unknown".
+                            transport.close_gently().await;
                         }
+                        (&Unread::TooLong(bytes), None) => transport::said_too_much("unknown", client, bytes, may_send),
+                        (_, found) => _ = found.inspect(|(_, transport)| transport.cut()),
                     }
-                    // The packets of this post are lost, so the transport is cut: later packets would follow a gap.
-                    found.inspect(|(_, transport)| transport.cut());
                     return why.response(may_send);
                 }
             },
