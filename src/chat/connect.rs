@@ -40,7 +40,7 @@ use super::{
 };
 use crate::{
     client::Transport,
-    socketio::{Outlet, PeerAdapter, SavedSocket, SocketIo, SocketRef, namespaces::is_pattern, service},
+    socketio::{Outlet, PeerAdapter, SavedSocket, SocketIo, SocketRef, lifetimes, namespaces::is_pattern, service},
 };
 
 /// Longest time that a refused client gets to receive the reason, before its transport is closed.
@@ -337,7 +337,7 @@ impl Chat {
     fn turn_out(&self, seat: &Seat, socket: SocketRef) {
         if seat.is_disconnected() {
             // An error means that the socket has ended already.
-            _ = socket.disconnect();
+            _ = lifetimes::disconnect(socket);
         } else if service::transport(&socket).is_none_or(|transport| transport.is_closed()) {
             self.give_up(seat);
         }

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     client::{Transport, packet::event_name},
     json,
-    socketio::{Ack, PeerAdapter, SocketRef},
+    socketio::{Ack, PeerAdapter, SocketRef, lifetimes},
 };
 
 /// Largest number of events of one socket that may wait. Further ones are refused.
@@ -237,6 +237,7 @@ impl DisconnectHandler<PeerAdapter, Goodbye> for Goodbye {
         remove: fn(Arc<Socket<PeerAdapter>>),
     ) {
         let (chat, seat) = (self.chat.clone(), self.seat.clone());
+        let reason = lifetimes::end_reason(&socket, reason);
         // The client or a handler has called `disconnect()`. Both are final, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();

@@ -32,7 +32,7 @@ use self::answers::AnswerQueue;
 use crate::{
     auth::KeyPrint,
     client::Transport,
-    socketio::{Ack, Encoded, Outlet, SocketRef},
+    socketio::{Ack, Encoded, Outlet, SocketRef, lifetimes},
 };
 
 /// Largest number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's
@@ -290,7 +290,7 @@ impl Seat {
         self.settled.notify_waiters();
         match stage {
             // The lock of the stage is not held here, because the handler of the socket's end takes it.
-            Stage::Live(live) => _ = live.outlet.socket().clone().disconnect(),
+            Stage::Live(live) => _ = lifetimes::disconnect(live.outlet.socket().clone()),
             Stage::Waiting { .. } => {}
             Stage::Gone => self.cut(),
         }

@@ -207,7 +207,7 @@ impl SocketRef {
     /// # Errors
     /// If more waits for the client than may.
     pub fn disconnect(self) -> Result<(), SocketError> {
-        self.socket.disconnect()
+        socketio::lifetimes::disconnect(self.socket)
     }
 }
 

@@ -161,7 +161,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let reach = self.reach(&opts);
         let question = PeerQuestion::Disconnect { ns: self.ns(), to: self.select(&opts) };
-        let done = self.local.disconnect_socket(self.here(opts));
+        let done = self.disconnect_here(opts);
         self.hub.ask(reach, question).await;
         done.map_err(BroadcastError::Socket)
     }
@@ -236,6 +236,13 @@ impl PeerAdapter {
             false => self.local.del_sockets(opts, rooms.clone()),
         }
         moved.iter().for_each(|saved| saved.moved(&rooms, joins));
+    }
+
+    /// Disconnects the selected sockets of this node; see [`end_reason`](super::lifetimes::end_reason).
+    pub(super) fn disconnect_here(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
+        let opts = self.here(opts);
+        self.names.saved(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
+        self.local.disconnect_socket(opts)
     }
 
     /// Describes the sockets of this node that have these public sids.

@@ -1,4 +1,4 @@
-//! Sockets of this node whose disconnect handlers have not returned yet.
+//! The end of a socket: its reason, and the sockets of this node whose disconnect handlers have not returned yet.
 //!
 //! A client that changes its network is back before its old connection is found dead, and both sockets have the same id. The connect
 //! handlers of the new one wait for the end of the old one, on whichever node that is. So a list of ids that a program fills on connect
@@ -8,11 +8,30 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use moim_raft::{NodeId, command::Holder};
 use parking_lot::Mutex;
+use socketioxide::{
+    SocketError,
+    socket::{DisconnectReason, Socket},
+};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Hub, Reach, adapter::ANSWER, wire::PeerQuestion};
+use super::{Hub, PeerAdapter, Reach, SavedSocket, SocketRef, adapter::ANSWER, wire::PeerQuestion};
 use crate::client::Transport;
+
+/// Disconnects a socket for good. Use this function instead of socketioxide's own, so that [`end_reason`] is right.
+pub fn disconnect(socket: SocketRef) -> Result<(), SocketError> {
+    SavedSocket::of(&socket).inspect(|saved| saved.mark_disconnected());
+    socket.disconnect()
+}
+
+/// The reason of a socket's end. socketioxide sends the DISCONNECT packet before it ends the socket. A quick client closes its
+/// connection in between, and socketioxide then reports that as the reason.
+pub fn end_reason(socket: &Socket<PeerAdapter>, reported: DisconnectReason) -> DisconnectReason {
+    match SavedSocket::of(socket).is_some_and(|saved| saved.is_disconnected()) {
+        true if reported != DisconnectReason::ClientNSDisconnect => DisconnectReason::ServerNSDisconnect,
+        _ => reported,
+    }
+}
 
 /// Each socket's transport, and the sign of its end. Cheap to clone.
 #[derive(Clone, Default)]

@@ -8,7 +8,7 @@
 //! | `adapter` | a handler's `io` and `socket.to(…)` reach all nodes |
 //! | `broadcast` | the way of a handler's event to all nodes, or to none |
 //! | `saved` | rooms and data of a socket, which come back with its session |
-//! | `lifetimes` | one order of disconnect and connect for one id |
+//! | `lifetimes` | the reason of a socket's end; one order of disconnect and connect for one id |
 //! | `hub` | the adapters of all namespaces, and the peer links beneath them |
 //! | `wire`, `acks` | messages between the adapters of two nodes; acks that come from other nodes |
 //! | `namespaces` | the namespaces that a node serves, and the rule for names |

@@ -76,6 +76,8 @@ struct SavedState {
     has_new_data: bool,
     /// True once no further change is saved.
     is_frozen: bool,
+    /// True once the server has begun to disconnect the socket.
+    is_disconnected: bool,
 }
 
 impl SavedSocket {
@@ -152,6 +154,14 @@ impl SavedSocket {
     /// Saves no further change. Disconnect handlers often clean up, which must not concern a client that returns.
     pub fn freeze(&self) {
         self.state.lock().is_frozen = true;
+    }
+
+    pub(super) fn mark_disconnected(&self) {
+        self.state.lock().is_disconnected = true;
+    }
+
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.state.lock().is_disconnected
     }
 
     fn can_save(&self, state: &SavedState) -> bool {

@@ -28,7 +28,10 @@ use super::{Of, Run, begin, handshake::HandshakeAuth, middleware::Event};
 use crate::{
     chat::{Chat, Refused, event::ERROR, seat::Seat},
     client::{Transport, work::Job},
-    socketio::{PeerAdapter, SavedSocket, SocketRef, lifetimes::Lifetime},
+    socketio::{
+        PeerAdapter, SavedSocket, SocketRef,
+        lifetimes::{self, Lifetime},
+    },
 };
 
 pub type OnEvent = Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> Result<Run, String> + Send + Sync>;
@@ -110,7 +113,7 @@ impl Connecting {
             tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
             // An error means that the client has gone already.
             _ = socket.emit(ERROR, &json!({ "code": code, "message": message }));
-            _ = socket.clone().disconnect();
+            _ = lifetimes::disconnect(socket.clone().into());
         }
     }
 }

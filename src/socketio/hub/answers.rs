@@ -60,7 +60,7 @@ impl Hub {
                 PeerAnswer::Done
             }),
             PeerQuestion::Disconnect { ns, to } => self.on(&ns, PeerAnswer::Done, |adapter| {
-                if let Err(errors) = adapter.local.disconnect_socket(adapter.here(to.options())) {
+                if let Err(errors) = adapter.disconnect_here(to.options()) {
                     tracing::debug!(ns, ?errors, "sockets that were to be disconnected had gone");
                 }
                 PeerAnswer::Done
