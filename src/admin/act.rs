@@ -9,7 +9,7 @@ use std::{
 
 use axum::extract::State;
 use http::StatusCode;
-use moim_raft::NodeId;
+use moim_raft::{NodeId, cluster::majority};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -170,7 +170,7 @@ pub async fn upgrade_self(node: &Arc<Node>) -> Reply {
     let others = peer::about(node, voters()).await;
     await_token(node, &others).await;
     let is_ready = |id: &NodeId| others.get(id).is_some_and(|about| about.ready);
-    if voters().filter(is_ready).count() < (status.voters.len() / 2 + 1).min(voters().count()) {
+    if voters().filter(is_ready).count() < majority(status.voters.len()).min(voters().count()) {
         let away = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
         let names: Vec<&str> = away.map(|(_, peer)| peer.name.as_str()).collect();
         return Reply::Refused(format!("{} must be ready first", names.join(" and ")));

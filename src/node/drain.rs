@@ -17,6 +17,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::{
     Store,
+    cluster::majority,
     command::{Command, Refusal, Reply},
     limits::READY_WITHIN,
 };
@@ -73,7 +74,7 @@ impl Drainer {
             return Err(DrainRefused(self.held_by(held.node)));
         }
         let voters = self.store().status().voters.len();
-        let quorum = voters / 2 + 1;
+        let quorum = majority(voters);
         if others_ready < quorum {
             return Err(DrainRefused(format!(
                 "without this node {others_ready} of {voters} voters would be ready, and {quorum} are needed: \

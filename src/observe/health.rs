@@ -22,6 +22,7 @@ use std::{
 use moim_raft::{
     NodeId, Status, Store,
     clock::OFF_MAX_MS,
+    cluster::majority,
     divergence::KEEP,
     limits::{LAG_MAX, READY_WITHIN},
     raft::Peer,
@@ -221,7 +222,7 @@ fn needed_vote(
     let name = |id: NodeId| peers.iter().find(|(other, _)| *other == id).map(|(_, peer)| &peer.name);
     let replaced = voters.iter().find(|voter| name(node).is_some() && name(**voter) == name(node));
     let up = voters.intersection(live).count();
-    let is_last = up < voters.len() && up.saturating_sub(1) <= voters.len() / 2;
+    let is_last = up < voters.len() && up <= majority(voters.len());
     (replaced.is_some() || is_last).then(|| {
         format!(
             "this new node has no vote yet, and {up} of {} voters run: if one more is stopped now, nobody is served. Wait until \

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use timekeeper::{LASTS, LogTime, Timekeeper};
 use tokio::time::{Instant, sleep};
 
-use super::{consensus::Consensus, limits::CLOCKS_EVERY};
+use super::{consensus::Consensus, limits::CLOCKS_EVERY, majority};
 use crate::{
     command::{Command, NodeId, Stamp},
     machine::Replica,
@@ -196,7 +196,7 @@ fn leapt(ms: i64) -> String {
 /// Median of the clocks that answered. `None` if they are no majority of the voters, or if two halves disagree so much
 /// that neither can be trusted.
 fn median(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
-    if clocks.len() <= voters / 2 {
+    if clocks.len() < majority(voters) {
         return None;
     }
     clocks.sort_unstable();

@@ -17,7 +17,7 @@ use std::{
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
-use super::consensus::Consensus;
+use super::{consensus::Consensus, majority};
 use crate::{
     command::NodeId,
     machine::Replica,
@@ -134,7 +134,7 @@ fn compare(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Divergenc
     if votes.len() == 1 {
         return None;
     }
-    let right = votes.into_iter().find(|(_, count)| *count > hashes.len() / 2).map(|(hash, _)| hash);
+    let right = votes.into_iter().find(|(_, count)| *count >= majority(hashes.len())).map(|(hash, _)| hash);
     let is_wrong = |(id, hash): (&NodeId, &u128)| match right {
         Some(right) => *hash != right,
         None => before.is_some_and(|before| before.wrong.contains(id)),

@@ -28,6 +28,7 @@ use super::{
     consensus::Consensus,
     leadership::{Leadership, succession},
     limits::CANDIDATES_APART,
+    majority,
 };
 use crate::{
     error::Error,
@@ -137,7 +138,8 @@ impl Failover {
         let others: Vec<(NodeId, u64)> = answers.into_iter().flatten().collect();
         let agree = |id: &&NodeId| **id == me || others.iter().any(|(other, _)| other == *id);
         // There are two sets of voters while a change is half done.
-        let is_majority = self.consensus.configs().0.iter().all(|set| set.iter().filter(agree).count() * 2 > set.len());
+        let is_majority =
+            self.consensus.configs().0.iter().all(|set| set.iter().filter(agree).count() >= majority(set.len()));
         is_majority.then(|| turn(leader.id, (me, self.last_index()), &others))
     }
 

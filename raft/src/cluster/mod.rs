@@ -31,3 +31,8 @@ pub mod limits;
 pub(crate) mod members;
 pub(crate) mod responder;
 pub(crate) mod retention;
+
+/// Smallest number that is more than half of `nodes`.
+pub const fn majority(nodes: usize) -> usize {
+    nodes / 2 + 1
+}

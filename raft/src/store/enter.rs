@@ -14,6 +14,7 @@ use crate::{
     cluster::{
         drive::Driver,
         form::{Formation, Formed},
+        majority,
     },
     error::{Error, Result},
     net::{CallRequest, CallResponse, FromLeader},
@@ -128,7 +129,7 @@ impl Store {
             answer.err().map(|error| (peer, error))
         });
         let missing: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        let need = voters.len() / 2 + 1;
+        let need = majority(voters.len());
         if voters.is_empty() || voters.len() - missing.len() >= need {
             return None;
         }

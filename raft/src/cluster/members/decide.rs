@@ -14,7 +14,10 @@ use std::{
 };
 
 use crate::{
-    cluster::limits::{DEAD_AFTER, LAG_MAX, NEAR_FOR, UP_WITHIN},
+    cluster::{
+        limits::{DEAD_AFTER, LAG_MAX, NEAR_FOR, UP_WITHIN},
+        majority,
+    },
     net::Change,
     raft::{NodeId, Peer},
 };
@@ -215,7 +218,7 @@ impl View {
     fn holds(&self, voters: &BTreeSet<NodeId>, without: NodeId) -> Result<(), String> {
         let draining = self.draining.filter(|id| voters.contains(id));
         let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
-        let (up, need) = (voters.iter().filter(stays).count(), voters.len() / 2 + 1);
+        let (up, need) = (voters.iter().filter(stays).count(), majority(voters.len()));
         if voters.is_empty() {
             return Err(format!("{} is the only voter: the cluster would end with it", self.name(without)));
         }

@@ -12,6 +12,7 @@ use moim::{
     admin::description::{ListedNode, NodeList},
     config::value,
 };
+use moim_raft::cluster::majority;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -173,7 +174,7 @@ fn sum(nodes: &NodeList) -> String {
         true => (String::new(), "them"),
         false => (format!("without {}, ", missing.join(" and ")), "the others"),
     };
-    let may_fail = match (nodes.voters.saturating_sub(1) / 2).saturating_sub(missing.len()) {
+    let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + missing.len()) {
         0 => format!("{reason}none of {whom} may fail"),
         some => format!("{reason}{some} of {whom} may fail at a time"),
     };
