@@ -34,7 +34,9 @@ function median(values) {
 const cell = (value) => value.toPrecision(3).padStart(9);
 console.log(`${"".padEnd(46)}${"old".padStart(9)}${"new".padStart(9)}${"ratio".padStart(9)}`);
 for (const [bench, figure, name] of FIGURES) {
-  const [old, now] = ["old", "new"].map((side) => rounds(side, bench).map((report) => report[figure]));
+  // Memory counts in the first round only, because later rounds use the same memory again.
+  const end = figure === "kib_per_socket" ? 1 : undefined;
+  const [old, now] = ["old", "new"].map((side) => rounds(side, bench).slice(0, end).map((report) => report[figure]));
   const ratio = median(now.map((value, round) => value / old[round]));
   console.log(`${name.padEnd(46)}${cell(median(old))}${cell(median(now))}${cell(ratio)}`);
 }
