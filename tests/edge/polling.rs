@@ -1,6 +1,6 @@
 //! Long-polling as a client sees it: polls that wait, ends of sessions, refusals, and the upgrade to a WebSocket.
 
-use std::{sync::atomic::Ordering::SeqCst, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
     client::{PortLimits, tag},
@@ -89,7 +89,6 @@ async fn an_upgrade_that_comes_to_nothing_costs_the_session_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poll_that_waits_when_an_accepted_upgrade_is_lost_says_so() {
-    const SAID: &str = r#"42["said",1]"#;
     let node = Node::plain().await;
     node.namespace("/");
     let path = node.polling().await;
@@ -97,27 +96,31 @@ async fn a_poll_that_waits_when_an_accepted_upgrade_is_lost_says_so() {
     polled(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let lost = async {
-        loop {
+        // The session may end while the last poll's noop is being written. The next poll then says so.
+        while !node.transports.all().is_empty() {
             let Ok(mut ws) = node.upgrade(&upgrade).await else { continue };
             send(&mut ws, "2probe").await;
             assert_eq!(text(&mut ws).await.unwrap(), "3probe");
-            // Each poll is let go, or has the event of the last try. The next one may wait longer.
+            // Each poll is let go, and the next one may wait longer.
             for _ in 0..6 {
-                let (status, packets) = node.get(&path).await;
-                assert!(status == 200 && ["6", SAID].contains(&&*packets), "{status} {packets}");
+                assert_eq!(node.get(&path).await, (200, "6".to_owned()));
             }
             let mut waiting = node.ask("GET", &path, "").await;
-            // One round trip makes sure that the poll comes before the loss. Otherwise it is an ordinary poll, which
-            // something has to answer.
-            node.request("POST", &path, "3").await;
-            drop(ws);
-            node.request("POST", &path, "3").await;
-            node.io.emit("said", &1).await.ok();
-            match answer(&mut waiting).await {
-                (200, packets) => assert!(["6", SAID].contains(&&*packets), "{packets}"),
-                other => return other,
+            let mut answered = pin!(answer(&mut waiting));
+            let answer = tokio::select! {
+                biased;
+                answer = &mut answered => answer,
+                () = poll_waits(&node) => {
+                    drop(ws);
+                    answered.await
+                }
+            };
+            // The node may let the poll go before it notices the loss. The client then tries another upgrade.
+            if answer != (200, "6".to_owned()) {
+                return answer;
             }
         }
+        node.get(&path).await
     };
     assert_eq!(timeout(PATIENCE, lost).await.expect("in time"), unknown());
     assert_eq!(node.get(&path).await, unknown());
