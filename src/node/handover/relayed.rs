@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future, stream};
 use moim_raft::net::{ParkedTunnel, TunnelId};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpStream, sync::mpsc};
@@ -132,7 +132,7 @@ impl ArrivingRelayed {
             serve_with_share(serving, peer, serve).await;
         }
         let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
-        let failed = resumed.buffer_unordered(RESUMING_MAX).filter_map(async |resumed| resumed.err());
+        let failed = resumed.buffer_unordered(RESUMING_MAX).filter_map(|resumed| future::ready(resumed.err()));
         failed.map(|error| not_kept(&error)).count().await
     }
 }
