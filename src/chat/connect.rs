@@ -14,25 +14,26 @@
 //! - A seat that gets no socket is given up: a session that was just opened is closed, and a resumed one is reported as
 //!   lost again.
 
+mod register;
+
 use std::{convert::Infallible, fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use moim_raft::{command::Sid, level};
 use parking_lot::Mutex;
-use serde_json::{json, value::RawValue};
+use serde_json::json;
 use socketioxide::{
-    extract::TryData,
-    handler::{ConnectHandler, FromConnectParts, Value},
+    handler::{FromConnectParts, Value},
     socket::Socket,
 };
 use tokio::time::timeout;
 
+pub(crate) use self::register::register_with_carried;
+pub use self::register::{register, register_unserved};
 use super::{
     Chat,
     attach::{Attachment, PassingRefusal},
-    carried::Carried,
     event, inbox,
-    pattern::Pattern,
     refused::{self, Refused},
     seat::{Gone, Seat},
     team::{Own, handshake::AdmittedData, own::Connecting},
@@ -40,7 +41,7 @@ use super::{
 };
 use crate::{
     client::Transport,
-    socketio::{Outlet, PeerAdapter, SavedSocket, SocketIo, SocketRef, lifetimes, namespaces::is_pattern, service},
+    socketio::{Outlet, PeerAdapter, SavedSocket, SocketRef, lifetimes, service},
 };
 
 /// Longest time that a refused client gets to receive the reason, before its transport is closed.
@@ -104,85 +105,6 @@ impl WaitingSocket {
         self.0.lock().take()
     }
 }
-
-/// Registers the chat in a namespace. A name with a part in braces is a pattern for dynamic namespaces.
-pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
-    if !ns.starts_with('/') {
-        return Err(format!("its name has to begin with a slash, like /{ns}"));
-    }
-    let (on_middleware, on_connect) = (chat.clone(), chat.clone());
-    let pattern = is_pattern(ns).then(|| Arc::new(Pattern::new(io, ns)));
-    let is_pattern = pattern.is_some();
-    let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
-        let (chat, pattern) = (on_middleware.clone(), pattern.clone());
-        async move {
-            if let Some((seat, played)) = Carried::take(&socket) {
-                return chat.carry_on(socket, seat, played, pattern.as_deref()).await;
-            }
-            let auth = auth.0.ok();
-            let client = match chat.identify(&socket, auth.as_deref()).await {
-                Ok(client) => chat.admit(&socket, client, auth).await,
-                refused => refused,
-            };
-            let Some(pattern) = pattern else { return chat.connecting(socket, client).await };
-            let ns = socket.ns().to_owned();
-            let client = pattern.let_in(&ns, client);
-            let _kept = pattern.keep(&ns);
-            chat.connecting(socket, client).await
-        }
-    };
-    let handler = move |socket: Connected| {
-        let chat = on_connect.clone();
-        async move { chat.connected(socket).await }
-    };
-    match is_pattern {
-        true => io.dyn_ns(ns, handler.with(middleware)).map_err(|e| e.to_string()),
-        false => {
-            io.ns(ns.to_owned(), handler.with(middleware));
-            Ok(())
-        }
-    }
-}
-
-/// Registers an answer for all namespaces that this node does not serve.
-///
-/// `Invalid namespace` is final for a stock client. While nodes are restarted one by one with a new namespace, only some of
-/// them have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
-/// tries again, perhaps on a node that does.
-pub fn register_unserved(chat: &Chat, io: &SocketIo) {
-    let (asking, of) = (chat.clone(), io.clone());
-    let middleware = move |socket: SocketRef| {
-        let (chat, io) = (asking.clone(), of.clone());
-        async move {
-            let ns = &socket.ns().to_owned();
-            let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
-            let refusal = match chat.wait_to_ask(transport.peer().ip()).await {
-                Err(cut) => cut,
-                Ok(_place) => match chat.hub.is_served_elsewhere(ns).await {
-                    true => Final::Cut,
-                    false => Final::InvalidNamespace,
-                },
-            };
-            // socketioxide has made the namespace for this client, and would keep it for ever.
-            if ns != MAIN {
-                io.delete_ns(ns);
-            }
-            chat.connecting(socket, Err(refusal)).await
-        }
-    };
-    let handler = async |_: SocketRef| {};
-    let others = |pattern| io.dyn_ns(pattern, handler.with(middleware.clone())).is_ok();
-    if !chat.hub.serves(MAIN) {
-        io.ns(MAIN, handler.with(middleware.clone()));
-    }
-    // The first pattern matches everything but "/". It cannot stand beside one such as `/{tenant}`, the second one can.
-    if !others("/{*unserved}") && !others("/{first}/{*unserved}") {
-        tracing::debug!("the patterns of `namespaces` leave no room for one that matches all others");
-    }
-}
-
-/// The main namespace, which always exists for a client.
-const MAIN: &str = "/";
 
 impl Chat {
     /// The middleware: attaches the client to a seat and prepares its CONNECT reply. See the module.

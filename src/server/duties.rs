@@ -1,9 +1,9 @@
 //! Work of a running node that never ends: plays the log, handles messages of other nodes, and runs periodic checks.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use moim_raft::{Error, Play};
+use moim_raft::{Error, Play, command::Namespace};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -37,12 +37,14 @@ impl Node {
         }
     }
 
-    /// Waits until the node has started in its cluster, then plays, until `stop` or an error.
+    /// Waits until the node has started in its cluster, then plays, until `stop` or an error. `carried` are the namespaces
+    /// of the clients that this process takes over.
     pub(super) async fn serve(
         self: Arc<Self>,
         plays: mpsc::Receiver<Play>,
         mut bus: mpsc::Receiver<Bytes>,
         io: SocketIo,
+        carried: BTreeSet<Namespace>,
         stop: CancellationToken,
     ) -> Error {
         let mut started = self.store.started();
@@ -62,7 +64,7 @@ impl Node {
         let io = Arc::new(io);
         self.chat.hub.belongs_to(&io);
         for ns in self.chat.team.served(&self.config.namespaces) {
-            if let Err(e) = chat::connect::register(&self.chat, &io, ns) {
+            if let Err(e) = chat::connect::register_with_carried(&self.chat, &io, ns, &carried) {
                 return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
             }
         }

@@ -213,6 +213,7 @@ impl Start {
         let (waiting, inherited) = mpsc::channel(SERVING);
         let legacy = arriving.clone();
         let accepted = legacy.as_ref().map(Legacy::accepted).unwrap_or_default();
+        let carried = legacy.as_ref().map(Legacy::namespaces).unwrap_or_default();
         if let Some(legacy) = arriving {
             let (node, service, stop) = (node.clone(), service.clone(), stop.clone());
             tasks.spawn(async move {
@@ -228,7 +229,7 @@ impl Start {
         // This runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
         // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
         // wake-up.
-        let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().serve(plays, bus, io, stop.clone())));
+        let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().serve(plays, bus, io, carried, stop.clone())));
         tell(NotifyState::Ready);
         Ok(RunningNode { node, store_runtime, stop, tasks, serving, asked, listener: open, service, legacy })
     }

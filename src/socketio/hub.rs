@@ -85,6 +85,11 @@ impl Hub {
         self.0.served.contains(ns)
     }
 
+    /// See [`ServedNamespaces::pattern_of`].
+    pub(crate) fn pattern_of(&self, ns: &str) -> Option<&str> {
+        self.0.served.pattern_of(ns)
+    }
+
     /// True if another live node serves this namespace. A node that does not answer, or whose version does not know the
     /// question, may serve it, so it counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {

@@ -9,7 +9,8 @@ use moim_raft::command::{NAME_BYTES_MAX, Namespace};
 #[derive(Clone, Default)]
 pub struct ServedNamespaces {
     names: BTreeSet<String>,
-    patterns: Router<()>,
+    /// The value of each pattern is its text.
+    patterns: Router<String>,
 }
 
 impl ServedNamespaces {
@@ -22,7 +23,7 @@ impl ServedNamespaces {
                 return Err(format!("{name:?} must begin with \"/\""));
             }
             if is_pattern(name) {
-                served.patterns.insert(name, ()).map_err(|why| format!("{name}: {why}"))?;
+                served.patterns.insert(name, name.to_owned()).map_err(|why| format!("{name}: {why}"))?;
             } else if Namespace::new(name).is_none() {
                 return Err(name_rule("a namespace", name));
             } else {
@@ -34,6 +35,12 @@ impl ServedNamespaces {
 
     pub fn contains(&self, ns: &str) -> bool {
         self.names.contains(ns) || self.patterns.at(ns).is_ok()
+    }
+
+    /// The pattern that makes this namespace. `None` if it is served under its own name, or not at all.
+    pub fn pattern_of(&self, ns: &str) -> Option<&str> {
+        let found = self.patterns.at(ns).ok().filter(|_| !self.names.contains(ns))?;
+        Some(found.value)
     }
 }
 
@@ -70,6 +77,13 @@ mod tests {
         for ns in ["/chats", "/t/a", "/t/a/b/chat", "/t/{tenant}", ""] {
             assert!(!served.contains(ns), "{ns}");
         }
+    }
+
+    #[test]
+    fn a_namespace_belongs_to_one_pattern_unless_it_is_named() {
+        let served = ServedNamespaces::new(["/t/own", "/t/{tenant}", "/{area}/chat"]).unwrap();
+        let patterns = ["/t/a", "/t/chat", "/u/chat", "/t/own", "/other"].map(|ns| served.pattern_of(ns));
+        assert_eq!(patterns, [Some("/t/{tenant}"), Some("/t/{tenant}"), Some("/{area}/chat"), None, None]);
     }
 
     #[test]

@@ -113,6 +113,24 @@ test("a node that is alone is upgraded, and its clients notice nothing",
     assert.ok(node.running && node.pid === pid);
   }));
 
+test("clients that share the namespaces of a pattern stay connected",
+  withCluster({ nodes: 1, settings: { namespaces: "/,/team/{name}" } }, async ({ cluster }) => {
+    const [node] = cluster.nodes;
+    // The next process gets all connections at once, and each of them asks for every namespace.
+    const connections = [];
+    for (const transport of ["websocket", "websocket", "websocket", "websocket", "polling", "polling"]) {
+      const user = unique("user");
+      const { manager } = await Client.ready(node.url, { user, transports: [transport] });
+      connections.push(await Promise.all(count(40).map((team) => Client.ready(node.url, { user, ns: `/team/${team}`, manager }))));
+    }
+    const clients = connections.flat();
+    await Promise.all(clients.map((client) => client.ok("join", "all")));
+    for (let times = 0; times < 3; times++) assert.deepEqual(await upgrade(node), [connections.length, 0]);
+    await Promise.all(connections[0].map((client) => client.ok("message", { room: "all", text: client.ns })));
+    for (const client of clients) await client.next("message", ({ text }) => text === client.ns);
+    clients.forEach(stayed);
+  }));
+
 /// Connects one new client after the other until `over()` is true. Each has one attempt.
 async function comeAnew(url, over) {
   while (!over()) {

@@ -1,6 +1,7 @@
 //! The successor: takes over the connections that the process before it has left open.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{SocketAddr, TcpListener},
     os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
@@ -8,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use moim_raft::command::Namespace;
 use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
@@ -84,6 +86,14 @@ impl Legacy {
             .into_iter()
             .filter_map(|tcp| tcp.set_nonblocking(true).and_then(|()| TcpStream::from_std(tcp)).ok())
             .collect()
+    }
+
+    /// Namespaces that the clients are in.
+    pub(crate) fn namespaces(&self) -> BTreeSet<Namespace> {
+        let Some(Left { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
+        let websockets = record.clients.iter().flat_map(|client| &client.seats);
+        let polling = record.polling.iter().flat_map(|client| &client.seats);
+        websockets.chain(polling).map(|seat| seat.ns.clone()).collect()
     }
 
     /// True if the process before this one can go on.

@@ -1,0 +1,110 @@
+//! Registers the middleware and the connect handler in socketioxide's namespaces.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use moim_raft::command::Namespace;
+use serde_json::value::RawValue;
+use socketioxide::{extract::TryData, handler::ConnectHandler};
+
+use super::{Connected, Final};
+use crate::{
+    chat::{Chat, carried::Carried, pattern::Pattern},
+    socketio::{SocketIo, SocketRef, namespaces::is_pattern, service},
+};
+
+/// Registers the chat in a namespace. A name with a part in braces is a pattern for dynamic namespaces.
+pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
+    register_with_carried(chat, io, ns, &BTreeSet::new())
+}
+
+/// The same as [`register`]. A pattern also gets those of its namespaces that are `carried`: clients of the process before this
+/// one are in them.
+///
+/// Reason: these clients all arrive at once. socketioxide would make a namespace for each of the first ones, and all but the
+/// last would be cut (see `Hub::add`).
+pub(crate) fn register_with_carried(
+    chat: &Chat,
+    io: &SocketIo,
+    ns: &str,
+    carried: &BTreeSet<Namespace>,
+) -> Result<(), String> {
+    if !ns.starts_with('/') {
+        return Err(format!("its name has to begin with a slash, like /{ns}"));
+    }
+    let (on_middleware, on_connect) = (chat.clone(), chat.clone());
+    let pattern = is_pattern(ns).then(|| Arc::new(Pattern::new(io, ns)));
+    let of_middleware = pattern.clone();
+    let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
+        let (chat, pattern) = (on_middleware.clone(), of_middleware.clone());
+        async move {
+            if let Some((seat, played)) = Carried::take(&socket) {
+                return chat.carry_on(socket, seat, played, pattern.as_deref()).await;
+            }
+            let auth = auth.0.ok();
+            let client = match chat.identify(&socket, auth.as_deref()).await {
+                Ok(client) => chat.admit(&socket, client, auth).await,
+                refused => refused,
+            };
+            let Some(pattern) = pattern else { return chat.connecting(socket, client).await };
+            let ns = socket.ns().to_owned();
+            let client = pattern.let_in(&ns, client);
+            let _kept = pattern.keep(&ns);
+            chat.connecting(socket, client).await
+        }
+    };
+    let handler = move |socket: Connected| {
+        let chat = on_connect.clone();
+        async move { chat.connected(socket).await }
+    };
+    let Some(pattern) = pattern else {
+        io.ns(ns.to_owned(), handler.with(middleware));
+        return Ok(());
+    };
+    for name in carried.iter().map(Namespace::as_str).filter(|name| chat.hub.pattern_of(name) == Some(ns)) {
+        io.ns(name.to_owned(), handler.clone().with(middleware.clone()));
+        // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
+        // An error means that the pattern has no room, and the clients of this namespace will have to reconnect.
+        _ = pattern.let_in(name, Ok(()));
+    }
+    io.dyn_ns(ns, handler.with(middleware)).map_err(|e| e.to_string())
+}
+
+/// Registers an answer for all namespaces that this node does not serve.
+///
+/// `Invalid namespace` is final for a stock client. While nodes are restarted one by one with a new namespace, only some of
+/// them have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
+/// tries again, perhaps on a node that does.
+pub fn register_unserved(chat: &Chat, io: &SocketIo) {
+    let (asking, of) = (chat.clone(), io.clone());
+    let middleware = move |socket: SocketRef| {
+        let (chat, io) = (asking.clone(), of.clone());
+        async move {
+            let ns = &socket.ns().to_owned();
+            let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
+            let refusal = match chat.wait_to_ask(transport.peer().ip()).await {
+                Err(cut) => cut,
+                Ok(_place) => match chat.hub.is_served_elsewhere(ns).await {
+                    true => Final::Cut,
+                    false => Final::InvalidNamespace,
+                },
+            };
+            // socketioxide has made the namespace for this client, and would keep it for ever.
+            if ns != MAIN {
+                io.delete_ns(ns);
+            }
+            chat.connecting(socket, Err(refusal)).await
+        }
+    };
+    let handler = async |_: SocketRef| {};
+    let others = |pattern| io.dyn_ns(pattern, handler.with(middleware.clone())).is_ok();
+    if !chat.hub.serves(MAIN) {
+        io.ns(MAIN, handler.with(middleware.clone()));
+    }
+    // The first pattern matches everything but "/". It cannot stand beside one such as `/{tenant}`, the second one can.
+    if !others("/{*unserved}") && !others("/{first}/{*unserved}") {
+        tracing::debug!("the patterns of `namespaces` leave no room for one that matches all others");
+    }
+}
+
+/// The main namespace, which always exists for a client.
+const MAIN: &str = "/";
