@@ -13,8 +13,13 @@ use std::path::Path;
 use super::layers::each_file;
 
 /// Files that refuse a client for good. A stock client does not come back by itself after that.
-const REFUSE_FOR_GOOD: [&str; 4] =
-    ["src/chat/connect.rs", "src/chat/identify.rs", "src/chat/team/call.rs", "src/chat/who.rs"];
+const REFUSE_FOR_GOOD: [&str; 5] = [
+    "src/chat/connect.rs",
+    "src/chat/connect/register.rs",
+    "src/chat/identify.rs",
+    "src/chat/team/call.rs",
+    "src/chat/who.rs",
+];
 
 /// Pools that do not go through `limits::shares`, with the reason.
 const OWN_POOLS: [(&str, &str); 6] = [
