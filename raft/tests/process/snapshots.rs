@@ -74,6 +74,20 @@ impl Behind {
         }
     }
 
+    /// Waits until the node has installed a snapshot that has arrived. The time for that grows with the snapshot and with the
+    /// other work of the machine, so the limit applies only to a node that has stopped writing.
+    async fn installs(&self) {
+        let (mut stored, mut since) = (0, Instant::now());
+        while self.status::<u64>(self.behind, "applied").await <= self.applied {
+            let now = bytes_below(&self.fleet.data[self.behind]);
+            if now > stored {
+                (stored, since) = (now, Instant::now());
+            }
+            assert!(since.elapsed() < PATIENCE, "the installation stands still at {stored} bytes");
+            sleep(LOOK).await;
+        }
+    }
+
     /// Snapshot files of a node, complete or not.
     fn snapshots(&self, i: usize) -> Vec<PathBuf> {
         files(&self.fleet.data[i].join("snapshots"))
@@ -106,6 +120,16 @@ impl Behind {
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Size of all files in a folder and below it. Files that are removed meanwhile do not count.
+fn bytes_below(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let bytes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_below(&entry.path()),
+        found => found.map_or(0, |file| file.len()),
+    };
+    entries.map(bytes).sum()
 }
 
 fn name(path: &Path) -> &str {
@@ -162,6 +186,7 @@ async fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_elections_an
     // The memory of an installation is measured in `state/memory.rs`.
     assert!(more < state / 2 && received < state / 2, "{} and {} MiB more", more / MIB, received / MIB);
     b.narrow(None);
+    b.installs().await;
     b.fleet.agree().await;
     assert_eq!(b.status::<u64>(b.leader, "term").await, term, "somebody stood for election");
     b.fleet.close().await;
