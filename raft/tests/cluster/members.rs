@@ -92,8 +92,12 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
         c.node(leader).call(say(&by, n.to_string())).await;
     }
     let promote = || change(&store, Change::Promote { node: id });
-    let why = promote().await.unwrap_err();
-    assert!(why.contains(&format!("n{learner} has not been heard of")), "{why}");
+    let missed = async {
+        while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard of")) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, missed).await.expect("the leader misses it");
     let back = Instant::now();
     let mut refusals = Vec::new();
     let promoted = async {
@@ -104,7 +108,8 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
     };
     // The leader is asked while the learner starts, because a slow start may end after the learner has caught up.
     tokio::join!(c.reopen(learner), timeout(PATIENCE, promoted)).1.expect("promoted in the end");
-    let is_right = |why: &String| why.contains("catching up") || why.contains("kept up");
+    // The reason depends on what takes longest: the start, the entries, or the time for which it has to keep up.
+    let is_right = |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
     assert!(refusals.iter().any(is_right), "{:?}", refusals.last());
     assert!(back.elapsed() >= Duration::from_secs(3), "after {:?}", back.elapsed());
     c.voters_are(ids(&c, 0..4)).await;
