@@ -1,11 +1,13 @@
 // Upgrades in place with WebSockets that pass through two nodes: clients that began by polling, without sticky sessions.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { renameSync, symlinkSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
-import { withCluster } from "./harness/cluster.mjs";
+import { BIN, withCluster } from "./harness/cluster.mjs";
 import { LEFT, ask, logOf, stayed, upgrade } from "./harness/in_place.mjs";
 import { Load } from "./harness/load.mjs";
-import { eventually } from "./harness/wait.mjs";
+import { eventually, sleep } from "./harness/wait.mjs";
 
 /// Options of a client whose WebSocket goes to `front`, wherever its session is.
 const through = (front) => ({ transports: ["polling", "websocket"], transportOptions: { websocket: { port: front.client } } });
@@ -67,3 +69,31 @@ for (const encrypted of [true, false]) {
       });
     }));
 }
+
+test("clients that come through another node stay connected if the new process starts so late that its node counts as down",
+  withCluster({ start: false }, async ({ cluster }) => {
+    const [owner, front] = cluster.nodes;
+    owner.bin = join(cluster.folder, "moim");
+    symlinkSync(BIN, owner.bin);
+    for (const node of cluster.nodes) node.start();
+    for (const node of cluster.nodes) await cluster.ready(node);
+    const websocket = await Client.ready(owner.url, { user: "ada", ...through(front) });
+    await eventually("it has a WebSocket", () => websocket.manager.engine.transport.name === "websocket");
+    const polling = await Client.ready(owner.url, { user: "bob", transports: ["polling"] });
+    polling.manager.engine.transport.opts.port = front.client;
+    const clients = [websocket, polling];
+    for (const client of clients) await client.ok("join", "all");
+
+    const gate = join(cluster.folder, "gate");
+    const late = `case "$*" in *--take-over=*) until [ -e ${gate} ]; do sleep 0.05; done ;; esac`;
+    writeFileSync(`${owner.bin}.new`, `#!/bin/sh\n${late}\nexec ${BIN} "$@"\n`, { mode: 0o755 });
+    renameSync(`${owner.bin}.new`, owner.bin);
+    const seen = logOf(front);
+    const upgraded = upgrade(owner);
+    await seen(`${owner.name} is gone`);
+    const said = Promise.all(clients.map((client) => client.ok("message", { room: "all", text: client.user })));
+    // The process is a second later still, so that a probe of the node in front falls into that time.
+    await Promise.all([said, upgraded, sleep(1000).then(() => writeFileSync(gate, ""))]);
+    for (const client of clients) for (const { user } of clients) await client.next("message", ({ text }) => text === user);
+    clients.forEach(stayed);
+  }));

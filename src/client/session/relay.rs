@@ -168,7 +168,7 @@ impl Relay {
         request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Response<Body> {
-        if !(self.0.others.is_up)(to) {
+        if !(self.0.others.is_up)(to) && !self.is_replaced(to) {
             return UNKNOWN_SID.response();
         }
         match self.exchange_when_taken(to, id, request, client).await {

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a request is sent again only after its node has answered [`AGAIN`]. A request that has failed in any other way
 //! may have taken effect. So the relay first waits with a request that has no effect, and may be repeated.
+//!
+//! The cluster declares the node down if its next process is slow to start. The relay waits all the same, because that process
+//! still takes the sessions over.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -31,6 +34,10 @@ impl Relay {
         self
     }
 
+    pub(super) fn is_replaced(&self, node: u64) -> bool {
+        self.0.is_replaced.get().is_some_and(|is_replaced| is_replaced(node))
+    }
+
     /// Sends a request to the node `to` as soon as the session `id` takes it, and returns the answer.
     pub(super) async fn exchange_when_taken(
         &self,
@@ -39,7 +46,7 @@ impl Relay {
         request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Result<Response<Body>, axum::BoxError> {
-        let mut has_to_wait = self.0.is_replaced.get().is_some_and(|is_replaced| is_replaced(to));
+        let mut has_to_wait = self.is_replaced(to);
         for _ in 0..TRIES {
             let passing = self.enter(PassingRequest { to, id: id.to_owned(), carries: Carries::Request });
             if has_to_wait {

@@ -18,11 +18,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const MISSES_MAX: u32 = 2;
 
 impl Relay {
-    /// Probes a node until `over` is cancelled. Cancels `over` itself if the node does not answer.
+    /// Probes a node until `over` is cancelled. Cancels `over` itself if the node does not answer. A node whose process is
+    /// being replaced need not answer.
     pub(super) async fn watch(self, node: u64, over: CancellationToken) {
         let mut misses = 0;
         while over.run_until_cancelled(sleep(PROBE_EVERY)).await.is_some() {
             let lives = matches!(timeout(PROBE_TIMEOUT, self.probe(node)).await, Ok(Ok(())));
+            if self.is_replaced(node) {
+                misses = 0;
+                continue;
+            }
             misses = if lives { 0 } else { misses + 1 };
             let gone = misses == MISSES_MAX || !(self.0.others.is_up)(node);
             let mut watched = self.0.watched.lock();
