@@ -7,7 +7,8 @@ import { eventually, sleep } from "./harness/wait.mjs";
 
 const GRACE = 8000;
 
-test("presence", withCluster({ settings: { "presence.grace": `${GRACE}ms` } }, async ({ cluster, step }) => {
+/// A room with a watcher at the leader.
+async function watchedRoom(cluster) {
   const room = unique("room");
   const member = async (node, options) => {
     const client = await Client.ready(node.url, { user: unique("user"), ...options });
@@ -25,6 +26,11 @@ test("presence", withCluster({ settings: { "presence.grace": `${GRACE}ms` } }, a
     for (const { user, online: said } of [...users.users, ...rows.users, one]) if (user === client.user) assert.equal(said, online);
     return online;
   };
+  return { room, member, leader, victim, other, watcher, isOnline };
+}
+
+test("presence", withCluster({ settings: { "presence.grace": `${GRACE}ms` } }, async ({ cluster, step }) => {
+  const { member, leader, victim, other, watcher, isOnline } = await watchedRoom(cluster);
 
   /// Waits until every verdict on earlier losses is known: this user loses its link after all others, and is offline.
   const verdicts = async () => {
@@ -59,6 +65,39 @@ test("presence", withCluster({ settings: { "presence.grace": `${GRACE}ms` } }, a
     assert.deepEqual(again.events("online"), [], "it is not told of itself");
   });
 
+  await step("many tabs are one user, whichever of them come and go", async () => {
+    const place = unique("tabs");
+    await watcher.ok("join", place);
+    const of = (user, name) => watcher.events(name, (event) => event.room === place && event.user === user).length;
+    const tabs = [await Client.ready(other.url, { user: unique("user") })];
+    const { user } = tabs[0];
+    await tabs[0].ok("join", place);
+    tabs[0].socket.disconnect();
+    await watcher.next("offline", (event) => event.room === place);
+    tabs[0].socket.connect();
+    await tabs[0].waitReady(2);
+    for (const node of [leader, victim, other, leader]) tabs.push(await Client.ready(node.url, { user }));
+    assert.deepEqual((await watcher.ok("users", place)).users.filter((each) => each.user === user), [{ user, online: true }]);
+    // One tab loses its link and returns, one loses it for good, two are closed. The user always has at least one
+    // tab.
+    tabs[1].dropTransport();
+    tabs[2].manager.reconnection(false);
+    tabs[2].dropTransport();
+    await tabs[1].waitReady(2);
+    for (const tab of [tabs[0], tabs[3]]) tab.socket.disconnect();
+    await verdicts();
+    assert.deepEqual([of(user, "online"), of(user, "offline")], [1, 1]);
+    tabs[1].socket.disconnect();
+    await watcher.ok("message", { room: place, text: "one is left" });
+    assert.deepEqual([of(user, "online"), of(user, "offline")], [1, 1]);
+    for (const tab of tabs.slice(0, 4)) assert.deepEqual(tab.events("online", (event) => event.user === user), []);
+  });
+}));
+
+// No grace ends in this test, however slow the machine is.
+test("presence before the grace is over", withCluster({ settings: { "presence.grace": "1h" } }, async ({ cluster, step }) => {
+  const { room, member, leader, other, watcher, isOnline } = await watchedRoom(cluster);
+
   await step("a user whose next connection ends at once is still online", async () => {
     const polling = `${other.url}/socket.io/?EIO=4&transport=polling`;
     // The clients cannot recover, so each connection is a new session.
@@ -88,35 +127,7 @@ test("presence", withCluster({ settings: { "presence.grace": `${GRACE}ms` } }, a
     assert.deepEqual(gone, []);
   });
 
-  await step("many tabs are one user, whichever of them come and go", async () => {
-    const place = unique("tabs");
-    await watcher.ok("join", place);
-    const of = (user, name) => watcher.events(name, (event) => event.room === place && event.user === user).length;
-    const tabs = [await Client.ready(other.url, { user: unique("user") })];
-    const { user } = tabs[0];
-    await tabs[0].ok("join", place);
-    tabs[0].socket.disconnect();
-    await watcher.next("offline", (event) => event.room === place);
-    tabs[0].socket.connect();
-    await tabs[0].waitReady(2);
-    for (const node of [leader, victim, other, leader]) tabs.push(await Client.ready(node.url, { user }));
-    assert.deepEqual((await watcher.ok("users", place)).users.filter((each) => each.user === user), [{ user, online: true }]);
-    // One tab loses its link and returns, one loses it for good, two are closed. The user always has at least one
-    // tab.
-    tabs[1].dropTransport();
-    tabs[2].manager.reconnection(false);
-    tabs[2].dropTransport();
-    await tabs[1].waitReady(2);
-    for (const tab of [tabs[0], tabs[3]]) tab.socket.disconnect();
-    await verdicts();
-    assert.deepEqual([of(user, "online"), of(user, "offline")], [1, 1]);
-    tabs[1].socket.disconnect();
-    await watcher.ok("message", { room: place, text: "one is left" });
-    assert.deepEqual([of(user, "online"), of(user, "offline")], [1, 1]);
-    for (const tab of tabs.slice(0, 4)) assert.deepEqual(tab.events("online", (event) => event.user === user), []);
-  });
-
-  await step("a closed tab is offline at once, before a user that has lost its link earlier", async () => {
+  await step("a closed tab is offline at once, and a user that has lost its link earlier is not", async () => {
     const [lost, closed] = [await member(other, { reconnection: false }), await member(other)];
     lost.dropTransport();
     closed.socket.disconnect();
