@@ -197,6 +197,12 @@ impl Chaos {
         let end = Instant::now() + ROUND;
         let mut first = self.missing();
         while Instant::now() < end || self.fleet.acked() - acked < ACKED_MIN {
+            // Faults at this pace may leave no quorum for many minutes, above all when a disk is lost. So each fault after the
+            // round's time meets a cluster that works.
+            if Instant::now() >= end {
+                self.repair_all().await;
+                self.fleet.acked_more(ACKED_MIN / 5).await;
+            }
             let pause = self.random.between(100, 1500);
             sleep(Duration::from_millis(pause)).await;
             self.repair(Instant::now()).await;
