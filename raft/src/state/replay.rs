@@ -174,8 +174,10 @@ impl State {
         let is_due = |at: Position| ranges.iter().any(|(from, upto)| *from < at && at <= *upto);
         let since = self.entries(Table::MemberEvents, &session.ns, room, offset, seam);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = since.partition(|entry| is_due(entry.position));
-        // An event of this user outside the ranges shows that a stay in the room was forgotten.
-        let is_forgotten = others.iter().any(|entry| entry.user == session.user);
+        // An event of this user outside its known stays shows that a stay in the room was forgotten. The ranges alone
+        // cannot tell, because they also leave out the times at which the session was silent.
+        let is_known = |at| self.spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
+        let is_forgotten = others.iter().any(|entry| entry.user == session.user && !is_known(entry.position));
         (!is_forgotten && budget.has_room_for(due.len())).then_some(due)
     }
 }

@@ -51,6 +51,11 @@ impl Spans {
     pub fn is_member(&self) -> bool {
         self.spans.last().is_some_and(|span| span.left.is_none())
     }
+
+    /// True if the position lies within one of the stays.
+    pub(super) fn contains(&self, at: Position) -> bool {
+        self.spans.iter().any(|span| span.joined <= at && span.left.is_none_or(|left| at <= left))
+    }
 }
 
 impl State {
