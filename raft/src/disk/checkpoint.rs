@@ -19,6 +19,7 @@
 //! - An installed snapshot goes to a new directory, which counts as soon as `CURRENT` names it. The old one is deleted
 //!   when nobody reads it any more.
 
+mod cpu_wait;
 mod directory;
 mod fill;
 mod reader;
@@ -52,6 +53,7 @@ use crate::{
     raft::LogId,
     wire::{WireLogId, WireStoredMembership},
 };
+use cpu_wait::CpuWait;
 use directory::Directory;
 use watch::Pulse;
 use writer::{CheckpointJob, CheckpointWriter};
@@ -92,12 +94,14 @@ pub struct SledHealth {
     progress: Arc<latest::Sender<CheckpointProgress>>,
     reading: Pulse,
     writing: Pulse,
+    /// Time that the writing thread has waited for a processor.
+    cpu_wait: CpuWait,
 }
 
 impl SledHealth {
     fn new() -> Self {
         let progress = Arc::new(latest::channel(CheckpointProgress::default()).0);
-        Self { progress, reading: Pulse::default(), writing: Pulse::default() }
+        Self { progress, reading: Pulse::default(), writing: Pulse::default(), cpu_wait: CpuWait::default() }
     }
 
     /// Waits for the first failure, which is final for the node. If sled hangs, the process is ended by force and this

@@ -230,7 +230,7 @@ const TRAPS: &[Trap] = &[
         design: "one thread writes, keys are removed one by one, and a watch ends a process in which sled does not answer",
         shown_by: &[
             ("tests/state/churn.rs", "leaves_that_are_emptied_for_ever_hold_up_neither_writers_nor_readers"),
-            ("src/disk/checkpoint/watch.rs", "only_who_stays_inside_is_stuck"),
+            ("src/disk/checkpoint/watch.rs", "a_call_is_stuck_when_it_makes_no_progress_within_the_limit"),
         ],
     },
     Trap {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Point, Reader, SledHealth, fill::fill};
+use super::{Point, Pulse, Reader, SledHealth, fill::fill};
 use crate::{
     codec::{self, Kind},
     disk::{
@@ -123,7 +123,7 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
                 continue;
             }
         };
-        match build(dir, named.as_deref(), &file, || ()) {
+        match build(dir, named.as_deref(), &file, &Pulse::default()) {
             Ok(built) => {
                 tracing::warn!(index = point.index(), "rebuilt the checkpoint from a snapshot");
                 adopt(dir, &built)?;
@@ -150,13 +150,13 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
     }
 }
 
-/// Builds a new directory from a snapshot, verified and on disk. It is not used before [`adopt`]. `step` is called as
-/// the work progresses.
-pub fn build(dir: &Path, before: Option<&Path>, file: &Path, step: impl Fn()) -> Result<Directory> {
+/// Builds a new directory from a snapshot, verified and on disk. It is not used before [`adopt`]. The progress is
+/// reported to `pulse`.
+pub fn build(dir: &Path, before: Option<&Path>, file: &Path, pulse: &Pulse) -> Result<Directory> {
     let reading = SnapshotReader::open(file)?;
     let path = next(dir, before);
     remove(&path)?;
-    let built = fill(&path, reading, step);
+    let built = fill(&path, reading, pulse);
     match &built {
         Ok(_) => disk::sync_parent(&path)?,
         Err(_) => remove(&path)?,

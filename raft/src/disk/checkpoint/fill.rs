@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    Directory,
+    Directory, Pulse,
     directory::{self, BATCH_PAIRS, Db, POINT, open_db},
 };
 use crate::{
@@ -24,18 +24,15 @@ const FLUSH_BYTES: usize = 16 << 20;
 const REOPEN_BYTES: usize = 128 << 20;
 
 /// Fills the directory. The pairs are verified and on disk when this returns; after an error, half of them may be
-/// there. `step` is called as the work progresses.
-pub fn fill(path: &Path, reading: SnapshotReader, step: impl Fn()) -> Result<Directory> {
+/// there. The progress is reported to `pulse`.
+pub fn fill(path: &Path, reading: SnapshotReader, pulse: &Pulse) -> Result<Directory> {
     let point = reading.point().clone();
-    let mut filling = Filling::new(path)?;
+    let mut filling = Filling::new(path, pulse)?;
     reading.for_each(|key, value| {
         if key.first().is_none_or(|table| *table == POINT[0]) {
             return Err(Error::refused("a snapshot with a key of no table"));
         }
-        if filling.push(key, value)? {
-            step();
-        }
-        Ok(())
+        filling.push(key, value)
     })?;
     filling.batch.insert(POINT, codec::encode(Kind::Meta, &point)?);
     let db = filling.finish()?;
@@ -46,6 +43,7 @@ struct Filling {
     /// `None` only while the files are being opened again.
     db: Option<Db>,
     path: PathBuf,
+    pulse: Pulse,
     batch: sled::Batch,
     pairs: usize,
     /// Bytes since the last flush, and since the files were opened.
@@ -56,11 +54,12 @@ struct Filling {
 }
 
 impl Filling {
-    fn new(path: &Path) -> Result<Self> {
-        let db = Some(open_db(path)?);
+    fn new(path: &Path, pulse: &Pulse) -> Result<Self> {
+        let db = Some(open(path, pulse)?);
         Ok(Self {
             db,
             path: path.to_path_buf(),
+            pulse: pulse.clone(),
             batch: sled::Batch::default(),
             pairs: 0,
             unflushed: 0,
@@ -69,14 +68,13 @@ impl Filling {
         })
     }
 
-    /// Adds a pair. Returns true if a batch became full and was written.
-    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
+    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.batch.insert(key, value);
         let bytes = key.len() + value.len();
         (self.pairs, self.unflushed, self.held) = (self.pairs + 1, self.unflushed + bytes, self.held + bytes);
-        let full = self.pairs == BATCH_PAIRS || self.unflushed >= FLUSH_BYTES;
-        if full {
+        if self.pairs == BATCH_PAIRS || self.unflushed >= FLUSH_BYTES {
             self.apply()?;
+            self.pulse.step();
         }
         if self.unflushed >= FLUSH_BYTES {
             self.flush()?;
@@ -84,7 +82,7 @@ impl Filling {
         if self.held >= REOPEN_BYTES {
             self.reopen()?;
         }
-        Ok(full)
+        Ok(())
     }
 
     fn finish(mut self) -> Result<Db> {
@@ -112,7 +110,7 @@ impl Filling {
         self.held = 0;
         // The old handle has to go first, because it locks the files.
         self.db = None;
-        self.db = Some(open_db(&self.path)?);
+        self.db = Some(open(&self.path, &self.pulse)?);
         Ok(())
     }
 
@@ -130,6 +128,11 @@ impl Drop for Filling {
             std::mem::forget(self.db.take());
         }
     }
+}
+
+/// Opens sled's files without a time limit, because [`open_db`] waits for every disk of the machine.
+fn open(path: &Path, pulse: &Pulse) -> Result<Db> {
+    pulse.unwatched(|| open_db(path))
 }
 
 fn gone() -> Error {

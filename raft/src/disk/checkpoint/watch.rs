@@ -5,12 +5,14 @@
 //! checks that calls into sled return. If one does not, it logs why, marks the checkpoint as damaged and ends the
 //! process. The next start rebuilds the checkpoint.
 //!
-//! Invariants: a slow disk ends no process. Storage that many nodes share may stall for a minute, and all of them would
-//! end at once, each with an intact checkpoint.
+//! Invariants: a slow machine ends no process. Storage or processors that many nodes share may stall for a minute, and
+//! all of the nodes would end at once, each with an intact checkpoint. So a call is not charged with the time in which
+//! the disk has stalled, the writing thread waits for a processor, or the process is paused.
 
 use std::{
     fs::{self, File},
     io::Write,
+    mem,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -58,6 +60,11 @@ impl Pulse {
         done
     }
 
+    /// Runs a part of a call that may take any time. The counter is even meanwhile, as it is between two calls.
+    pub fn unwatched<T>(&self, part: impl FnOnce() -> T) -> T {
+        self.within(part)
+    }
+
     /// Notes that a long call makes progress.
     pub fn step(&self) {
         self.0.fetch_add(2, Ordering::Relaxed);
@@ -73,8 +80,13 @@ pub fn run(dir: &Path, health: &SledHealth, patience: SledPatience, closed: &Rec
     let tick = patience.read / 8;
     let mut users =
         [WatchedCall::new(&health.reading, patience.read), WatchedCall::new(&health.writing, patience.write)];
+    let mut waited = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(tick) {
-        if let Some(stuck) = look(&mut users, || answers(dir)) {
+        // Ticks are counted instead of reading a clock, which goes on while the process is paused. The writing thread's
+        // wait is taken off for readers too, because they may need a lock that it holds.
+        let before = mem::replace(&mut waited, health.cpu_wait.total());
+        let passed = tick.saturating_sub(waited.saturating_sub(before));
+        if let Some(stuck) = look(&mut users, passed, || answers(dir)) {
             let path = directory::current(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.damaged(&path, &format!("sled has not answered for {stuck:?}"));
             std::process::exit(EXIT_CODE);
@@ -82,14 +94,17 @@ pub fn run(dir: &Path, health: &SledHealth, patience: SledPatience, closed: &Rec
     }
 }
 
-/// Returns how long a call has taken if that is too long. The disk is tested from half of that time on, and if it has
-/// stalled, the time of all users starts again: so a call that waited for a disk which has just come back does not
-/// count as stuck.
-fn look(users: &mut [WatchedCall], disk_answers: impl FnOnce() -> bool) -> Option<Duration> {
-    if users.iter_mut().any(|user| user.inside() >= user.patience / 2) && !disk_answers() {
-        users.iter_mut().for_each(|user| user.since = Instant::now());
+/// Adds the time that has `passed` to the calls, and returns the duration of one that takes too long. The disk is tested
+/// from half of the limit on. If it has stalled, the time of all users starts again: so a call that waited for a disk
+/// which has just come back does not count as stuck.
+fn look(users: &mut [WatchedCall], passed: Duration, disk_answers: impl FnOnce() -> bool) -> Option<Duration> {
+    users.iter_mut().for_each(|user| user.add(passed));
+    if users.iter().any(|user| user.inside >= user.patience / 2) && !disk_answers() {
+        users.iter_mut().for_each(|user| user.inside = Duration::ZERO);
     }
-    users.iter_mut().find_map(WatchedCall::stuck)
+    // A call may have ended while the disk was tested.
+    users.iter_mut().for_each(|user| user.add(Duration::ZERO));
+    users.iter().find(|user| user.inside >= user.patience).map(|user| user.inside)
 }
 
 /// True if the disk completes a small write in time. An error counts as an answer.
@@ -104,26 +119,20 @@ struct WatchedCall {
     pulse: Pulse,
     patience: Duration,
     seen: u64,
-    since: Instant,
+    /// Duration of the present call since its last progress.
+    inside: Duration,
 }
 
 impl WatchedCall {
     fn new(pulse: &Pulse, patience: Duration) -> Self {
-        Self { pulse: pulse.clone(), patience, seen: pulse.now(), since: Instant::now() }
+        Self { pulse: pulse.clone(), patience, seen: pulse.now(), inside: Duration::ZERO }
     }
 
-    /// Duration of the present call, if it is too long.
-    fn stuck(&mut self) -> Option<Duration> {
-        Some(self.inside()).filter(|inside| *inside >= self.patience)
-    }
-
-    /// Duration of the present call.
-    fn inside(&mut self) -> Duration {
+    /// Adds time to the present call. Its duration starts again if it has made progress or has ended.
+    fn add(&mut self, passed: Duration) {
         let now = self.pulse.now();
-        if now != self.seen || now.is_multiple_of(2) {
-            (self.seen, self.since) = (now, Instant::now());
-        }
-        self.since.elapsed()
+        let is_waiting = mem::replace(&mut self.seen, now) == now && !now.is_multiple_of(2);
+        self.inside = if is_waiting { self.inside + passed } else { Duration::ZERO };
     }
 }
 
@@ -138,42 +147,38 @@ mod tests {
         wire::{WireMembership, WireStoredMembership},
     };
 
+    const LIMIT: Duration = Duration::from_secs(60);
+
     #[test]
-    fn only_who_stays_inside_is_stuck() {
+    fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
         let pulse = Pulse::default();
-        let mut watched = WatchedCall::new(&pulse, Duration::ZERO);
-        watched.patience = Duration::from_millis(5);
-        let late = Duration::from_millis(6);
-        std::thread::sleep(late);
-        assert_eq!(watched.stuck(), None, "outside");
+        let mut users = [WatchedCall::new(&pulse, LIMIT)];
+        let mut after = |passed| look(&mut users, passed, || true);
+        assert_eq!([after(LIMIT), after(LIMIT)], [None; 2], "there is no call");
         pulse.within(|| {
-            assert_eq!(watched.stuck(), None, "it just came in");
-            std::thread::sleep(late);
+            assert_eq!(after(LIMIT), None, "the call has just begun");
+            assert_eq!(after(LIMIT / 2), None);
             pulse.step();
-            assert_eq!(watched.stuck(), None, "it gets on");
-            std::thread::sleep(late);
-            assert!(watched.stuck().is_some());
+            assert_eq!(after(LIMIT), None, "the call made progress");
+            pulse.unwatched(|| assert_eq!([after(LIMIT), after(LIMIT)], [None; 2], "this part may take any time"));
+            assert_eq!([after(LIMIT), after(LIMIT / 2), after(LIMIT / 2)], [None, None, Some(LIMIT)]);
         });
-        assert_eq!(watched.stuck(), None, "it came back");
+        assert_eq!(after(LIMIT), None, "the call has ended");
     }
 
     #[test]
-    fn who_waits_for_a_disk_that_does_not_answer_is_not_stuck() {
+    fn a_call_that_waits_for_a_stalled_disk_is_not_stuck() {
         let pulse = Pulse::default();
-        let late = Duration::from_millis(50);
-        let mut users = [WatchedCall::new(&pulse, late), WatchedCall::new(&pulse, late)];
+        let mut users = [WatchedCall::new(&pulse, LIMIT), WatchedCall::new(&pulse, LIMIT)];
         pulse.within(|| {
-            assert_eq!(look(&mut users, || true), None, "they just came in");
-            std::thread::sleep(late);
-            assert_eq!(look(&mut users, || false), None, "the disk is away");
-            std::thread::sleep(late);
+            assert_eq!(look(&mut users, LIMIT, || true), None, "the calls have just begun");
+            assert_eq!(look(&mut users, LIMIT, || false), None, "the disk has stalled");
             let comes_back = || {
                 pulse.step();
                 true
             };
-            assert_eq!(look(&mut users, comes_back), None, "they got on meanwhile");
-            std::thread::sleep(late);
-            assert!(look(&mut users, || true).is_some());
+            assert_eq!(look(&mut users, LIMIT, comes_back), None, "the calls made progress during the test");
+            assert_eq!(look(&mut users, LIMIT, || true), Some(LIMIT));
         });
     }
 

@@ -61,6 +61,7 @@ impl CheckpointWriter {
 
     pub fn run(mut self, jobs: &Receiver<CheckpointJob>) {
         give_way();
+        self.health.cpu_wait.measure_this_thread();
         loop {
             let job = match &self.verify {
                 Some(verify) => jobs.recv_timeout(verify.pause),
@@ -182,7 +183,7 @@ impl CheckpointWriter {
     /// retired.
     fn install(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<Found> {
         let dir = self.dir();
-        let built = directory::build(&dir, Some(&self.on.path), file, || self.health.writing.step())?;
+        let built = directory::build(&dir, Some(&self.on.path), file, &self.health.writing)?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();

@@ -1,0 +1,45 @@
+//! Measures how long a thread has waited for a processor. Only Linux reports it.
+
+use std::{
+    fs::File,
+    os::unix::fs::FileExt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+/// The scheduler's statistics of one thread. Any thread may read them.
+#[derive(Clone, Debug, Default)]
+pub struct CpuWait(Arc<OnceLock<File>>);
+
+impl CpuWait {
+    /// Makes the calling thread the one that is measured.
+    pub fn measure_this_thread(&self) {
+        if let Ok(file) = File::open("/proc/thread-self/schedstat") {
+            _ = self.0.set(file);
+        }
+    }
+
+    /// Total time in which the thread was ready to run and did not. Zero if the system does not report it.
+    pub fn total(&self) -> Duration {
+        let mut line = [0; 64];
+        let length = self.0.get().and_then(|file| file.read_at(&mut line, 0).ok()).unwrap_or(0);
+        waited(&line[..length]).unwrap_or_default()
+    }
+}
+
+/// Reads a line of `schedstat`: nanoseconds on a processor, nanoseconds of waiting for one, and the number of turns.
+fn waited(line: &[u8]) -> Option<Duration> {
+    str::from_utf8(line).ok()?.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_is_the_second_number() {
+        assert_eq!(waited(b"7000000 1500000000 12\n"), Some(Duration::from_millis(1500)));
+        assert_eq!(waited(b""), None);
+        assert_eq!(CpuWait::default().total(), Duration::ZERO);
+    }
+}
