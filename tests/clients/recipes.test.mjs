@@ -49,7 +49,10 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
   const insist = (event, payload) => eventually(event, () => ada.ok(event, payload));
   const say = async (text) => (await insist("message", { room, text, mid: unique("mid") })).id;
   const [, stopArchive] = [run("push"), run("archive")];
-  await eventually("both follow the events", async () => (await say("anybody?")) && printed("push") && (await archived()).length > 0);
+  // The archive is stopped before its first message, so it has to have stored its place without one.
+  await eventually("the archive has a place", async () => (await db.query("select after from place")).rows[0].after);
+  await stopArchive();
+  await eventually("push follows the events", async () => (await say("anybody?")) && printed("push"));
 
   const [sent, expected] = [[], []];
   async function write(n) {
@@ -60,7 +63,6 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
     await sleep(20);
   }
   const archiveIsRight = async () => isDeepStrictEqual((await archived()).filter(([, text]) => text !== "anybody?"), expected);
-  await stopArchive();
   for (const n of [0, 1, 2]) await write(n);
   run("archive");
   await eventually("the archive goes on where it was", archiveIsRight);
