@@ -15,14 +15,8 @@
 //! - A level may also change what an older command does. `apply` asks the state's level for that, so that all nodes change in
 //!   the same place of the log.
 //!
-//! | level | what came with it |
-//! | --- | --- |
-//! | 1 | what every version has known |
-//! | 2 | a session may be taken over more often before that is refused; `ForgetMids`; `Undrain`; a handshake names the process of each node |
-//! | 3 | joins and leaves are kept apart from messages, and not at all in large rooms; a message has fields of its own (`PublishObject`); sessions have notes (`Note`); the end of a session can be handled once in the cluster (`AwaitEnd`, `TakeEnds`, `ForgetEnds`); operators disconnect and ban users, and give and take memberships (`Disconnect`, `Ban`, `Unban`, `Grant`, `Revoke`), post messages (`Post`), and delete messages, rooms and users (`DeleteEntries`, `DeleteRoom`, `DeleteUser`); one session can leave a room that its user stays in; sessions are kept with their connection (`Keep`); attached sessions are not bounded; a clock that was ahead is set back; the last deploy is recorded; nodes encrypt their connections |
-//! | 4 | the time of day is kept apart from the state's clock (`Shift`), so that a wrong wall clock deletes nothing |
-//! | 5 | a session keeps the rooms and data that a team's handlers gave its socket (`ChangeSocket`), and their events can be replayed (`Broadcast`) |
-//! | 6 | authors edit and delete messages, and members react to them (`Edit`, `Delete`, `React`, `DeleteReactions`); deletions are kept apart from messages; read marks (`Read`); direct conversations (`Direct`, `Block`); profiles (`Describe`); a session may return to a granted room that it has left (`Rejoin`); a room with a member keeps its newest message |
+//! Each feature has a constant here, whose value is the level that introduced it. Code asks `supports(level::FEATURE)`: on
+//! [`State`](crate::state::State::supports) in `apply` and in reads, and on [`Store`](crate::Store::supports) everywhere else.
 //!
 //! The version of the peer protocol ([`crate::net::handshake::VERSIONS`]) is independent of this. Two nodes agree on it
 //! for each connection.
@@ -34,18 +28,77 @@ use crate::error::{Error, Result};
 /// A step in what can be replicated.
 pub type Level = u16;
 
-/// Level that every version knows. Its commands may be proposed before any level was set.
-pub const FIRST: Level = 1;
-/// See the table above.
-pub const SECOND: Level = 2;
-/// See the table above.
-pub const THIRD: Level = 3;
-/// See the table above.
-pub const FOURTH: Level = 4;
-/// See the table above.
-pub const FIFTH: Level = 5;
-/// See the table above.
-pub const SIXTH: Level = 6;
+/// The level that every version knows. Its commands may be proposed before any level was set.
+pub const BASE: Level = 1;
+
+/// A session may be taken over more often before that is refused.
+pub const MORE_TAKEOVERS: Level = 2;
+/// The leader deletes `mid`s that are past their window.
+pub const MID_EXPIRY: Level = 2;
+/// The end of a drain names an incarnation, so a late command cannot end a newer drain.
+pub const FENCED_UNDRAIN: Level = 2;
+/// A peer handshake names the process of each node.
+pub const PROCESS_IDS: Level = 2;
+
+/// Joins and leaves are stored apart from messages, and not at all in large rooms.
+pub const MEMBER_EVENTS: Level = 3;
+/// A message has other fields beside its text.
+pub const MESSAGE_FIELDS: Level = 3;
+/// A session stores a note of the server.
+pub const SESSION_NOTES: Level = 3;
+/// The end of a session is stored until one node has handled it.
+pub const SESSION_ENDS: Level = 3;
+/// One session can leave a room in which its user stays.
+pub const SESSION_ONLY: Level = 3;
+/// The limit on a user's sessions counts only those without a transport.
+pub const LOST_SESSION_LIMIT: Level = 3;
+/// Operators disconnect and ban users.
+pub const BANS: Level = 3;
+/// Operators add and remove members.
+pub const GRANTS: Level = 3;
+/// Operators and applications post messages.
+pub const POSTED_MESSAGES: Level = 3;
+/// Operators delete messages, rooms and users.
+pub const OPERATOR_DELETIONS: Level = 3;
+/// An upgrade in place keeps a session together with its connection.
+pub const KEPT_SESSIONS: Level = 3;
+/// The state records the last deploy.
+pub const DEPLOY_RECORD: Level = 3;
+/// The state's clock is set back if it was ahead. [`CLOCK_SHIFTS`] replaces this.
+pub const CLOCK_RESET: Level = 3;
+/// Nodes encrypt their connections.
+pub const PEER_TLS: Level = 3;
+/// A recovered cluster tells the nodes of the old one that it has replaced it.
+pub const SUCCESSOR_CLUSTERS: Level = 3;
+/// A node restores a client's offset after any event that ends in a string.
+pub const OFFSET_RESTORE: Level = 3;
+
+/// The time of day is stored apart from the state's clock, so that a wrong wall clock deletes nothing.
+pub const CLOCK_SHIFTS: Level = 4;
+
+/// A session stores the rooms and the data that application handlers gave its socket.
+pub const SOCKET_STATE: Level = 5;
+/// Broadcasts of application handlers can be stored and replayed.
+pub const STORED_BROADCASTS: Level = 5;
+
+/// `ready` lists the abilities of a client.
+pub const ABILITIES: Level = 6;
+/// Authors edit their messages.
+pub const EDITS: Level = 6;
+/// Authors delete their messages, and deletions are stored apart from messages.
+pub const DELETIONS: Level = 6;
+/// Members react to messages.
+pub const REACTIONS: Level = 6;
+/// Members mark messages as read.
+pub const READ_MARKS: Level = 6;
+/// Users write to each other, and block each other.
+pub const DIRECT_MESSAGES: Level = 6;
+/// Users have profiles that others see.
+pub const PROFILES: Level = 6;
+/// A session may return to a granted room that it has left.
+pub const REJOIN: Level = 6;
+/// A room with a member keeps its newest message, however old that is.
+pub const KEEP_NEWEST_MESSAGE: Level = 6;
 
 /// A range of levels, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +108,7 @@ pub struct Levels {
 }
 
 /// Levels that this program knows.
-pub const KNOWN: Levels = Levels { min: FIRST, max: SIXTH };
+pub const KNOWN: Levels = Levels { min: BASE, max: 6 };
 
 impl Default for Levels {
     fn default() -> Self {
@@ -64,6 +117,11 @@ impl Default for Levels {
 }
 
 impl Levels {
+    /// True if a program with these levels has the feature.
+    pub fn supports(self, feature: Level) -> bool {
+        self.max >= feature
+    }
+
     pub fn contains(self, level: Level) -> bool {
         (self.min..=self.max).contains(&level)
     }

@@ -125,7 +125,7 @@ impl Chat {
         let client = admitted.ok_or("the new program does not admit it as the same user")?;
         let _expected = self.seats.expect(&before.sid, &client.rights);
         let keep = Command::Keep(holder.clone());
-        let command = match self.store.proposes_level() >= keep.level() {
+        let command = match self.store.supports(keep.level()) {
             true => keep,
             // `Resume` is enough below that level: no deploy is recorded there, in which the session would count as moved.
             false => Command::Resume { read: holder, ns, user: before.user.clone(), pid: before.pid },

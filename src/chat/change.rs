@@ -62,7 +62,7 @@ impl Chat {
     pub async fn change(&self, command: Command) -> Result<Applied, NotDone> {
         let level = command.level();
         let known_to_all = async {
-            while self.store.proposes_level() < level {
+            while !self.store.supports(level) {
                 sleep(LOOK).await;
             }
         };

@@ -30,7 +30,9 @@ impl Worker {
         Ok(match self.is_for_session(payload)? {
             true => Command::Enter { by, room },
             // The log decides, because an earlier `leave` of this client may end the grant that allows this join.
-            false if !self.rights.may_read(room.as_str()) && self.is_at(level::SIXTH) => Command::Rejoin { by, room },
+            false if !self.rights.may_read(room.as_str()) && self.chat.store.supports(level::REJOIN) => {
+                Command::Rejoin { by, room }
+            }
             false => Command::Join { by, room },
         })
     }
@@ -47,7 +49,7 @@ impl Worker {
     /// cannot take one session out of a room in which its user stays.
     fn is_for_session(&self, payload: &EventPayload) -> Result<bool, Refused> {
         match payload.is_for_session()? {
-            true if !self.is_at(level::THIRD) => Err(SESSION_ONLY),
+            true if !self.chat.store.supports(level::SESSION_ONLY) => Err(SESSION_ONLY),
             only => Ok(only),
         }
     }
@@ -57,7 +59,7 @@ impl Worker {
         let (by, bytes) = (self.seat.holder.clone(), text.len() + fields.len());
         self.take_share(bytes, |state| state.grows(&self.seat.ns, &room, bytes))?;
         // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
-        Ok(match fields.is_empty() || !self.is_at(level::THIRD) {
+        Ok(match fields.is_empty() || !self.chat.store.supports(level::MESSAGE_FIELDS) {
             true => Command::Publish { by, room, text, mid },
             false => Command::PublishObject { by, room, text, fields, mid },
         })

@@ -228,7 +228,7 @@ impl Chat {
             rooms: self.without_conversations(&seat.ns, &seat.rooms),
             recovered: resumed.is_some(),
             node: &self.settings.node_name,
-            can: (self.store.proposes_level() >= level::SIXTH).then(|| self.settings.abilities()),
+            can: self.store.supports(level::ABILITIES).then(|| self.settings.abilities()),
         });
         let has_chat = own.is_none_or(|own| !own.of.without_chat);
         let replayed = replay.len();

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use moim_raft::{
     NodeId,
     command::{Namespace, Room, Sid, User},
-    level::THIRD,
+    level,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -115,7 +115,7 @@ impl Emit {
         self.check()?;
         self.rooms = self.rooms.into_iter().map(|room| chat.room_meant(&self.ns, room)).collect();
         self.users = self.users.into_iter().map(|user| chat.user_meant(user)).collect();
-        if chat.store.read(|state| state.level()).is_none_or(|level| level < THIRD) {
+        if !chat.store.supports(level::OFFSET_RESTORE) {
             // A node of an earlier version sends the arguments on as they are.
             self.end_in_no_string();
         }

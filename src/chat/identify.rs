@@ -85,8 +85,7 @@ impl Chat {
     /// Stores the backend's note with a session. If there is none when the client comes back, the backend is asked
     /// again.
     pub(super) fn note(&self, by: &Holder, note: Option<&Vec<u8>>) {
-        let is_known = || self.store.read(|state| state.level()).is_some_and(|now| now >= level::THIRD);
-        if let Some(note) = note.filter(|_| is_known()) {
+        if let Some(note) = note.filter(|_| self.store.supports(level::SESSION_NOTES)) {
             self.store.propose(Command::Note { by: by.clone(), note: note.clone() }, Ticket::nobody());
         }
     }

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Instant};
 use moim_raft::{
     Ticket,
     command::{Command, Mark, Room},
-    level::{self, Level},
+    level,
     state::{Conversation, State},
 };
 use serde_json::{Value, json, value::RawValue};
@@ -90,7 +90,7 @@ impl Worker {
         match Kind::of(payload, &self.chat.settings)? {
             _ if payload.is_too_deep() => Err(payload.wrong(json::TOO_DEEP)),
             _ if is_binary => Err(payload.wrong("binary data is not taken, but any JSON is")),
-            kind if kind.ability().is_some() && !self.is_at(level::SIXTH) => Err(OLDER_NODES),
+            kind if kind.ability().is_some() && !self.chat.store.supports(level::ABILITIES) => Err(OLDER_NODES),
             kind if self.may_send(kind, payload).await => Ok(kind),
             _ => Err(FORBIDDEN),
         }
@@ -120,11 +120,6 @@ impl Worker {
     /// False if the team's program has switched the chat off in this namespace.
     fn has_chat(&self) -> bool {
         self.own.as_ref().is_none_or(|own| !own.of.without_chat)
-    }
-
-    /// True if all nodes of the cluster understand this level.
-    pub(super) fn is_at(&self, level: Level) -> bool {
-        self.chat.store.proposes_level() >= level
     }
 
     /// Proposes a command to the log. Its answer follows when the command is played.

@@ -50,7 +50,7 @@ impl PeerAdapter {
     /// The command for a broadcast that has to be kept.
     fn kept(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
         let is_passing = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
-        let keep = self.keeps_events.filter(|_| !is_passing && store.proposes_level() >= level::FIFTH)?;
+        let keep = self.keeps_events.filter(|_| !is_passing && store.supports(level::STORED_BROADCASTS))?;
         let Selection { mut rooms, mut except, all, one } = self.select(opts);
         rooms.extend(one);
         match all {
@@ -74,7 +74,7 @@ impl PeerAdapter {
             Reach::Everywhere => None,
         };
         let (event, volatile) = (PeerEvent::of(packet)?, opts.has_flag(BroadcastFlags::Volatile));
-        let event = if self.hub.has_earlier_nodes() { without_last_string(event) } else { event };
+        let event = if store.supports(level::OFFSET_RESTORE) { event } else { without_last_string(event) };
         let news = wire::encode(&News::Broadcast { ns: self.ns(), to: self.select(opts), volatile, event })?;
         store.bus_broadcast(to, &news).map_err(|why| Unsendable(why.why().to_owned()))
     }
@@ -83,7 +83,7 @@ impl PeerAdapter {
     /// clients join those of the chat by themselves, and could listen to any handler.
     fn chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
         // The state knows the rooms of sockets since this level.
-        let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.proposes_level() >= level::FIFTH)?;
+        let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.supports(level::SOCKET_STATE))?;
         let is_chats = |state: &State, name: &str| {
             let record = command::Room::new(name).and_then(|room| state.room(&ns, &room));
             record.is_some_and(|record| record.members + record.entered > 0)

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use moim_raft::{NodeId, Store, command, level};
+use moim_raft::{NodeId, Store, command};
 use parking_lot::Mutex;
 use socketioxide::socket::Sid;
 use socketioxide_core::Str;
@@ -188,12 +188,6 @@ impl Hub {
         let me = store.node();
         let live = store.read(|state| state.nodes());
         live.into_iter().filter(|node| node.live && node.id != me).map(|node| node.id).collect()
-    }
-
-    /// True while the cluster may have nodes of an earlier version.
-    pub(super) fn has_earlier_nodes(&self) -> bool {
-        let level = self.0.store.as_ref().and_then(|store| store.read(|state| state.level()));
-        level.is_none_or(|level| level < level::THIRD)
     }
 
     /// The node on which a session is, as the log says.

@@ -165,7 +165,7 @@ impl SavedSocket {
     }
 
     fn can_save(&self, state: &SavedState) -> bool {
-        !state.is_frozen && self.store.proposes_level() >= level::FIFTH
+        !state.is_frozen && self.store.supports(level::SOCKET_STATE)
     }
 
     fn save_rooms<'a>(&self, state: &mut SavedState, rooms: impl Iterator<Item = &'a str>, has_joined: bool) {

@@ -99,7 +99,7 @@ impl Duties {
             self.network.set_addrs(members.iter().cloned());
             self.peers.set_peers(members);
             let level = self.replica.read(|state| state.level());
-            self.proposals.set_level(level.unwrap_or(level::FIRST));
+            self.proposals.set_level(level.unwrap_or(level::BASE));
             // The time from before a change of role counts, because a new leader or follower has not heard anybody in
             // that role yet.
             let contact = self.consensus.last_contact().max(*self.contact.borrow());
@@ -241,7 +241,7 @@ impl Duties {
             |after| self.replica.read(|state| state.stale_rooms(after, round::SLICE)),
             |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
         );
-        if self.proposals.level() >= level::SECOND {
+        if self.proposals.supports(level::MID_EXPIRY) {
             leading.mids.step(
                 |after| self.replica.read(|state| state.users_with_old_mids(after, round::SLICE)),
                 |users, ticket| self.proposals.push(Command::ForgetMids(users), ticket),

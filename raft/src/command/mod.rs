@@ -7,7 +7,6 @@
 mod change;
 mod effect;
 mod entry;
-mod level;
 mod limits;
 mod names;
 mod reply;
@@ -24,7 +23,7 @@ pub use self::{
     reply::{Refusal, Reply},
     socket::{Broadcast, SocketChange},
 };
-use crate::level::{Level, Levels};
+use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
 
 /// One start of a node. The number grows with every start, and also when a running node plays its own `down`.
@@ -156,14 +155,14 @@ pub enum Command {
     },
     /// The leader found entries in these rooms that are older than `history.ttl`.
     Sweep(Vec<(Namespace, Room)>),
-    /// The leader found that these users have `mid`s past their window. Known since level 2.
+    /// The leader found that these users have `mid`s past their window.
     ForgetMids(Vec<User>),
-    /// Ends the drain token of `node` if it was taken in this incarnation or an earlier one. Known since level 2.
+    /// Ends the drain token of `node` if it was taken in this incarnation or an earlier one.
     Undrain {
         node: NodeId,
         incarnation: Incarnation,
     },
-    /// A message with other fields than its text. Known since level 3.
+    /// A message with other fields than its text.
     PublishObject {
         by: Holder,
         room: Room,
@@ -172,16 +171,16 @@ pub enum Command {
         fields: String,
         mid: Option<String>,
     },
-    /// The server's note on a session, which replaces the one before and ends with the session. Known since level 3.
+    /// The server's note on a session, which replaces the one before and ends with the session.
     Note {
         by: Holder,
         note: Vec<u8>,
     },
-    /// An operator ends all sessions of the user: none of them can be resumed. Known since level 3.
+    /// An operator ends all sessions of the user: none of them can be resumed.
     Disconnect {
         user: User,
     },
-    /// The same, and the user gets no session until the ban ends. A new ban replaces it. Known since level 3.
+    /// The same, and the user gets no session until the ban ends. A new ban replaces it.
     Ban {
         user: User,
         /// `None`: until [`Command::Unban`].
@@ -189,24 +188,23 @@ pub enum Command {
         /// Text for the user.
         reason: String,
     },
-    /// Ends a ban. Known since level 3.
+    /// Ends a ban.
     Unban {
         user: User,
     },
-    /// An operator makes the user a member, whatever the rights of its sessions are. Known since level 3.
+    /// An operator makes the user a member, whatever the rights of its sessions are.
     Grant {
         ns: Namespace,
         user: User,
         room: Room,
     },
-    /// An operator takes the user out of a room, with all of its sessions. Known since level 3.
+    /// An operator takes the user out of a room, with all of its sessions.
     Revoke {
         ns: Namespace,
         user: User,
         room: Room,
     },
-    /// A message that no session sends: from [`User::SERVER`], or for a user, who need not be a member. Known since
-    /// level 3.
+    /// A message that no session sends: from [`User::SERVER`], or for a user, who need not be a member.
     Post {
         ns: Namespace,
         room: Room,
@@ -216,50 +214,50 @@ pub enum Command {
         fields: String,
         mid: Option<String>,
     },
-    /// An operator deletes messages of a room, or the joins and leaves of a deleted user. Known since level 3.
+    /// An operator deletes messages of a room, or the joins and leaves of a deleted user.
     DeleteEntries {
         ns: Namespace,
         room: Room,
         entries: Vec<Position>,
     },
     /// An operator deletes a room with everything in it. A large room takes several of these commands: see
-    /// [`Reply::Unfinished`]. Known since level 3.
+    /// [`Reply::Unfinished`].
     DeleteRoom {
         ns: Namespace,
         room: Room,
     },
     /// An operator deletes the user's sessions, memberships and `mid`s. The entries of rooms are left to
-    /// [`Command::DeleteEntries`]. Known since level 3.
+    /// [`Command::DeleteEntries`].
     DeleteUser {
         user: User,
     },
-    /// The end of this session has to be kept until a node has handled it. Known since level 3.
+    /// The end of this session has to be kept until a node has handled it.
     AwaitEnd(Holder),
-    /// The proposing node wants to handle the ends of these sessions. Known since level 3.
+    /// The proposing node wants to handle the ends of these sessions.
     TakeEnds(Vec<Sid>),
-    /// The ends of these sessions were handled. Known since level 3.
+    /// The ends of these sessions were handled.
     ForgetEnds(Vec<Sid>),
     /// The session goes on in the next process of its node, which has taken over the open connection. Its client has lost
-    /// nothing. Known since level 3.
+    /// nothing.
     Keep(Holder),
     /// The leader believes that the wall clocks have leapt: the time of day is now this many milliseconds ahead of the state's
-    /// clock. `seen` is the moment of the last shift that it knew. Known since level 4.
+    /// clock. `seen` is the moment of the last shift that it knew.
     Shift {
         seen: Stamp,
         ms: i64,
     },
-    /// A team's handler has changed the rooms or the data of this session's socket. Known since level 5.
+    /// A team's handler has changed the rooms or the data of this session's socket.
     ChangeSocket {
         by: Holder,
         change: SocketChange,
     },
-    /// A team's handler emits an event, which is kept for `keep_ms`. Known since level 5.
+    /// A team's handler emits an event, which is kept for `keep_ms`.
     Broadcast {
         ns: Namespace,
         broadcast: Box<Broadcast>,
         keep_ms: u64,
     },
-    /// The author replaces the text and the fields of a message. Known since level 6.
+    /// The author replaces the text and the fields of a message.
     Edit {
         by: Holder,
         room: Room,
@@ -267,13 +265,13 @@ pub enum Command {
         text: String,
         fields: String,
     },
-    /// The author deletes a message. Known since level 6.
+    /// The author deletes a message.
     Delete {
         by: Holder,
         room: Room,
         message: Position,
     },
-    /// The session's user adds an emoji to a message, or removes it. Known since level 6.
+    /// The session's user adds an emoji to a message, or removes it.
     React {
         by: Holder,
         room: Room,
@@ -281,36 +279,131 @@ pub enum Command {
         emoji: String,
         remove: bool,
     },
-    /// An operator deletes all reactions of a user to these messages. Known since level 6.
+    /// An operator deletes all reactions of a user to these messages.
     DeleteReactions {
         ns: Namespace,
         room: Room,
         messages: Vec<Position>,
         user: User,
     },
-    /// Read marks that a node has gathered. They name no session, because a late mark does no harm. Known since level 6.
+    /// Read marks that a node has gathered. They name no session, because a late mark does no harm.
     Read(Vec<Mark>),
-    /// A message to another user. Known since level 6.
+    /// A message to another user.
     Direct {
         by: Holder,
         message: Box<DirectMessage>,
     },
-    /// The session's user stops direct messages with another user, or allows them again. Known since level 6.
+    /// The session's user stops direct messages with another user, or allows them again.
     Block {
         by: Holder,
         user: User,
         remove: bool,
     },
-    /// Sets the JSON that others see of the session's user. `None` deletes the user's profile. Known since level 6.
+    /// Sets the JSON that others see of the session's user. `None` deletes the user's profile.
     Describe {
         by: Holder,
         info: Option<String>,
     },
-    /// The same as [`Command::Join`], for a session whose own rights do not cover the room. Known since level 6.
+    /// The same as [`Command::Join`], for a session whose own rights do not cover the room.
     Rejoin {
         by: Holder,
         room: Room,
     },
+}
+
+/// Priority of a command in its node's queue. Commands keep their order only within a lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueLane {
+    /// Commands that attach sessions or run the cluster. They go first, so that a returning client does not wait behind a flood
+    /// of messages.
+    Priority,
+    /// Messages, and every other command that must not overtake an earlier event of its client.
+    Normal,
+}
+
+/// Size of a command in a batch without its payload, roughly.
+pub(crate) const COMMAND_BYTES: usize = 96;
+
+struct Declaration {
+    level: Level,
+    lane: QueueLane,
+    /// Size of the parts that have no small bound, such as texts and lists.
+    payload_bytes: usize,
+}
+
+impl Command {
+    /// Lowest level of the cluster at which this command may be proposed.
+    pub fn level(&self) -> Level {
+        self.declaration().level
+    }
+
+    /// Lane in which this command waits for a batch.
+    pub fn lane(&self) -> QueueLane {
+        self.declaration().lane
+    }
+
+    /// Size of this command in a batch, roughly.
+    pub fn size(&self) -> usize {
+        COMMAND_BYTES + self.declaration().payload_bytes
+    }
+
+    /// The table of commands. It has no wildcard, so a command without a row does not compile.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    fn declaration(&self) -> Declaration {
+        use level::*;
+        let priority = |level, payload_bytes| Declaration { level, lane: QueueLane::Priority, payload_bytes };
+        let normal = |level, payload_bytes| Declaration { level, lane: QueueLane::Normal, payload_bytes };
+        match self {
+            // The cluster.
+            Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),
+            Self::SetLimits(_) | Self::SetLevel(_) | Self::SetExpected { .. } => priority(BASE, 0),
+            Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
+            Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
+            Self::Shift { .. } => priority(CLOCK_SHIFTS, 0),
+            Self::Sweep(rooms) => priority(BASE, total(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len())),
+            Self::ForgetMids(users) => priority(MID_EXPIRY, total(users, |user| user.as_str().len())),
+            Self::Offline(away) => priority(BASE, total(away, |it| it.ns.as_str().len() + it.user.as_str().len() + 16)),
+
+            // Sessions. A client's own `disconnect()` stays behind its messages.
+            Self::Open { .. } | Self::Resume { .. } => priority(BASE, 0),
+            Self::Keep(_) => priority(KEPT_SESSIONS, 0),
+            Self::Note { note, .. } => priority(SESSION_NOTES, note.len()),
+            Self::Describe { info, .. } => priority(PROFILES, info.as_ref().map_or(0, String::len)),
+            Self::Lost(sessions) | Self::Expire(sessions) => priority(BASE, sessions.len() * 32),
+            Self::Close(_) => normal(BASE, 0),
+            Self::AwaitEnd(_) => priority(SESSION_ENDS, 0),
+            Self::TakeEnds(sids) | Self::ForgetEnds(sids) => priority(SESSION_ENDS, sids.len() * 24),
+
+            // Events of clients.
+            Self::Join { .. } | Self::Leave { .. } | Self::Enter { .. } | Self::Exit { .. } => normal(BASE, 0),
+            Self::Rejoin { .. } => normal(REJOIN, 0),
+            Self::Publish { text, .. } => normal(BASE, text.len()),
+            Self::PublishObject { text, fields, .. } => normal(MESSAGE_FIELDS, text.len() + fields.len()),
+            Self::Direct { message, .. } => normal(DIRECT_MESSAGES, message.text.len() + message.fields.len()),
+            Self::Block { .. } => normal(DIRECT_MESSAGES, 0),
+            Self::Edit { text, fields, .. } => normal(EDITS, text.len() + fields.len()),
+            Self::Delete { .. } => normal(DELETIONS, 0),
+            Self::React { .. } => normal(REACTIONS, 0),
+            Self::Read(marks) => normal(READ_MARKS, total(marks, Mark::bytes)),
+
+            // Application handlers.
+            Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
+            Self::Broadcast { broadcast, .. } => normal(STORED_BROADCASTS, broadcast.bytes()),
+
+            // Operators.
+            Self::Post { text, fields, .. } => normal(POSTED_MESSAGES, text.len() + fields.len()),
+            Self::Disconnect { .. } | Self::Unban { .. } => priority(BANS, 0),
+            Self::Ban { reason, .. } => priority(BANS, reason.len()),
+            Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),
+            Self::DeleteRoom { .. } | Self::DeleteUser { .. } => priority(OPERATOR_DELETIONS, 0),
+            Self::DeleteEntries { entries, .. } => priority(OPERATOR_DELETIONS, entries.len() * 8),
+            Self::DeleteReactions { messages, .. } => priority(REACTIONS, messages.len() * 8),
+        }
+    }
+}
+
+fn total<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
+    items.iter().map(bytes).sum()
 }
 
 /// Commands that one node proposes at once. `sequence` is 1 for the batch with `Started`, and grows by one within an

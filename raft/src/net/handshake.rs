@@ -360,7 +360,7 @@ fn hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
 }
 
 fn remote(theirs: Hello, lane: Lane) -> Remote {
-    let named = (theirs.levels.max >= level::SECOND).then_some(theirs.nonce);
+    let named = theirs.levels.supports(level::PROCESS_IDS).then_some(theirs.nonce);
     let process = named.and_then(|nonce| nonce.first_chunk().copied());
     Remote { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
 }

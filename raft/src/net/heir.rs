@@ -22,7 +22,8 @@ pub(super) fn role(is_alone: bool) -> &'static [u8] {
 
 /// `Some` if this node's cluster is the successor of a dialer's: true if this node is alone in it.
 pub(super) fn goes_on_for(local: &Local, theirs: &Hello) -> Option<bool> {
-    let cluster = theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.max >= level::THIRD)?;
+    let cluster =
+        theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
     let view = local.view()?;
     (view.succeeds(cluster) == Some(true)).then(|| view.members() == 1)
 }

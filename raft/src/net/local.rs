@@ -170,6 +170,11 @@ impl Local {
         self.view.get()?.level()
     }
 
+    /// True if the cluster's level includes this feature, as far as this node has applied it.
+    fn supports(&self, feature: Level) -> bool {
+        self.level().unwrap_or(level::BASE) >= feature
+    }
+
     /// True if this node encrypts its connections to all nodes that know how.
     pub(super) fn encrypts(&self) -> bool {
         !self.secret.is_empty() && tls::is_known_to(self.levels)
@@ -177,8 +182,7 @@ impl Local {
 
     /// True if no node may do without TLS: either all of the cluster know it, or they have to show certificates.
     pub(super) fn demands_tls(&self) -> bool {
-        let all_know = || self.level().is_some_and(|level| level >= tls::SINCE);
-        self.encrypts() && (self.certificates.are_demanded() || all_know())
+        self.encrypts() && (self.certificates.are_demanded() || self.supports(level::PEER_TLS))
     }
 
     /// True if a node seems to run a version that does not know TLS: by the last connection to it, or else by what it

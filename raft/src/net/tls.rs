@@ -30,11 +30,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use super::{Certificates, Stream};
 use crate::{
     error::{Error, Result},
-    level::{self, Level, Levels},
+    level::{self, Levels},
 };
 
-/// The first level whose programs encrypt their connections.
-pub(super) const SINCE: Level = level::THIRD;
 /// First byte of every TLS connection. A plain connection between nodes begins with an `m`.
 pub(super) const FIRST_BYTE: u8 = 0x16;
 /// Name in the certificates. Nobody reads it.
@@ -45,7 +43,7 @@ const BINDING_BYTES: usize = 32;
 
 /// True if programs that know these levels also know TLS.
 pub(super) fn is_known_to(levels: Levels) -> bool {
-    levels.max >= SINCE
+    levels.supports(level::PEER_TLS)
 }
 
 /// Both roles of this process in TLS.

@@ -82,7 +82,7 @@ impl Default for Proposals {
             flight: Mutex::default(),
             landed: watch::channel(Landed::default()).0,
             incarnation: AtomicU64::new(0),
-            level: level::FIRST.into(),
+            level: level::BASE.into(),
             observed: Observed::default(),
         }
     }
@@ -107,6 +107,11 @@ impl Proposals {
     /// Highest level of commands that are accepted.
     pub fn level(&self) -> Level {
         self.level.load(Ordering::Relaxed)
+    }
+
+    /// True if the commands of this [feature](level) are accepted.
+    pub fn supports(&self, feature: Level) -> bool {
+        self.level() >= feature
     }
 
     /// Queues a command. The ticket gets `unavailable` at once if the queue is full or there is no quorum.

@@ -63,11 +63,21 @@ fn a_batch_is_bounded_by_commands_and_by_bytes() {
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 2);
     proposals.push(say("x".repeat(TEXT_BYTES_MAX)), Ticket::nobody());
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 1, "the longest text there may be");
-    proposals.set_level(level::THIRD);
+    proposals.set_level(level::MESSAGE_FIELDS);
     (0..5).for_each(|_| proposals.push(say_object(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::nobody()));
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3, "other fields count too");
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 2);
     assert_eq!(proposals.queue.lock().bytes(), 0);
+}
+
+#[test]
+fn a_note_counts_towards_the_size_of_a_batch() {
+    let (proposals, after) = live();
+    proposals.set_level(level::SESSION_NOTES);
+    let by = crate::command::Holder { sid: crate::command::Sid::from_random([1; _]), generation: 1 };
+    let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
+    (0..5).for_each(|_| proposals.push(note.clone(), Ticket::nobody()));
+    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3);
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl State {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += u64::from(messages > 0);
                 messages += 1;
-                match self.is_at(level::SIXTH) {
+                match self.supports(level::DELETIONS) {
                     true => self.add_deletion(ns, room, *position, effects),
                     false => {
                         _ = self.append(ns, room, &User::SERVER, What::Deleted { message: *position }, |_| {}, effects)
@@ -141,7 +141,7 @@ impl State {
         }
         // The floor is not remembered as that of an emptied room, because it would then count as a loss.
         self.forget_room(ns, room);
-        if self.is_at(level::SIXTH) {
+        if self.supports(level::DELETIONS) {
             self.put(keys::meta("room deleted"), &self.position.clone());
         }
         Ok(Reply::Done)

@@ -100,7 +100,7 @@ impl State {
 
     /// Records that a node has taken the drain token.
     pub(super) fn deploy_begins(&mut self, by: Proposer) {
-        if !self.is_at(level::THIRD) {
+        if !self.supports(level::DEPLOY_RECORD) {
             return;
         }
         let mut deploy = self.deploy().filter(|deploy| deploy.goes_on_with(by, self.clock)).unwrap_or_default();

@@ -68,7 +68,7 @@ impl State {
 
     /// True if the end of this session will be kept.
     pub fn is_end_awaited(&self, sid: &Sid) -> bool {
-        self.is_at(level::THIRD) && self.kv.has(&keys::awaited(sid))
+        self.supports(level::SESSION_ENDS) && self.kv.has(&keys::awaited(sid))
     }
 
     /// True if a live incarnation has the end.

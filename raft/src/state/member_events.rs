@@ -42,7 +42,7 @@ impl State {
         change: impl Fn(&mut RoomRecord),
         effects: &mut Vec<Effect>,
     ) -> RoomRecord {
-        if !self.is_at(level::THIRD) {
+        if !self.supports(level::MEMBER_EVENTS) {
             return self.append(ns, room, user, what, change, effects);
         }
         let events_of = keys::member_events_of(ns, room);
@@ -122,7 +122,7 @@ impl State {
     /// Smallest offset at which a client misses nothing when this stay in a room is forgotten: the position of the
     /// stay's last message, also of one that was trimmed. It is the end of the stay below level 3.
     pub(super) fn gap_without(&self, ns: &Namespace, room: &Room, since: Position, until: Position) -> Position {
-        if !self.is_at(level::THIRD) {
+        if !self.supports(level::MEMBER_EVENTS) {
             return until;
         }
         let rows = keys::entries(Table::History, ns, room);

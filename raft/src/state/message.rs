@@ -96,7 +96,7 @@ impl State {
             if bounds.allow(&messages) { Ok(record.clone()) } else { Err(record.clone()) }
         });
         let record = changed.unwrap_or_else(|mut record| {
-            if self.is_at(level::THIRD) {
+            if self.supports(level::MEMBER_EVENTS) {
                 self.separate(ns, room, &mut record);
             }
             self.trim(ns, room, &mut record.messages());

@@ -55,7 +55,7 @@ impl State {
 
     /// Hash of a message, which tells a retry from a reused `mid`. Messages have no fields below level 3.
     pub(super) fn content(&self, ns: &Namespace, scope: &str, said: &Said) -> u64 {
-        content_hash(ns, scope, said.text, self.is_at(level::THIRD).then_some(said.fields))
+        content_hash(ns, scope, said.text, self.supports(level::MESSAGE_FIELDS).then_some(said.fields))
     }
 
     /// True if this is the message that was first sent with the `mid`. Fields are not compared if that was below

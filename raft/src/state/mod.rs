@@ -215,8 +215,8 @@ impl State {
 
     /// The state's clock after a command with this stamp.
     fn clock_at(&self, stamp: Stamp) -> Stamp {
-        let was_ahead =
-            self.level == Some(level::THIRD) && stamp > 0 && stamp.saturating_add(CLOCK_AHEAD_MS) < self.clock;
+        let resets = self.supports(level::CLOCK_RESET) && !self.supports(level::CLOCK_SHIFTS);
+        let was_ahead = resets && stamp > 0 && stamp.saturating_add(CLOCK_AHEAD_MS) < self.clock;
         if was_ahead { stamp } else { self.clock.max(stamp) }
     }
 
@@ -263,9 +263,9 @@ impl State {
         self.level
     }
 
-    /// True if the cluster's level is at least this one. All nodes see it rise at the same command.
-    fn is_at(&self, level: Level) -> bool {
-        self.level.is_some_and(|now| now >= level)
+    /// True if the cluster's level includes this [feature](level). All nodes see the level rise at the same command.
+    pub fn supports(&self, feature: Level) -> bool {
+        self.level.unwrap_or(level::BASE) >= feature
     }
 
     /// Hash of all pairs. It is equal on all nodes at the same applied index.

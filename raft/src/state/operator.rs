@@ -71,7 +71,7 @@ impl State {
 
     /// The ban that holds for a user now.
     pub fn ban_of(&self, user: &User) -> Option<Ban> {
-        let ban: Option<Ban> = if self.is_at(level::THIRD) { self.get(&keys::ban(user)) } else { None };
+        let ban: Option<Ban> = if self.supports(level::BANS) { self.get(&keys::ban(user)) } else { None };
         ban.filter(|ban| self.holds(ban, self.time()))
     }
 
@@ -143,7 +143,7 @@ impl State {
 
     /// Deletes the mark of a membership that ends.
     pub(super) fn forget_grant(&mut self, ns: &Namespace, user: &User, room: &Room) {
-        if !self.is_at(level::THIRD) {
+        if !self.supports(level::GRANTS) {
             return;
         }
         let mut granted = self.granted(ns, user);

@@ -28,12 +28,12 @@ impl State {
     }
 
     pub(super) fn may_return(&self, session: &Session, room: &Room) -> bool {
-        self.is_at(level::SIXTH) && self.kv.has(&keys::sid_in_room(Table::Returns, &session.ns, room, &session.sid))
+        self.supports(level::REJOIN) && self.kv.has(&keys::sid_in_room(Table::Returns, &session.ns, room, &session.sid))
     }
 
     /// Gives the session the right to return, if its user is about to leave a granted room.
     pub(super) fn allow_return(&mut self, session: &Session, room: &Room) {
-        if !self.is_at(level::SIXTH) || !self.granted(&session.ns, &session.user).contains(room.as_str()) {
+        if !self.supports(level::REJOIN) || !self.granted(&session.ns, &session.user).contains(room.as_str()) {
             return;
         }
         let mut rooms = self.returns(&session.sid);

@@ -145,7 +145,7 @@ impl State {
         let mut session = self.held(by)?;
         // Leaving also ends what this session entered for itself (from level 3 on), because it should receive nothing
         // more from the room.
-        let exited = self.is_at(level::THIRD) && self.exit_entered(&mut session, room, effects);
+        let exited = self.supports(level::SESSION_ONLY) && self.exit_entered(&mut session, room, effects);
         if !self.is_member(&session.ns, &session.user, room) {
             return if exited { Ok(Reply::Done) } else { Err(Refusal::NotMember) };
         }
@@ -194,7 +194,8 @@ impl State {
         let mut session = self.held(by)?;
         let exited = self.exit_entered(&mut session, room, effects);
         let (ns, user, sid) = (&session.ns, &session.user, &session.sid);
-        let receives = self.is_at(level::THIRD) && self.is_member(ns, user, room) && !self.is_silent(ns, room, sid);
+        let receives =
+            self.supports(level::SESSION_ONLY) && self.is_member(ns, user, room) && !self.is_silent(ns, room, sid);
         if receives {
             self.silence(&session, room, effects)?;
         }

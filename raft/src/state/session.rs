@@ -119,7 +119,7 @@ impl State {
         }
         let mut lost = self.sessions_of(ns, user);
         lost.retain(|session| !self.is_attached(session));
-        if self.is_at(level::THIRD) && (lost.len() as u64) < bound {
+        if self.supports(level::LOST_SESSION_LIMIT) && (lost.len() as u64) < bound {
             return Ok(());
         }
         match lost.into_iter().min_by_key(|session| (self.lost_since(session), session.first)) {
@@ -196,7 +196,7 @@ impl State {
 
     /// Records a takeover, or refuses it if there were too many lately.
     fn take_over(&mut self, sid: &Sid) -> Result<(), Refusal> {
-        let allowed = if self.is_at(level::SECOND) { TAKEOVERS } else { TAKEOVERS_FIRST };
+        let allowed = if self.supports(level::MORE_TAKEOVERS) { TAKEOVERS } else { TAKEOVERS_FIRST };
         let key = keys::taken(sid);
         let mut taken: Vec<Stamp> = self.get(&key).unwrap_or_default();
         taken.retain(|at| self.clock.saturating_sub(*at) < allowed.within_ms);

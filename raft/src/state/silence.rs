@@ -28,7 +28,7 @@ pub struct Silence {
 
 impl State {
     pub fn is_silent(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
-        self.level.is_some_and(|level| level >= level::THIRD) && self.kv.has(&keys::silenced(ns, room, sid))
+        self.supports(level::SESSION_ONLY) && self.kv.has(&keys::silenced(ns, room, sid))
     }
 
     /// A session's silences, oldest first.
@@ -57,7 +57,7 @@ impl State {
 
     /// Ends the session's silence in a room, if there is one.
     pub(super) fn end_silence(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) {
-        if !self.is_at(level::THIRD) || !self.kv.delete(&keys::silenced(&session.ns, room, &session.sid)) {
+        if !self.supports(level::SESSION_ONLY) || !self.kv.delete(&keys::silenced(&session.ns, room, &session.sid)) {
             return;
         }
         let mut silences = self.silences(&session.sid);
@@ -75,7 +75,7 @@ impl State {
 
     /// Deletes the silences of a session that ends.
     pub(super) fn forget_silences(&mut self, session: &Session) {
-        if !self.is_at(level::THIRD) {
+        if !self.supports(level::SESSION_ONLY) {
             return;
         }
         for room in self.silent_rooms(&session.sid) {

@@ -92,7 +92,7 @@ impl State {
     }
 
     fn keeps_newest(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
-        self.is_at(level::SIXTH) && record.members > u64::from(self.conversation(ns, room).is_some())
+        self.supports(level::KEEP_NEWEST_MESSAGE) && record.members > u64::from(self.conversation(ns, room).is_some())
     }
 
     /// True for a conversation that one of its users has left, and that has neither a message nor a deletion.

@@ -203,6 +203,11 @@ impl Store {
         self.0.proposals.level()
     }
 
+    /// True if all nodes know this [feature](level), so that this node may use it and propose its commands.
+    pub fn supports(&self, feature: Level) -> bool {
+        self.0.proposals.supports(feature)
+    }
+
     /// Proposes a command and waits until this node has played it.
     pub async fn call(&self, command: Command) -> Result<Applied> {
         let (tell, told) = oneshot::channel();
@@ -214,7 +219,7 @@ impl Store {
     /// cannot name an incarnation below level 2, so one that arrives late also ends a newer token.
     pub fn undrain(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
-        match self.0.proposals.level() >= level::SECOND {
+        match self.supports(level::FENCED_UNDRAIN) {
             true => Command::Undrain { node, incarnation },
             false => Command::EndDrain { node },
         }

@@ -81,7 +81,7 @@ impl Chat {
         let command = Command::AwaitEnd(holder.clone());
         let is_due = self.team.on_end(ns).is_some()
             // A cluster below that level does not keep the end. The command is proposed again when the client reconnects.
-            && self.store.proposes_level() >= command.level()
+            && self.store.supports(command.level())
             && !self.store.read(|state| state.is_end_awaited(&holder.sid));
         if is_due {
             self.store.call(command).await?;

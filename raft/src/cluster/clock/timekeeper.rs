@@ -40,7 +40,7 @@ pub struct LogTime {
 
 impl LogTime {
     pub fn of(state: &State) -> Self {
-        let can_shift = state.level().is_some_and(|level| level >= level::FOURTH);
+        let can_shift = state.supports(level::CLOCK_SHIFTS);
         Self { clock: state.clock(), shift: state.shifts().last(), can_shift }
     }
 }
