@@ -6,19 +6,19 @@
 //! - [`text`]: lines of text, such as settings.
 //! - [`pem()`]: certificates and keys.
 //! - [`value()`]: a single secret or token.
+//!
+//! A [`FileWatcher`] reloads the files that may change while a node runs.
 
 mod pem;
 mod value;
+mod watcher;
 
-use std::{
-    fs::File,
-    io::Read,
-    path::{Path, PathBuf},
-};
+use std::{fs::File, io::Read, path::Path};
 
 pub use self::{
     pem::pem,
     value::{unquoted, value},
+    watcher::{Content, FileWatcher},
 };
 
 /// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
@@ -43,11 +43,6 @@ pub fn read(file: &Path) -> Result<Vec<u8>, String> {
         Ok(_) => Ok(content),
         Err(error) => Err(error.to_string()),
     }
-}
-
-/// The same as [`read`] for a task, which must not wait for a file system that hangs.
-pub async fn read_again(file: PathBuf) -> Result<Vec<u8>, String> {
-    tokio::task::spawn_blocking(move || read(&file)).await.map_err(|error| error.to_string())?
 }
 
 /// Returns the text of a file without its byte-order mark. PowerShell and Notepad write UTF-16.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use moim_raft::user_file::{self, shown};
+use moim_raft::user_file::{Content, FileWatcher, shown};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::digest::{SHA256, digest};
 use tokio::{
@@ -27,8 +27,8 @@ use super::{
 };
 use crate::config::service;
 
-/// Time between two checks of the files.
-const LOOK: Duration = Duration::from_secs(10);
+/// Interval at which the files are polled, and the age of the keys from addresses is checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two reads of the addresses, unless a token names an unknown key.
 const REFRESH: Duration = Duration::from_secs(300);
 /// Time between two reads of the addresses after one of them has failed.
@@ -43,7 +43,9 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// All files and addresses, with their keys.
 #[derive(Default)]
 pub struct Keyring {
+    /// The files, then the addresses.
     sources: RwLock<Vec<KeySource>>,
+    watcher: FileWatcher,
     /// Addresses, each with its index in `sources`.
     addresses: Vec<(usize, Address)>,
     /// State of the last read of the addresses. The lock is held while they are read.
@@ -90,30 +92,21 @@ impl Keyring {
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
         let (mut sources, mut addresses) = (Vec::new(), Vec::new());
         // Files come first, because a key that stands in a file too counts as the file's.
-        let mut names: Vec<&String> = names.iter().collect();
-        names.sort_by_key(|name| name.contains("://"));
-        for name in names {
-            let is_address = name.contains("://");
-            let problem = |why: String| match is_address {
-                true => format!("jwt.keys: {}: {why}", without_query(name)),
-                false => format!("jwt.keys: {}: {why}", shown(name.as_ref())),
-            };
-            if is_address {
-                addresses.push((sources.len(), Address::new(name, plain_http).map_err(problem)?));
-                let found = FoundKeys::Nothing(String::new());
-                sources.push(KeySource { name: name.clone(), keys: Vec::new(), found, is_usable: false });
-            } else {
-                let content = user_file::read(name.as_ref()).map_err(problem)?;
-                let keys = read(name, &content).map_err(problem)?;
-                sources.push(KeySource {
-                    name: name.clone(),
-                    keys,
-                    found: FoundKeys::of(&Ok(content)),
-                    is_usable: true,
-                });
-            }
+        let (uris, files): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
+        let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), POLL_INTERVAL);
+        for (name, content) in files.into_iter().zip(watcher.contents()) {
+            let keys = content.clone().and_then(|content| read(name, &content));
+            let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", shown(name.as_ref())))?;
+            sources.push(KeySource { name: name.clone(), keys, found: FoundKeys::of(content), is_usable: true });
         }
-        Ok(Self { sources: RwLock::new(sources), addresses, ..Self::default() })
+        for name in uris {
+            let address =
+                Address::new(name, plain_http).map_err(|why| format!("jwt.keys: {}: {why}", without_query(name)));
+            addresses.push((sources.len(), address?));
+            let found = FoundKeys::Nothing(String::new());
+            sources.push(KeySource { name: name.clone(), keys: Vec::new(), found, is_usable: false });
+        }
+        Ok(Self { sources: RwLock::new(sources), watcher, addresses, ..Self::default() })
     }
 
     /// Returns the claims of a token that one of the keys has signed. If none has, the addresses are read first, because they
@@ -166,34 +159,32 @@ impl Keyring {
         digest(&SHA256, &all.concat()).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Keeps the keys up to date. A file has changed if its content has, because a mounted secret changes behind a
-    /// symbolic link.
+    /// Keeps the keys up to date. Never returns.
     pub async fn watch(&self) {
-        loop {
-            if !self.addresses.is_empty() {
-                let pause = match &*self.reading.lock().await {
-                    LastRead { begun: None, .. } => None,
-                    LastRead { begun, has_failed, .. } => {
-                        begun.map(|begun| begun + if *has_failed { RETRY } else { REFRESH })
-                    }
-                };
-                if pause.is_none_or(|until| until <= Instant::now()) {
-                    self.read_addresses(Instant::now(), false).await;
-                }
+        // Each source logs its own errors, because a broken file must not hold back the others.
+        let reload = |contents: &[Content]| {
+            self.reload(contents);
+            Ok(())
+        };
+        tokio::join!(self.watcher.clone().run(reload), self.refresh_addresses());
+    }
+
+    /// Reads the addresses whenever their keys are too old. Returns if there is no address.
+    async fn refresh_addresses(&self) {
+        while !self.addresses.is_empty() {
+            let LastRead { begun, has_failed, .. } = *self.reading.lock().await;
+            if begun.is_none_or(|begun| begun.elapsed() >= if has_failed { RETRY } else { REFRESH }) {
+                self.read_addresses(Instant::now(), false).await;
             }
-            sleep(LOOK).await;
-            self.look().await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Reads the files again, and uses their keys if they have changed.
-    pub(super) async fn look(&self) {
+    /// Uses the keys of those files that have changed.
+    pub(super) fn reload(&self, contents: &[Content]) {
         let before = self.prints();
-        let names: Vec<String> = self.sources().iter().map(|source| source.name.clone()).collect();
-        for (index, name) in names.iter().enumerate() {
-            if self.addresses.iter().all(|(of, _)| *of != index) {
-                self.renew(index, user_file::read_again(name.into()).await);
-            }
+        for (index, content) in contents.iter().enumerate() {
+            self.renew(index, content.clone());
         }
         let now = self.prints();
         if before.iter().any(|key| !now.contains(key)) {

@@ -6,22 +6,17 @@
 //!
 //! Tokens are 32 random bytes, so nobody can find one by trying, even with its hash. A plain hash is enough to store them.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-    str::FromStr,
-    time::Duration,
-};
+use std::{fmt, path::Path, str::FromStr, time::Duration};
 
-use moim_raft::user_file::{self, shown};
+use moim_raft::user_file::{self, Content, FileWatcher, shown};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use crate::config::value;
 
-/// Interval at which the file is read again.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval at which the file is polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prefix of a hash. It distinguishes a hash from a token, which has the same number of digits.
 const HASH: &str = "sha256:";
 
@@ -114,7 +109,8 @@ fn read_hash(text: &str) -> Option<[u8; 32]> {
 /// The operators of `admin-tokens-file`.
 #[derive(Debug, Default)]
 pub struct Operators {
-    file: Option<PathBuf>,
+    /// Has no file if the port requires no tokens.
+    watcher: FileWatcher,
     known: RwLock<Vec<Operator>>,
     changed: Notify,
 }
@@ -124,14 +120,15 @@ impl Operators {
     /// Fails if the file cannot be read or used. The text says what to do.
     pub fn open(file: Option<&Path>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
-        let known = user_file::read(file).and_then(|content| parse(&user_file::text(&content)?));
+        let watcher = FileWatcher::open(vec![file.to_owned()], POLL_INTERVAL);
+        let known = text(&watcher.contents()[0]).and_then(|text| parse(&text));
         let known = known.map_err(|why| format!("--admin-tokens-file {}: {why}", shown(file)))?;
-        Ok(Self { file: Some(file.to_owned()), known: RwLock::new(known), ..Self::default() })
+        Ok(Self { watcher, known: RwLock::new(known), ..Self::default() })
     }
 
     /// True if the port requires tokens.
     pub fn are_named(&self) -> bool {
-        self.file.is_some()
+        !self.watcher.files().is_empty()
     }
 
     /// Finds the operator with this token.
@@ -155,22 +152,15 @@ impl Operators {
         self.changed.notified().await;
     }
 
-    /// Reads the file at intervals and uses each new content that is valid. Never returns.
+    /// Reloads the file when it changes. Never returns.
     pub async fn watch(&self) {
-        let Some(file) = &self.file else { return std::future::pending().await };
-        let mut told = None;
-        loop {
-            tokio::time::sleep(LOOK).await;
-            let content = user_file::read_again(file.clone()).await;
-            let problem = content.and_then(|content| self.take(&user_file::text(&content)?)).err();
-            if let Some(why) = problem.as_ref().filter(|_| problem != told) {
-                tracing::warn!(
-                    "admin-tokens-file: {}: {why}. The tokens that it named before stay valid",
-                    file.display()
-                );
-            }
-            told = problem;
-        }
+        let reload = |contents: &[Content]| {
+            text(&contents[0]).and_then(|text| self.take(&text)).map_err(|why| {
+                let file = self.watcher.files()[0].display();
+                format!("admin-tokens-file: {file}: {why}. The tokens that it named before stay valid")
+            })
+        };
+        self.watcher.clone().run(reload).await;
     }
 
     /// Uses the operators that the file names now. An invalid text changes nothing.
@@ -184,6 +174,10 @@ impl Operators {
         }
         Ok(())
     }
+}
+
+fn text(content: &Content) -> Result<String, String> {
+    user_file::text(content.as_ref()?)
 }
 
 /// Reads all lines except empty ones and comments. A file that names no operator is refused, because it was probably

@@ -437,13 +437,13 @@ async fn a_changed_file_changes_the_keys_and_a_broken_one_does_not() {
     assert!(taken(&old).await && !taken(&new).await);
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {
         std::fs::write(&path, broken).unwrap();
-        ring.look().await;
+        ring.reload(&[moim_raft::user_file::read(&path)]);
         assert!(taken(&old).await, "{broken:?}");
     }
     std::fs::remove_file(&path).unwrap();
-    ring.look().await;
+    ring.reload(&[moim_raft::user_file::read(&path)]);
     assert!(taken(&old).await);
     std::fs::write(&path, &new).unwrap();
-    ring.look().await;
+    ring.reload(&[moim_raft::user_file::read(&path)]);
     assert!(taken(&new).await && !taken(&old).await);
 }

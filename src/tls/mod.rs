@@ -13,11 +13,11 @@ use std::{
     fmt,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use expiry::Expiry;
-use moim_raft::user_file::{self, shown};
+use moim_raft::user_file::{self, Content, FileWatcher, shown};
 use parking_lot::RwLock;
 use rustls::{
     ServerConfig,
@@ -27,8 +27,8 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-/// Pause between two checks of the files.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval at which the files are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two warnings of a certificate that has expired or is about to.
 const REMIND: Duration = Duration::from_secs(86_400);
 /// Programs that check the certificate of a port, as warnings name them.
@@ -39,6 +39,7 @@ const BROWSERS: &str = "browsers";
 pub struct Tls {
     cert: PathBuf,
     key: PathBuf,
+    watcher: Arc<FileWatcher>,
     current: Arc<Current>,
     expiry: Expiry,
     /// Configuration for new connections.
@@ -65,7 +66,8 @@ impl Tls {
     /// A text that says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path) -> Result<Self, String> {
         let expiry = Expiry::new(BROWSERS);
-        let first = read(cert, key, &contents(&[cert, key])?)?;
+        let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], POLL_INTERVAL));
+        let first = read(cert, key, &pem_texts(&watcher, watcher.contents())?)?;
         expiry.renew(cert, &first, || Ok(()))?;
         let current = Arc::new(Current(RwLock::new(first)));
         let mut config = ServerConfig::builder_with_provider(provider())
@@ -74,7 +76,7 @@ impl Tls {
             .with_no_client_auth()
             .with_cert_resolver(current.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { cert: cert.to_owned(), key: key.to_owned(), current, expiry, config: Arc::new(config) })
+        Ok(Self { cert: cert.to_owned(), key: key.to_owned(), watcher, current, expiry, config: Arc::new(config) })
     }
 
     /// Certificates that new connections are shown, the port's own first.
@@ -89,7 +91,7 @@ impl Tls {
 
     /// Takes a new certificate whenever the files change.
     pub async fn watch(&self) {
-        follow(&[&self.cert, &self.key], &self.expiry, |contents| self.take(contents)).await;
+        watch_certificate(&self.watcher, &self.expiry, |contents| self.take(contents)).await;
     }
 
     fn take(&self, contents: &[String]) -> Result<(), String> {
@@ -103,27 +105,20 @@ impl Tls {
     }
 }
 
-/// Calls `take` with the contents of the files whenever they change. The first file holds the certificate of `expiry`. Never
-/// ends.
-async fn follow(files: &[&Path], expiry: &Expiry, take: impl Fn(&[String]) -> Result<(), String>) {
-    let (mut seen, mut problem, mut reminded) = (contents_again(files).await, None, Instant::now());
-    loop {
-        tokio::time::sleep(LOOK).await;
-        let now = contents_again(files).await;
-        if now == seen {
-            // Logged one check later, because another one of the files may be about to change as well.
-            if let Some(why) = problem.take() {
-                tracing::warn!("{why}; the old certificate stays in use");
-            }
-            if reminded.elapsed() >= REMIND {
-                reminded = Instant::now();
-                expiry.remind(files[0]);
-            }
-            continue;
+/// Calls `reload` with the texts of the files whenever they change, and warns daily of a certificate that expires soon. The first
+/// file holds that certificate. Never returns.
+async fn watch_certificate(watcher: &FileWatcher, expiry: &Expiry, reload: impl Fn(&[String]) -> Result<(), String>) {
+    let reloading = watcher.clone().run(|contents| {
+        let reloaded = pem_texts(watcher, contents).and_then(|texts| reload(&texts));
+        reloaded.map_err(|why| format!("{why}; the old certificate stays in use"))
+    });
+    let reminding = async {
+        loop {
+            tokio::time::sleep(REMIND).await;
+            expiry.remind(&watcher.files()[0]);
         }
-        problem = now.clone().and_then(|contents| take(&contents)).err();
-        seen = now;
-    }
+    };
+    tokio::join!(reloading, reminding);
 }
 
 /// Implementation of the algorithms that TLS uses.
@@ -132,21 +127,11 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Certificates and keys in files, as PEM.
-fn contents(files: &[&Path]) -> Result<Vec<String>, String> {
-    files.iter().map(|file| blocks(file, user_file::read(file))).collect()
-}
-
-async fn contents_again(files: &[&Path]) -> Result<Vec<String>, String> {
-    let mut contents = Vec::new();
-    for file in files {
-        contents.push(blocks(file, user_file::read_again(file.into()).await)?);
-    }
-    Ok(contents)
-}
-
-fn blocks(file: &Path, content: Result<Vec<u8>, String>) -> Result<String, String> {
-    content.and_then(|content| user_file::pem(&content)).map_err(|why| format!("{}: {why}", shown(file)))
+/// The certificates and keys in the watcher's files, as PEM.
+fn pem_texts(watcher: &FileWatcher, contents: &[Content]) -> Result<Vec<String>, String> {
+    let pem = |content: &Content| user_file::pem(content.as_ref()?);
+    let files = watcher.files().iter().zip(contents);
+    files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", shown(file)))).collect()
 }
 
 /// Reads a certificate and its key, the first two of `contents`.

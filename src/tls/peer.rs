@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
-use moim_raft::Certificates;
+use moim_raft::{Certificates, user_file::FileWatcher};
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 
-use super::{contents, expiry::Expiry, follow, read};
+use super::{POLL_INTERVAL, expiry::Expiry, pem_texts, read, watch_certificate};
 
 /// Programs that check this certificate, as warnings name them.
 const OTHERS: &str = "the other nodes";
@@ -20,6 +20,7 @@ pub struct PeerTls {
     key: PathBuf,
     /// `None` while this node takes others without a certificate.
     ca: Option<PathBuf>,
+    watcher: FileWatcher,
     certificates: Certificates,
     expiry: Expiry,
 }
@@ -29,9 +30,11 @@ impl PeerTls {
     /// A text that says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path, ca: Option<&Path>, names: &[String]) -> Result<Self, String> {
         let (cert, key, ca) = (cert.to_owned(), key.to_owned(), ca.map(Path::to_owned));
-        let opened = Self { cert, key, ca, certificates: Certificates::default(), expiry: Expiry::new(OTHERS) };
+        let watcher = FileWatcher::open([&cert, &key].into_iter().chain(&ca).cloned().collect(), POLL_INTERVAL);
+        let opened =
+            Self { cert, key, ca, watcher, certificates: Certificates::default(), expiry: Expiry::new(OTHERS) };
         opened.certificates.set_names(names.iter().map(name).collect::<Result<_, _>>()?);
-        opened.take(&contents(&opened.files())?)?;
+        opened.take(&pem_texts(&opened.watcher, opened.watcher.contents())?)?;
         Ok(opened)
     }
 
@@ -47,16 +50,12 @@ impl PeerTls {
 
     /// Takes new certificates whenever the files change.
     pub async fn watch(&self) {
-        follow(&self.files(), &self.expiry, |contents| {
+        watch_certificate(&self.watcher, &self.expiry, |contents| {
             self.take(contents)?;
             tracing::info!(file = %self.cert.display(), "a new certificate is in use between nodes");
             Ok(())
         })
         .await;
-    }
-
-    fn files(&self) -> Vec<&Path> {
-        [&self.cert, &self.key].into_iter().chain(&self.ca).map(PathBuf::as_path).collect()
     }
 
     fn take(&self, contents: &[String]) -> Result<(), String> {

@@ -13,34 +13,30 @@ use std::{
 };
 
 use parking_lot::RwLock;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::sleep,
-};
 
 pub use crate::user_file::shown;
 use crate::{
     error::{Error, Result},
-    user_file::{self, MARK},
+    user_file::{self, Content, FileWatcher, MARK},
 };
 
 /// Fewest characters of a secret with which a new cluster is formed. A node that dials proves its secret first, so a
 /// stranger who listens in place of the other node can try short secrets at leisure.
 pub const LENGTH_MIN: usize = 32;
-/// Pause between two looks at the files.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Interval at which the files are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The shared secret of a cluster; empty if none is configured. Clones share a later change. Never printed.
 #[derive(Clone)]
 pub struct Secret {
     /// All accepted secrets, at least one.
     all: Arc<RwLock<Vec<Vec<u8>>>>,
-    files: Vec<PathBuf>,
+    watcher: Arc<FileWatcher>,
 }
 
 impl Secret {
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
-        Self { all: Arc::new(RwLock::new(vec![bytes.into()])), files: Vec::new() }
+        Self { all: Arc::new(RwLock::new(vec![bytes.into()])), watcher: Arc::default() }
     }
 
     /// Reads each file as one secret, without the white space around it.
@@ -48,9 +44,10 @@ impl Secret {
     /// # Errors
     /// `Refused` when there is no file, or one of them cannot be read or is empty.
     pub fn open(files: Vec<PathBuf>) -> Result<Self> {
-        let all = read(&files)?;
-        warn(&files, &all);
-        Ok(Self { all: Arc::new(RwLock::new(all)), files })
+        let watcher = FileWatcher::open(files, POLL_INTERVAL).with_sighup("the cluster's secret");
+        let all = parse(watcher.files(), watcher.contents())?;
+        warn(watcher.files(), &all);
+        Ok(Self { all: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
     }
 
     /// True if a peer address needs a secret: it does when other machines can reach it.
@@ -104,54 +101,25 @@ impl Secret {
         self.all.read().clone()
     }
 
-    /// Reads the files again and again, and at once when the process gets SIGHUP. Ends if there are none.
+    /// Reloads the secrets when their files change, and at once on SIGHUP. Returns if there are no files.
     pub(crate) async fn watch(self) {
-        if self.files.is_empty() {
-            return;
-        }
-        let mut hangup = signal(SignalKind::hangup())
-            .inspect_err(|e| {
-                tracing::warn!("SIGHUP cannot be received, so secrets are only read again every few seconds: {e}")
-            })
-            .ok();
-        let mut failed: Option<String> = None;
-        loop {
-            let asked = async {
-                match &mut hangup {
-                    Some(hangup) => hangup.recv().await,
-                    None => std::future::pending().await,
-                }
-            };
-            let is_asked = tokio::select! {
-                _ = asked => true,
-                () = sleep(LOOK_EVERY) => false,
-            };
-            let looked = self.look().await;
-            if is_asked && matches!(looked, Ok(false)) {
-                tracing::info!("SIGHUP: the cluster's secret is the same as before");
-            }
-            let why = looked.err().map(|e| e.why().to_owned());
-            if let Some(why) = why.as_ref().filter(|why| failed.as_ref() != Some(why)) {
-                tracing::warn!("{why}. The cluster secrets that were read before stay in use");
-            }
-            failed = why;
+        let explain = |e: Error| format!("{}. The cluster secrets that were read before stay in use", e.why());
+        if !self.watcher.files().is_empty() {
+            FileWatcher::clone(&self.watcher).run(|contents| self.reload(contents).map_err(explain)).await;
         }
     }
 
-    /// Reads the files, and uses the secrets that they hold now. Returns true if these are others than before.
-    async fn look(&self) -> Result<bool> {
-        let files = self.files.clone();
-        let found = tokio::task::spawn_blocking(move || read(&files)).await.map_err(Error::unavailable)??;
-        let is_changed = *self.all.read() != found;
-        if is_changed {
+    fn reload(&self, contents: &[Content]) -> Result<()> {
+        let found = parse(self.watcher.files(), contents)?;
+        if *self.all.read() != found {
             tracing::info!(
                 "the cluster's secret has changed. This node uses the first of {} secrets, and accepts all of them",
                 found.len()
             );
-            warn(&self.files, &found);
+            warn(self.watcher.files(), &found);
             *self.all.write() = found;
         }
-        Ok(is_changed)
+        Ok(())
     }
 }
 
@@ -167,17 +135,17 @@ impl fmt::Debug for Secret {
     }
 }
 
-fn read(files: &[PathBuf]) -> Result<Vec<Vec<u8>>> {
+fn parse(files: &[PathBuf], contents: &[Content]) -> Result<Vec<Vec<u8>>> {
     if files.is_empty() {
         return Err(Error::refused("--cluster-secret-file names no file"));
     }
-    files.iter().map(|file| read_one(file)).collect()
+    files.iter().zip(contents).map(|(file, content)| parse_one(file, content)).collect()
 }
 
 /// Reads the secret in a file. It is used as it stands there, because released nodes compare it byte by byte.
-fn read_one(file: &Path) -> Result<Vec<u8>> {
+fn parse_one(file: &Path, content: &Content) -> Result<Vec<u8>> {
     let wrong = |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", shown(file)));
-    let content = user_file::read(file).map_err(|e| wrong(&e))?;
+    let content = content.as_ref().map_err(|e| wrong(e))?;
     let secret = content.trim_ascii();
     match user_file::text(secret) {
         Ok(text) if user_file::value(&text).is_empty() => Err(wrong(&"it is empty")),
@@ -254,24 +222,25 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn each_file_is_one_secret_and_a_change_is_seen_by_clones() {
+    #[test]
+    fn each_file_is_one_secret_and_a_change_is_seen_by_clones() {
         let temp = tempfile::tempdir().unwrap();
         let [one, two] = ["one", "two"].map(|name| temp.path().join(name));
         // Two lines are one secret: "openssl rand -base64 64" writes that many.
         fs::write(&one, " first\nline\n").unwrap();
         assert!(Secret::open(vec![one.clone(), two.clone()]).unwrap_err().why().contains("two"));
         fs::write(&two, "second").unwrap();
-        let secret = Secret::open(vec![one.clone(), two]).unwrap();
+        let secret = Secret::open(vec![one.clone(), two.clone()]).unwrap();
+        let reload = || secret.reload(&[user_file::read(&one), user_file::read(&two)]);
         let clone = secret.clone();
         assert_eq!(clone.all(), [&b"first\nline"[..], b"second"]);
         fs::write(&one, "third").unwrap();
-        secret.look().await.unwrap();
+        reload().unwrap();
         assert_eq!(clone.all(), [b"third".to_vec(), b"second".to_vec()]);
         fs::write(&one, "\n").unwrap();
-        assert!(secret.look().await.unwrap_err().why().contains("it is empty"));
+        assert!(reload().unwrap_err().why().contains("it is empty"));
         fs::write(&one, format!("{MARK}\r\n")).unwrap();
-        assert!(secret.look().await.unwrap_err().why().contains("it is empty"));
+        assert!(reload().unwrap_err().why().contains("it is empty"));
         assert_eq!(clone.all().len(), 2, "what was read before stays");
     }
 

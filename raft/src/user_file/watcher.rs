@@ -1,0 +1,169 @@
+//! The file watcher: polls files that people edit, and has them reloaded when they change.
+//!
+//! The watcher compares contents and not modification times, because a mounted secret changes behind a symbolic link.
+
+use std::{fmt, future::pending, path::PathBuf, time::Duration};
+
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    task::spawn_blocking,
+    time::sleep,
+};
+
+/// The content of a file, or the reason why it cannot be [read](super::read).
+pub type Content = Result<Vec<u8>, String>;
+
+/// Files that are reloaded together, and their last contents.
+#[derive(Clone, Default)]
+pub struct FileWatcher {
+    files: Vec<PathBuf>,
+    contents: Vec<Content>,
+    interval: Duration,
+    /// Name of the files in the log line about a SIGHUP. `None` if the watcher ignores that signal.
+    sighup_subject: Option<&'static str>,
+    /// Error of the last reload, until the next one.
+    error: Option<String>,
+    /// The error that was logged last. A file that stays broken is reported once.
+    logged: Option<String>,
+}
+
+impl FileWatcher {
+    /// Reads the files. The caller loads their [`contents`](Self::contents), so no later change is missed.
+    pub fn open(files: Vec<PathBuf>, interval: Duration) -> Self {
+        Self { contents: read_all(&files), files, interval, ..Self::default() }
+    }
+
+    /// Makes the watcher also poll at once on SIGHUP. `subject` names the files in the log.
+    pub fn with_sighup(self, subject: &'static str) -> Self {
+        Self { sighup_subject: Some(subject), ..self }
+    }
+
+    pub fn files(&self) -> &[PathBuf] {
+        &self.files
+    }
+
+    /// The contents of the files, in their order.
+    pub fn contents(&self) -> &[Content] {
+        &self.contents
+    }
+
+    /// Calls `reload` with the contents of all files whenever one of them changes, and logs its error. Never returns.
+    pub async fn run(mut self, mut reload: impl FnMut(&[Content]) -> Result<(), String>) {
+        if self.files.is_empty() {
+            return pending().await;
+        }
+        let mut sighup = self.sighup_subject.and_then(listen_for_sighup);
+        loop {
+            let is_signaled = tokio::select! {
+                Some(()) = async { sighup.as_mut()?.recv().await } => true,
+                () = sleep(self.interval) => false,
+            };
+            // The files are read on another thread, because a file system may hang.
+            let files = self.files.clone();
+            let Ok(contents) = spawn_blocking(move || read_all(&files)).await else { continue };
+            let is_same = contents == self.contents && self.error.is_none();
+            if let Some(subject) = self.sighup_subject.filter(|_| is_signaled && is_same) {
+                tracing::info!("SIGHUP: {subject} is the same as before");
+            }
+            if let Some(error) = self.update(contents, is_signaled, &mut reload) {
+                tracing::warn!("{error}");
+            }
+        }
+    }
+
+    /// Reloads the contents if they have changed. Returns an error that has to be logged now.
+    ///
+    /// Errors are debounced if there are several files: the next poll may find that a key has followed its certificate.
+    fn update(
+        &mut self,
+        contents: Vec<Content>,
+        is_signaled: bool,
+        reload: impl FnOnce(&[Content]) -> Result<(), String>,
+    ) -> Option<String> {
+        if contents != self.contents {
+            self.error = reload(&contents).err();
+            self.contents = contents;
+            if self.error.is_some() && self.files.len() > 1 && !is_signaled {
+                return None;
+            }
+        }
+        let before = std::mem::replace(&mut self.logged, self.error.clone());
+        self.error.clone().filter(|_| self.error != before)
+    }
+}
+
+impl fmt::Debug for FileWatcher {
+    /// Leaves out the contents, because they are secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("FileWatcher").field(&self.files).finish()
+    }
+}
+
+fn read_all(files: &[PathBuf]) -> Vec<Content> {
+    files.iter().map(|file| super::read(file)).collect()
+}
+
+fn listen_for_sighup(subject: &str) -> Option<Signal> {
+    let warn =
+        |e: &_| tracing::warn!("SIGHUP cannot be received, so {subject} is only reloaded every few seconds: {e}");
+    signal(SignalKind::hangup()).inspect_err(warn).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Polls files with these contents. They are valid if they are all "a" or all "b". Returns whether they were reloaded, and the
+    /// error for the log.
+    fn poll(watcher: &mut FileWatcher, texts: &[&str], is_signaled: bool) -> (bool, Option<String>) {
+        let mut is_reloaded = false;
+        let error = watcher.update(texts.iter().map(|text| Ok((*text).into())).collect(), is_signaled, |_| {
+            is_reloaded = true;
+            let is_valid = ["a", "b"].iter().any(|valid| texts.iter().all(|text| text == valid));
+            if is_valid { Ok(()) } else { Err(texts.concat()) }
+        });
+        (is_reloaded, error)
+    }
+
+    fn watcher_of(files: usize) -> FileWatcher {
+        FileWatcher { files: vec![PathBuf::new(); files], contents: vec![Ok("a".into()); files], ..Default::default() }
+    }
+
+    #[test]
+    fn a_file_is_reloaded_when_it_changes_and_each_error_is_logged_once() {
+        let mut watcher = watcher_of(1);
+        let polls = ["a", "x", "x", "b", "b", "x"].map(|text| poll(&mut watcher, &[text], false));
+        let broken = (true, Some("x".to_owned()));
+        assert_eq!(polls, [(false, None), broken.clone(), (false, None), (true, None), (false, None), broken]);
+    }
+
+    #[test]
+    fn an_error_of_several_files_is_logged_only_if_it_lasts_or_a_signal_asks() {
+        let mut watcher = watcher_of(2);
+        let polls = [["b", "a"], ["b", "b"], ["a", "b"], ["a", "b"], ["a", "b"]];
+        let errors = polls.map(|texts| poll(&mut watcher, &texts, false).1);
+        assert_eq!(errors, [None, None, None, Some("ab".to_owned()), None]);
+        assert_eq!(poll(&mut watcher, &["b", "a"], true).1.as_deref(), Some("ba"));
+    }
+
+    #[tokio::test]
+    async fn a_change_before_the_watcher_runs_is_not_missed() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("file");
+        fs::write(&file, "old").unwrap();
+        let watcher = FileWatcher::open(vec![file.clone()], Duration::from_millis(1));
+        assert_eq!(watcher.contents(), [Ok("old".into())]);
+        fs::write(&file, "new").unwrap();
+        let (sender, mut reloads) = mpsc::unbounded_channel();
+        tokio::select! {
+            () = watcher.run(|contents| sender.send(contents.to_vec()).map_err(|e| e.to_string())) => panic!("it has ended"),
+            reloaded = tokio::time::timeout(Duration::from_secs(60), reloads.recv()) => {
+                assert_eq!(reloaded, Ok(Some(vec![Ok("new".into())])));
+            }
+        }
+    }
+}
