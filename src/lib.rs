@@ -155,6 +155,8 @@ pub mod client;
 pub mod config;
 pub mod handlers;
 #[doc(hidden)]
+pub mod http_client;
+#[doc(hidden)]
 pub mod json;
 #[doc(hidden)]
 pub mod limits;

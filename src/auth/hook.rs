@@ -29,11 +29,11 @@ use tokio::time::timeout;
 use super::{
     Identity, Rights,
     claims::{info, name, time},
-    fetch::Fetcher,
     rights::ClaimedRights,
 };
 use crate::{
     config::{Config, service},
+    http_client::HttpClient,
     json::Object,
     limits::{
         seldom::Seldom,
@@ -62,7 +62,7 @@ pub struct Backend {
     rights: Arc<Rights>,
     /// Name of the field that other users may see.
     info: Option<String>,
-    fetcher: Fetcher,
+    client: HttpClient,
     slots: Shares,
     silence: Mutex<Silence>,
     /// Log lines about its answers.
@@ -172,7 +172,7 @@ impl Backend {
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
         let (url, headers) = service::hook(config)?;
         Ok(Self {
-            fetcher: Fetcher::new(&url).map_err(|why| format!("hook.url: {why}"))?,
+            client: HttpClient::from_env(&url).map_err(|why| format!("hook.url: {why}"))?,
             url,
             headers,
             timeout: config.hook.timeout,
@@ -262,7 +262,7 @@ impl Backend {
             .header(header::ACCEPT, "application/json")
             .body(Full::new(Bytes::from(body.to_string())))
             .map_err(|error| error.to_string())?;
-        self.fetcher.send(request, ANSWER_BYTES_MAX).await
+        self.client.fetch(request, ANSWER_BYTES_MAX).await
     }
 
     fn read(

@@ -20,12 +20,11 @@ use tokio::{
 
 use super::{
     claims::SignedClaims,
-    fetch::Fetcher,
     key::{KeyPrint, TokenKey},
     key_file,
     token::{self, TokenRefusal},
 };
-use crate::config::service;
+use crate::{config::service, http_client::HttpClient};
 
 /// Interval at which the files are polled, and the age of the keys from addresses is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -75,7 +74,7 @@ struct KeySource {
 
 struct Address {
     uri: Uri,
-    fetcher: Fetcher,
+    client: HttpClient,
 }
 
 #[derive(PartialEq)]
@@ -271,12 +270,12 @@ impl Address {
                     .to_owned(),
             );
         }
-        Ok(Self { fetcher: Fetcher::new(&uri)?, uri })
+        Ok(Self { client: HttpClient::from_env(&uri)?, uri })
     }
 
     async fn read(&self) -> Result<Vec<u8>, String> {
         let request = Request::get(&self.uri).body(Full::new(Bytes::new())).map_err(|error| error.to_string())?;
-        let answer = timeout(ANSWER, self.fetcher.send(request, ANSWER_BYTES_MAX)).await;
+        let answer = timeout(ANSWER, self.client.fetch(request, ANSWER_BYTES_MAX)).await;
         match answer.map_err(|_| format!("no answer within {} s", ANSWER.as_secs()))?? {
             // Everybody can read a page at this address. If it were taken for a secret, anybody could sign tokens with
             // it.

@@ -11,7 +11,6 @@
 //! Log lines and errors never contain a secret, a private key or a token.
 
 mod claims;
-mod fetch;
 pub mod hook;
 mod jwk;
 mod key;

@@ -6,9 +6,22 @@
 use std::{fs, path::Path};
 
 /// Top-level modules of `src`, from the ground up. `lib.rs` and the program in `bin/` are above all of them.
-const MOIM: [&str; 14] = [
-    "json", "limits", "tls", "client", "socketio", "config", "auth", "observe", "chat", "handlers", "node", "web",
-    "admin", "server",
+const MOIM: [&str; 15] = [
+    "json",
+    "limits",
+    "tls",
+    "http_client",
+    "client",
+    "socketio",
+    "config",
+    "auth",
+    "observe",
+    "chat",
+    "handlers",
+    "node",
+    "web",
+    "admin",
+    "server",
 ];
 /// Top-level modules of `raft/src`, from the ground up.
 const RAFT: [&str; 19] = [

@@ -3,20 +3,14 @@
 pub mod events;
 pub mod trust;
 
-use std::{cell::Cell, pin::pin, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header::AUTHORIZATION};
-use http_body_util::{BodyExt, Full, Limited};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    time::{Instant, timeout, timeout_at},
-};
-use tokio_rustls::TlsConnector;
+use moim::http_client::{HttpClient, read_response};
+use tokio::time::timeout;
 
 /// Largest answer. A longer one is an error: nothing that the commands ask for comes near this size.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -43,17 +37,9 @@ pub async fn send(
     extra: Extra,
     within: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    timeout(within, exchange(method, address, path, extra, whole))
-        .await
-        .unwrap_or_else(|_| Err(format!("no answer within {} ms", within.as_millis())))
-        .map_err(|why| format!("{address}: {why}"))
-}
-
-/// Reads a whole answer.
-async fn whole(response: Response<Incoming>) -> Result<(StatusCode, Bytes), String> {
-    let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
+    let exchange = async { read_response(request(method, address, path, extra).await?, ANSWER_BYTES_MAX).await };
+    let late = |_| Err(format!("no answer within {} ms", within.as_millis()));
+    timeout(within, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
 
 /// Longest waits for the beginning of an answer, and for each further piece.
@@ -72,91 +58,35 @@ pub async fn download(
     pauses: Pauses,
     mut take: impl FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(StatusCode, Bytes), String> {
-    let deadline = Cell::new(Instant::now() + pauses.first);
-    let read = async |answer: Response<Incoming>| {
-        if answer.status() != StatusCode::OK {
-            return whole(answer).await;
+    let silent = |_| "nothing comes any more".to_owned();
+    let exchange = async {
+        let extra = Extra { body: Bytes::new(), authorization };
+        let response = timeout(pauses.first, request(Method::GET, address, path, extra)).await.map_err(silent)??;
+        if response.status() != StatusCode::OK {
+            return timeout(pauses.next, read_response(response, ANSWER_BYTES_MAX)).await.map_err(silent)?;
         }
-        let mut body = answer.into_body();
-        loop {
-            deadline.set(Instant::now() + pauses.next);
-            match body.frame().await {
-                Some(Ok(frame)) => frame.data_ref().map_or(Ok(()), |bytes| take(bytes))?,
-                Some(Err(error)) => return Err(format!("the answer was cut off: {error}")),
-                None => return Ok((StatusCode::OK, Bytes::new())),
-            }
+        let mut body = response.into_body();
+        while let Some(frame) = timeout(pauses.next, body.frame()).await.map_err(silent)? {
+            let frame = frame.map_err(|error| format!("the answer was cut off: {error}"))?;
+            frame.data_ref().map_or(Ok(()), |bytes| take(bytes))?;
         }
+        Ok((StatusCode::OK, Bytes::new()))
     };
-    let extra = Extra { body: Bytes::new(), authorization };
-    let mut exchange = pin!(exchange(Method::GET, address, path, extra, read));
-    let answer = loop {
-        let until = deadline.get();
-        match timeout_at(until, &mut exchange).await {
-            Ok(answer) => break answer,
-            Err(_) if deadline.get() > until => {}
-            Err(_) => break Err("nothing comes any more".to_owned()),
-        }
-    };
-    answer.map_err(|why| format!("{address}: {why}"))
+    exchange.await.map_err(|why| format!("{address}: {why}"))
 }
 
-/// Sends a request, and has `read` read the answer as it arrives.
-pub async fn exchange<T>(
-    method: Method,
-    address: &str,
-    path: &str,
-    extra: Extra,
-    read: impl AsyncFnOnce(Response<Incoming>) -> Result<T, String>,
-) -> Result<T, String> {
-    let Some(address) = address.strip_prefix("https://") else {
-        let address = address.strip_prefix("http://").unwrap_or(address);
-        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        return exchange_on(stream, method, address, path, extra, read).await;
-    };
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-    let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-    let connecting = TlsConnector::from(trust::config()?).connect(name, stream).await;
-    let stream = connecting.map_err(|error| format!("{error}; --admin-ca FILE names a certificate to trust"))?;
-    exchange_on(stream, method, address, path, extra, read).await
-}
-
-async fn exchange_on<T>(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    method: Method,
-    address: &str,
-    path: &str,
-    extra: Extra,
-    read: impl AsyncFnOnce(Response<Incoming>) -> Result<T, String>,
-) -> Result<T, String> {
-    let mut request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(http::header::HOST, address)
-        .header(http::header::CONTENT_TYPE, "application/json")
-        .body(Full::new(extra.body))
-        .map_err(|error| error.to_string())?;
-    if let Some(authorization) = extra.authorization {
-        request.headers_mut().insert(AUTHORIZATION, authorization);
-    }
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(explained)?;
-    let answer = async { read(sender.send_request(request).await.map_err(explained)?).await };
-    // The connection makes progress only while it is polled. It lives as long as this one exchange.
-    tokio::pin!(connection, answer);
-    tokio::select! {
-        answer = &mut answer => answer,
-        ended = &mut connection => {
-            ended.map_err(explained)?;
-            answer.await
+/// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
+pub async fn request(method: Method, address: &str, path: &str, extra: Extra) -> Result<Response<Incoming>, String> {
+    let scheme = if address.contains("://") { "" } else { "http://" };
+    let request = Request::builder().method(method).uri(format!("{scheme}{address}{path}"));
+    let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(extra.body));
+    let mut request = request.map_err(|error| error.to_string())?;
+    request.headers_mut().extend(extra.authorization.map(|value| (header::AUTHORIZATION, value)));
+    HttpClient::direct(request.uri(), trust::given())?.send(request).await.map_err(|error| match () {
+        () if error.is_tls_handshake() => format!("{error}; --admin-ca FILE names a certificate to trust"),
+        () if error.is_not_http() => {
+            "it does not answer in plain HTTP: a port with TLS needs https:// before its address".to_owned()
         }
-    }
-}
-
-/// Names the usual cause of an answer that cannot be read.
-fn explained(error: hyper::Error) -> String {
-    match error.is_parse() {
-        true => "it does not answer in plain HTTP: a port with TLS needs https:// before its address".to_owned(),
-        false => error.to_string(),
-    }
+        () => error.to_string(),
+    })
 }

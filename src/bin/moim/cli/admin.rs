@@ -7,9 +7,8 @@ mod cluster;
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -21,7 +20,7 @@ use super::Failure;
 use crate::fetch::{
     Extra, Pauses, download,
     events::{self, ServerSentEvent},
-    exchange, send,
+    request, send,
 };
 
 /// Time limit for an answer. A node itself waits up to 500 ms for the other nodes, so this leaves room for a busy one.
@@ -148,14 +147,17 @@ impl Admin {
         for number in (first..).take(self.addresses.len()) {
             let address = &self.addresses[number % self.addresses.len()];
             let extra = Extra { authorization: self.authorization.clone(), ..Extra::default() };
-            let read = async |response: Response<Incoming>| match response.status() {
-                StatusCode::OK => events::read(response, &mut each).await.map(|()| None),
-                status => {
-                    let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
-                    Ok(Some((status, reason(status, &body))))
+            let read = async {
+                let response = request(Method::GET, address, path, extra).await?;
+                match response.status() {
+                    StatusCode::OK => events::read(response, &mut each).await.map(|()| None),
+                    status => {
+                        let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
+                        Ok(Some((status, reason(status, &body))))
+                    }
                 }
             };
-            match exchange(Method::GET, address, path, extra, read).await {
+            match read.await {
                 Ok(None) => return Ok(number),
                 Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => tried.push(format!("{address}: {why}")),
                 Ok(Some((_, refused))) => return Err(Failure::Usage(format!("{address} answers with {refused}"))),

@@ -3,7 +3,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use hyper_rustls::ConfigBuilderExt;
 use moim::tls::provider;
 use moim_raft::user_file;
 use rustls::{
@@ -24,16 +23,9 @@ pub fn only(given: Arc<ClientConfig>) {
     _ = GIVEN.set(given);
 }
 
-/// Returns the TLS configuration for new connections.
-pub fn config() -> Result<Arc<ClientConfig>, String> {
-    if let Some(given) = GIVEN.get() {
-        return Ok(given.clone());
-    }
-    let builder = ClientConfig::builder_with_provider(provider());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let builder =
-        builder.with_native_roots().map_err(|error| format!("this machine trusts no certificates: {error}"))?;
-    Ok(Arc::new(builder.with_no_client_auth()))
+/// The TLS configuration from the command line. `None` if the machine's certificates apply.
+pub fn given() -> Option<ClientConfig> {
+    GIVEN.get().map(|given| ClientConfig::clone(given))
 }
 
 /// Makes a TLS configuration that trusts the certificates in a file, and no others.

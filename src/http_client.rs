@@ -1,0 +1,167 @@
+//! The HTTP client: for a node's requests to the application's backend and to its login service, and for a command's requests to a
+//! node. The client follows no redirects. Callers set their own timeouts.
+
+use std::{error::Error, fmt, io, iter, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header, uri::Scheme};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::{
+    client::{
+        legacy::{
+            self, Client,
+            connect::{HttpConnector, proxy::Tunnel},
+        },
+        proxy::matcher::Matcher,
+    },
+    rt::{TokioExecutor, TokioTimer},
+};
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::tls::provider;
+
+/// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
+/// request on a connection that the server is closing is lost.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The `User-Agent` of all requests. Firewalls refuse requests without one.
+const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("moim/", env!("CARGO_PKG_VERSION")));
+
+/// An HTTP client for one address.
+pub struct HttpClient {
+    direct: Pool<HttpConnector>,
+    /// Connections through the proxy that the variable `HTTPS_PROXY` names for this address.
+    proxied: Option<Pool<Tunnel<HttpConnector>>>,
+}
+
+type Pool<C> = Client<HttpsConnector<C>, Full<Bytes>>;
+
+impl HttpClient {
+    /// Makes a client that uses no proxy. It trusts the certificates of `tls`, or else those that this machine trusts.
+    ///
+    /// # Errors
+    /// If `uri` is an `https://` address and there are no certificates.
+    pub fn direct(uri: &Uri, tls: Option<ClientConfig>) -> Result<Self, String> {
+        Ok(Self::with_proxy(tls.map_or_else(|| machine_tls(uri), Ok)?, None))
+    }
+
+    /// Makes a client with the certificates and the proxy of this machine.
+    ///
+    /// # Errors
+    /// If `uri` is an `https://` address and the machine has no certificates.
+    pub fn from_env(uri: &Uri) -> Result<Self, String> {
+        let proxy = Some(Matcher::from_env()).filter(|_| uri.scheme() == Some(&Scheme::HTTPS));
+        let tunnel = proxy.and_then(|proxy| proxy.intercept(uri)).map(|proxy| {
+            let mut http = HttpConnector::new();
+            http.enforce_http(false);
+            let tunnel = Tunnel::new(proxy.uri().clone(), http);
+            match proxy.basic_auth() {
+                Some(login) => tunnel.with_auth(login.clone()),
+                None => tunnel,
+            }
+        });
+        Ok(Self::with_proxy(machine_tls(uri)?, tunnel))
+    }
+
+    fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<HttpConnector>>) -> Self {
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        let connector = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
+        Self {
+            direct: builder.build(connector().build()),
+            proxied: tunnel.map(|tunnel| builder.build(connector().wrap_connector(tunnel))),
+        }
+    }
+
+    /// Sends a request once, and returns the response as soon as its head has arrived.
+    pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, RequestError> {
+        request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
+        if let Some(proxied) = &self.proxied {
+            match proxied.request(request.clone()).await {
+                // Addresses inside the cluster are often missing in `NO_PROXY`.
+                Err(error) if error.is_connect() => {}
+                response => return response.map_err(RequestError),
+            }
+        }
+        self.direct.request(request).await.map_err(RequestError)
+    }
+
+    /// Sends a request, and returns the status and the body of the response. The body may have at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Names the reason why there is no response, or says that it is a redirect. The text contains nothing of the request.
+    pub async fn fetch(&self, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<(StatusCode, Bytes), String> {
+        let response = match self.send(request.clone()).await {
+            // A `GET` is idempotent, and is retried once: the server may have closed an idle connection just when the request
+            // was written to it. A `POST` is not retried, because the backend may have used up a ticket in it.
+            Err(error) if !error.0.is_connect() && request.method() == Method::GET => self.send(request).await,
+            response => response,
+        };
+        let response = response.map_err(|error| error.to_string())?;
+        if response.status().is_redirection() {
+            return Err(format!(
+                "status {}, a redirect, which is not followed: name the address that it leads to, or let this one respond \
+                 without a login",
+                response.status().as_u16()
+            ));
+        }
+        read_response(response, bytes_max).await
+    }
+}
+
+/// Returns the status and the whole body of a response.
+///
+/// # Errors
+/// If the body is cut off, or has more than `bytes_max` bytes.
+pub async fn read_response(response: Response<Incoming>, bytes_max: usize) -> Result<(StatusCode, Bytes), String> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, bytes_max).collect().await.map_err(|error| root_cause(&*error))?;
+    Ok((head.status, body.to_bytes()))
+}
+
+/// A TLS configuration with the certificates that this machine trusts. They are read only for an `https://` address.
+fn machine_tls(uri: &Uri) -> Result<ClientConfig, String> {
+    let tls = ClientConfig::builder_with_provider(provider());
+    let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let tls = match uri.scheme() == Some(&Scheme::HTTPS) {
+        true => tls.with_native_roots().map_err(|error| {
+            format!("this machine has no certificates to check it by ({error}); install ca-certificates or set SSL_CERT_FILE")
+        })?,
+        false => tls.with_root_certificates(RootCertStore::empty()),
+    };
+    Ok(tls.with_no_client_auth())
+}
+
+/// Reason why a request got no response.
+#[derive(Debug)]
+pub struct RequestError(legacy::Error);
+
+impl RequestError {
+    /// True if the TCP connection was made, and the TLS handshake has failed.
+    pub fn is_tls_handshake(&self) -> bool {
+        // hyper-rustls reports a handshake as an `io::Error`. hyper wraps the errors of TCP in a type of its own.
+        self.0.is_connect() && self.0.source().is_some_and(|source| source.is::<io::Error>())
+    }
+
+    /// True if the server has sent something that is not HTTP.
+    pub fn is_not_http(&self) -> bool {
+        causes(&self.0).any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse))
+    }
+}
+
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&root_cause(&self.0))
+    }
+}
+
+/// The innermost cause of an error, which says what happened. hyper's own errors only name the part of the request in which it
+/// happened.
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    iter::successors(Some(error), |&error| error.source())
+}
