@@ -164,6 +164,7 @@ pub mod limits;
 pub mod node;
 #[doc(hidden)]
 pub mod observe;
+mod peer;
 pub mod server;
 #[doc(hidden)]
 pub mod socketio;

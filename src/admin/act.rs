@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     answer::{AdminFailure, NameInPath, Params},
     change::{Body, Done, Nothing, RequestBody, refused},
-    peer::{self, AboutNode, Question, Reply},
+    peer::{self, AboutNode},
 };
 use crate::{
     node::{
@@ -25,6 +25,7 @@ use crate::{
         handover::{self, UpgradeRefused},
     },
     observe::health,
+    peer::{PeerRequest, PeerResponse},
 };
 
 /// Longest wait for the log to take a change of the drain token. The request is answered then, the work goes on, and
@@ -37,13 +38,13 @@ const LOOK: Duration = Duration::from_millis(20);
 /// `POST /v1/drain?force=`
 pub async fn drain(State(node): State<Arc<Node>>, params: Params) -> Result<Done, AdminFailure> {
     let me = node.store.node();
-    tell(&node, me, Question::Drain { force: params.flag("force")? }).await
+    tell(&node, me, PeerRequest::Drain { force: params.flag("force")? }).await
 }
 
 /// `POST /v1/undrain`
 pub async fn undrain(State(node): State<Arc<Node>>) -> Result<Done, AdminFailure> {
     let me = node.store.node();
-    tell(&node, me, Question::Undrain).await
+    tell(&node, me, PeerRequest::Undrain).await
 }
 
 /// `POST /v1/nodes/{name}/drain?force=`
@@ -53,13 +54,13 @@ pub async fn drain_node(
     params: Params,
 ) -> Result<Done, AdminFailure> {
     let id = named(&node, &name)?;
-    tell(&node, id, Question::Drain { force: params.flag("force")? }).await
+    tell(&node, id, PeerRequest::Drain { force: params.flag("force")? }).await
 }
 
 /// `POST /v1/nodes/{name}/undrain`
 pub async fn undrain_node(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<Done, AdminFailure> {
     let id = named(&node, &name)?;
-    tell(&node, id, Question::Undrain).await
+    tell(&node, id, PeerRequest::Undrain).await
 }
 
 /// `POST /v1/nodes/{name}/upgrade`: answers when the node's process is about to be replaced. `/v1/cluster` shows the
@@ -69,14 +70,14 @@ pub async fn upgrade_node(
     NameInPath(name): NameInPath,
 ) -> Result<Done<UpgradeBegun>, AdminFailure> {
     let id = named(&node, &name)?;
-    tell(&node, id, Question::Upgrade).await?;
+    tell(&node, id, PeerRequest::Upgrade).await?;
     Ok(Done::new(UpgradeBegun { admin: node.handover.next_admin() }))
 }
 
 /// `POST /v1/nodes/{name}/check`
 pub async fn check_node(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<Done, AdminFailure> {
     let id = named(&node, &name)?;
-    tell(&node, id, Question::Check).await
+    tell(&node, id, PeerRequest::Check).await
 }
 
 /// Answer when a node's process is about to be replaced.
@@ -103,7 +104,7 @@ impl RequestBody for Leader {
 pub async fn hand_over(State(node): State<Arc<Node>>, Body(wanted): Body<Leader>) -> Result<Done, AdminFailure> {
     let to = wanted.node.map(|name| named(&node, &name)).transpose()?;
     let leader = health::leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
-    tell(&node, leader, Question::HandOver { to }).await
+    tell(&node, leader, PeerRequest::HandOver { to }).await
 }
 
 fn named(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
@@ -112,19 +113,19 @@ fn named(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
     known.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
-async fn tell(node: &Arc<Node>, id: NodeId, what: Question) -> Result<Done, AdminFailure> {
-    let within = what.within();
+async fn tell(node: &Arc<Node>, id: NodeId, what: PeerRequest) -> Result<Done, AdminFailure> {
+    let within = peer::action_timeout(&what);
     let unknown = match what {
-        Question::Upgrade => Err(needs_restart("its version cannot be upgraded in place")),
+        PeerRequest::Upgrade => Err(needs_restart("its version cannot be upgraded in place")),
         // An earlier version cannot check its settings, and is restarted as it always was.
-        Question::Check => Ok(Done::new(Nothing {})),
+        PeerRequest::Check => Ok(Done::new(Nothing {})),
         _ => Err(AdminFailure::unavailable("that node does not know this request; it may run another version")),
     };
     match peer::ask(node, id, what, within).await {
-        Some(Reply::Done) => Ok(Done::new(Nothing {})),
-        Some(Reply::Refused(why)) => Err(refused(why)),
-        Some(Reply::NeedsRestart(why)) => Err(needs_restart(why)),
-        Some(Reply::Unavailable(why)) => Err(AdminFailure::unavailable(why)),
+        Some(PeerResponse::Done) => Ok(Done::new(Nothing {})),
+        Some(PeerResponse::Refused(why)) => Err(refused(why)),
+        Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart(why)),
+        Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::unavailable(why)),
         Some(_) => unknown,
         None => {
             Err(AdminFailure::unavailable("that node does not answer; GET /v1/cluster shows whether it has done it"))
@@ -138,7 +139,7 @@ fn needs_restart(why: impl Into<String>) -> AdminFailure {
 }
 
 /// Starts the drain of this node, if that is safe.
-pub async fn drain_self(node: &Arc<Node>, force: bool) -> Reply {
+pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let me = node.store.node();
     let others = node.store.status().voters.into_iter().filter(|id| *id != me);
     let others = peer::about(node, others).await;
@@ -164,7 +165,7 @@ async fn await_token(node: &Node, others: &BTreeMap<NodeId, AboutNode>) {
 }
 
 /// Upgrades this node in place, if the others can do without it for a moment.
-pub async fn upgrade_self(node: &Arc<Node>) -> Reply {
+pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     let (me, status) = (node.store.node(), node.store.status());
     let voters = || status.voters.iter().copied().filter(|id| *id != me);
     let others = peer::about(node, voters()).await;
@@ -173,22 +174,24 @@ pub async fn upgrade_self(node: &Arc<Node>) -> Reply {
     if voters().filter(is_ready).count() < majority(status.voters.len()).min(voters().count()) {
         let away = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
         let names: Vec<&str> = away.map(|(_, peer)| peer.name.as_str()).collect();
-        return Reply::Refused(format!("{} must be ready first", names.join(" and ")));
+        return PeerResponse::Refused(format!("{} must be ready first", names.join(" and ")));
     }
     match node.handover.ask().await {
-        Ok(()) => Reply::Done,
-        Err(UpgradeRefused::Settings(why) | UpgradeRefused::NotNow(why)) => Reply::Refused(why),
-        Err(UpgradeRefused::NeedsRestart(why)) => Reply::NeedsRestart(why),
+        Ok(()) => PeerResponse::Done,
+        Err(UpgradeRefused::Settings(why) | UpgradeRefused::NotNow(why)) => PeerResponse::Refused(why),
+        Err(UpgradeRefused::NeedsRestart(why)) => PeerResponse::NeedsRestart(why),
     }
 }
 
 /// Checks the settings with which a restart would start this node.
-pub async fn check_self(node: &Node) -> Reply {
-    handover::check_settings(node).await.map_or_else(|wrong| Reply::Refused(wrong.to_string()), |()| Reply::Done)
+pub async fn check_self(node: &Node) -> PeerResponse {
+    handover::check_settings(node)
+        .await
+        .map_or_else(|wrong| PeerResponse::Refused(wrong.to_string()), |()| PeerResponse::Done)
 }
 
 /// Takes this node back into service.
-pub async fn undrain_self(node: &Arc<Node>) -> Reply {
+pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     let drain = node.drain.clone();
     outcome(node, async move { drain.undo().await }).await
 }
@@ -198,35 +201,37 @@ pub async fn undrain_self(node: &Arc<Node>) -> Reply {
 async fn outcome(
     node: &Node,
     work: impl Future<Output = Result<(), crate::node::drain::DrainRefused>> + Send + 'static,
-) -> Reply {
+) -> PeerResponse {
     match timeout(LOG, node.drain.spawn(work)).await {
-        Ok(Ok(Some(Ok(())))) => Reply::Done,
-        Ok(Ok(Some(Err(refused)))) => Reply::Refused(refused.0),
-        Ok(Ok(None)) => Reply::Unavailable("this node is stopping".to_owned()),
-        Ok(Err(_)) => Reply::Unavailable("the upgrade has failed; see the node's log".to_owned()),
-        Err(_) => Reply::Unavailable("the log accepts nothing now; it is done as soon as there is a quorum".to_owned()),
+        Ok(Ok(Some(Ok(())))) => PeerResponse::Done,
+        Ok(Ok(Some(Err(refused)))) => PeerResponse::Refused(refused.0),
+        Ok(Ok(None)) => PeerResponse::Unavailable("this node is stopping".to_owned()),
+        Ok(Err(_)) => PeerResponse::Unavailable("the upgrade has failed; see the node's log".to_owned()),
+        Err(_) => {
+            PeerResponse::Unavailable("the log accepts nothing now; it is done as soon as there is a quorum".to_owned())
+        }
     }
 }
 
 /// Hands leadership to the given voter, or else to the most caught-up one. Only the leader can do this.
-pub async fn hand_over_self(node: &Node, to: Option<NodeId>) -> Reply {
+pub async fn hand_over_self(node: &Node, to: Option<NodeId>) -> PeerResponse {
     let me = node.store.node();
     if node.store.status().leader != Some(me) {
-        return Reply::Unavailable("the leader has changed; try again".to_owned());
+        return PeerResponse::Unavailable("the leader has changed; try again".to_owned());
     }
     match to {
-        Some(to) if to == me => return Reply::Refused("that node is the leader".to_owned()),
+        Some(to) if to == me => return PeerResponse::Refused("that node is the leader".to_owned()),
         Some(to) if !node.store.status().voters.contains(&to) => {
-            return Reply::Refused("that node has no vote, so it cannot lead".to_owned());
+            return PeerResponse::Refused("that node has no vote, so it cannot lead".to_owned());
         }
         Some(to) => match node.store.may_lead(to) {
             Ok(()) => node.store.hand_over_to(to).await,
-            Err(why) => return Reply::Refused(why.why().to_owned()),
+            Err(why) => return PeerResponse::Refused(why.why().to_owned()),
         },
         None => node.store.hand_over().await,
     }
     match node.store.status().leader {
-        Some(leader) if leader == me => Reply::Refused("no other voter could take over".to_owned()),
-        _ => Reply::Done,
+        Some(leader) if leader == me => PeerResponse::Refused("no other voter could take over".to_owned()),
+        _ => PeerResponse::Done,
     }
 }

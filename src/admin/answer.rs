@@ -292,12 +292,6 @@ pub fn page<C, R>(
     (rows, None)
 }
 
-/// Parses JSON. Returns `None` if it does not fit the type: a node of another version may send values that this one
-/// does not know.
-pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    serde_json::from_slice(bytes).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

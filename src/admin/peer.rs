@@ -1,27 +1,21 @@
-//! Requests between nodes on behalf of their operators: JSON over the store's links, each with a time limit.
+//! Requests between nodes on behalf of their operators.
 //!
-//! A question to this node itself is answered without the network. A late answer and an unreadable one count as no
-//! answer.
+//! A request to this node itself is handled without the network. A late response and an unreadable one count as no response.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use moim_raft::{
-    NodeId, Status,
-    command::{Holder, Incarnation},
-};
+use moim_raft::{NodeId, Status, command::Incarnation};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{act, answer::from_json};
+use super::act;
 use crate::{
-    chat::{
-        ask::{SOON, ask_other},
-        emit::Emit,
-    },
+    chat::emit::Emit,
     node::{Node, handover::Outcome},
     observe::{metrics::PortCertificate, vitals},
+    peer::{self, Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
 };
 
 /// Time limit for the start or end of a drain. The node also asks other nodes and writes to the log in this time.
@@ -29,43 +23,9 @@ const ACT: Duration = Duration::from_millis(2500);
 /// Time limit for an upgrade to begin. The new program is checked in this time, and every client comes to rest.
 const UPGRADE: Duration = Duration::from_secs(9);
 
-/// Questions to a node. New ones are added at the end. A node that does not know a question answers [`Reply::Unknown`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Question {
-    About,
-    Transport(Holder),
-    Drain { force: bool },
-    Undrain,
-    HandOver { to: Option<NodeId> },
-    Emit(Emit),
-    Upgrade,
-    Check,
-}
-
-impl Question {
-    /// Time limit for the answer to a command.
-    pub fn within(&self) -> Duration {
-        if matches!(self, Self::Upgrade | Self::Check) { UPGRADE } else { ACT }
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reply {
-    About(Box<AboutNode>),
-    Transport(Option<String>),
-    Done,
-    /// Refused because it would not be safe, with the reason.
-    Refused(String),
-    /// Temporarily impossible, with the reason.
-    Unavailable(String),
-    Unknown,
-    Emitted {
-        sockets: usize,
-    },
-    /// Impossible with this process, with the reason: the node can only be restarted.
-    NeedsRestart(String),
+/// Timeout of a request with which an operator acts on a node.
+pub fn action_timeout(request: &PeerRequest) -> Duration {
+    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE } else { ACT }
 }
 
 /// Information that only the node itself has.
@@ -158,48 +118,45 @@ fn warnings(node: &Node, status: &Status) -> Vec<String> {
     of_store.chain(node.room.is_full()).chain(certificates).collect()
 }
 
-/// Answers a question from the admin interface of another node.
-pub async fn answer_peer(node: Arc<Node>, question: Bytes) -> Bytes {
-    let reply = match from_json(&question) {
-        Some(question) => answer(&node, question).await,
-        None => Reply::Unknown,
-    };
-    // Serialization cannot fail, because a reply is plain data. If it did, the asking node would take the empty bytes
-    // for no answer.
-    serde_json::to_vec(&reply).unwrap_or_default().into()
+/// Responds to the request of another node.
+pub async fn answer_peer(node: Arc<Node>, request: Bytes) -> Bytes {
+    peer::respond(&request, |request| answer(&node, request)).await
 }
 
-async fn answer(node: &Arc<Node>, question: Question) -> Reply {
+async fn answer(node: &Arc<Node>, question: PeerRequest) -> PeerResponse {
     match question {
-        Question::About => Reply::About(Box::new(AboutNode::of(node))),
-        Question::Transport(holder) => {
+        PeerRequest::About => PeerResponse::About(Json::of(&AboutNode::of(node))),
+        PeerRequest::Transport(holder) => {
             let transport = node.chat.seats.get(&holder).and_then(|seat| seat.transport());
             let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
-            Reply::Transport(word.map(str::to_owned))
+            PeerResponse::Transport(word.map(str::to_owned))
         }
-        Question::Drain { force } => act::drain_self(node, force).await,
-        Question::Undrain => act::undrain_self(node).await,
-        Question::HandOver { to } => act::hand_over_self(node, to).await,
-        Question::Emit(emit) => Reply::Emitted { sockets: emit.here(&node.chat) },
-        Question::Upgrade => act::upgrade_self(node).await,
-        Question::Check => act::check_self(node).await,
+        PeerRequest::Drain { force } => act::drain_self(node, force).await,
+        PeerRequest::Undrain => act::undrain_self(node).await,
+        PeerRequest::HandOver { to } => act::hand_over_self(node, to).await,
+        PeerRequest::Emit(emit) => emit
+            .parse()
+            .map_or(PeerResponse::Unknown, |emit: Emit| PeerResponse::Emitted { sockets: emit.here(&node.chat) }),
+        PeerRequest::Upgrade => act::upgrade_self(node).await,
+        PeerRequest::Check => act::check_self(node).await,
+        of_adapter => node.chat.hub.respond(of_adapter).await,
     }
 }
 
 /// Asks a node, which may be this one. Returns `None` if no answer came in time.
-pub async fn ask(node: &Arc<Node>, id: NodeId, question: Question, within: Duration) -> Option<Reply> {
+pub async fn ask(node: &Arc<Node>, id: NodeId, question: PeerRequest, within: Duration) -> Option<PeerResponse> {
     if id == node.store.node() {
         // Boxed, because answering one question may include asking others.
         return Some(Box::pin(answer(node, question)).await);
     }
-    ask_other(&node.store, id, &question, within).await
+    peer::request(&node.store, id, &question, within).await
 }
 
 /// Asks all these nodes about themselves at the same time. Nodes that do not answer are left out.
 pub async fn about(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, AboutNode> {
     let asked = ids.into_iter().map(|id| async move {
-        match ask(node, id, Question::About, SOON).await {
-            Some(Reply::About(about)) => Some((id, *about)),
+        match ask(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
+            Some(PeerResponse::About(about)) => Some((id, about.parse()?)),
             _ => None,
         }
     });

@@ -10,10 +10,10 @@ use serde::Serialize;
 use super::{
     answer::{NameInPath, ReadRequest, page},
     inspect::{FoundAnswer, Place},
-    peer::{self, Question, Reply},
+    peer,
     users::Banned,
 };
-use crate::chat::ask::SOON;
+use crate::peer::{PeerRequest, PeerResponse, QUERY_TIMEOUT};
 
 #[derive(Serialize, JsonSchema)]
 pub struct Sids {
@@ -81,11 +81,11 @@ pub async fn sid(NameInPath(text): NameInPath, read: ReadRequest) -> FoundAnswer
     })?;
     let session = &found.data.2;
     let transport = match found.data.0.place.attached {
-        true => peer::ask(&read.node, session.node, Question::Transport(session.holder()), SOON).await,
+        true => peer::ask(&read.node, session.node, PeerRequest::Transport(session.holder()), QUERY_TIMEOUT).await,
         false => None,
     };
     let transport = match transport {
-        Some(Reply::Transport(transport)) => transport,
+        Some(PeerResponse::Transport(transport)) => transport,
         _ => None,
     };
     Ok(found.map(|(row, rooms, _)| OneSid { row, rooms, transport }))

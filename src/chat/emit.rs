@@ -15,13 +15,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    Chat, Refused,
-    ask::{SOON, ask_other},
-    event,
+    Chat, Refused, event,
     name::{self, SentName, main_namespace},
     seat::Played,
 };
-use crate::socketio::{Encoded, reserved};
+use crate::{
+    peer::{self, Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    socketio::{Encoded, reserved},
+};
 
 /// Largest number of rooms, users and sids together in one request.
 const TARGETS_MAX: usize = 1000;
@@ -51,19 +52,6 @@ pub struct Emit {
     /// If true, a busy socket may miss the event. Otherwise the event waits in the socket's queue.
     #[serde(default)]
     volatile: bool,
-}
-
-/// The question to another node, whose admin interface answers it (`admin/peer.rs`).
-#[derive(Serialize)]
-#[serde(rename_all = "snake_case")]
-enum EmitQuestion {
-    Emit(Emit),
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum EmitReply {
-    Emitted { sockets: usize },
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -142,8 +130,8 @@ impl Emit {
 
     /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not answer.
     async fn there(self, chat: &Chat, node: NodeId) -> Option<usize> {
-        let EmitReply::Emitted { sockets } = ask_other(&chat.store, node, &EmitQuestion::Emit(self), SOON).await?;
-        Some(sockets)
+        let response = peer::request(&chat.store, node, &PeerRequest::Emit(Json::of(&self)), QUERY_TIMEOUT).await?;
+        if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
     }
 
     /// Sends the event to the named sockets of this node, and returns their number.

@@ -19,7 +19,6 @@
 //! | nothing, because its transport is gone | proposes `Lost` ([`loss`]) |
 
 mod answer;
-pub(crate) mod ask;
 mod attach;
 pub(crate) mod carried;
 mod change;

@@ -8,9 +8,9 @@ use super::{
     Chat, event,
     refused::{RELAYED_TOO_LARGE, Refused},
 };
-use crate::socketio::{
-    Encoded, Reach,
-    wire::{News, RoomEvent},
+use crate::{
+    peer::{PeerNotice, RoomEvent},
+    socketio::{Encoded, Reach},
 };
 
 impl Chat {
@@ -34,7 +34,7 @@ impl Chat {
     ) -> Result<(), Refused> {
         let event =
             RoomEvent { ns: ns.clone(), room: room.clone(), name: name.to_owned(), body: body.get().to_owned() };
-        self.hub.tell(Reach::Everywhere, &News::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
+        self.hub.tell(Reach::Everywhere, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
         self.seats.volatile(ns, room, Some(from), &Encoded::new(name, &[body]));
         Ok(())
     }

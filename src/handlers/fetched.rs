@@ -5,7 +5,10 @@ use std::{collections::HashMap, net::IpAddr, ops::Deref};
 use serde::de::DeserializeOwned;
 use socketioxide::socket::{RemoteActionError, RemoteSocket, Sid};
 
-use crate::socketio::{Hub, PeerAdapter, SocketData, adapter::Unsendable, wire::SocketDescription};
+use crate::{
+    peer::{SocketDescription, Unsendable},
+    socketio::{Hub, PeerAdapter, SocketData},
+};
 
 /// A socket as it was when it was [fetched](super::BroadcastOperators::fetch_sockets_with_data). It also has the functions of
 /// socketioxide's [`RemoteSocket`], such as `emit`, `join` and `leave`.

@@ -10,7 +10,7 @@ use socketioxide::{
 use socketioxide_core::adapter::RoomParam;
 
 use super::{Answers, BroadcastOperators, CallError, Cluster, FetchedSocket, SocketRef, extract::from_socket};
-use crate::socketio::{self, PeerAdapter, adapter::Unsendable};
+use crate::{peer::Unsendable, socketio, socketio::PeerAdapter};
 
 /// All namespaces of the server. Everything that socketioxide's `SocketIo` has can be called on it; the functions below
 /// take the place of those of the same name.

@@ -13,10 +13,9 @@ use socketioxide::{
 use socketioxide_core::adapter::{Room, RoomParam};
 
 use super::{FetchedSocket, SocketRef};
-use crate::socketio::{
-    Hub, PeerAdapter,
-    adapter::Unsendable,
-    service::{self, ACK_TIMEOUT},
+use crate::{
+    peer::Unsendable,
+    socketio::{Hub, PeerAdapter, service, service::ACK_TIMEOUT},
 };
 
 /// Sockets on all nodes that an event goes to. The functions are those of socketioxide's

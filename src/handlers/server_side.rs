@@ -8,10 +8,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{CallError, Handlers};
 use crate::{
     chat::Chat,
-    socketio::{
-        Reach,
-        wire::{PeerAnswer, PeerQuestion},
-    },
+    peer::{PeerRequest, PeerResponse},
+    socketio::Reach,
 };
 
 /// Longest wait for the answers.
@@ -61,15 +59,15 @@ impl<A: DeserializeOwned> Answers<A> {
         }
         let me = chat.store.node();
         let nodes = chat.store.read(|state| state.nodes());
-        let question = PeerQuestion::ServerSide { event: event.to_owned(), data };
+        let question = PeerRequest::ServerSide { event: event.to_owned(), data };
         let answers = chat.hub.ask_within(Reach::Everywhere, question, ANSWERS).await;
-        let mut answers: BTreeMap<NodeId, PeerAnswer> = answers.into_iter().collect();
+        let mut answers: BTreeMap<NodeId, PeerResponse> = answers.into_iter().collect();
         let mut all = Self { answers: Vec::new(), missing: Vec::new() };
         for node in nodes.into_iter().filter(|node| node.live && node.id != me) {
             let name = node.info.name;
             match answers.remove(&node.id) {
-                Some(PeerAnswer::Unknown) => {}
-                Some(PeerAnswer::ServerSide(Some(json))) => match serde_json::from_str(&json) {
+                Some(PeerResponse::Unknown) => {}
+                Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str(&json) {
                     Ok(answer) => all.answers.push((name, answer)),
                     Err(why) => {
                         tracing::warn!(event, node = name, %why, "another node's answer does not have the type that the caller expects");

@@ -11,14 +11,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    admin,
-    chat::{self, player},
+    admin, chat,
+    chat::player,
     node::{Node, agreement::Agreement},
     observe::story::Story,
-    socketio::{
-        SocketIo,
-        wire::{self, News},
-    },
+    peer,
+    peer::PeerNotice,
+    socketio::SocketIo,
 };
 
 /// Interval at which seats, settings and the drain token are checked.
@@ -96,19 +95,15 @@ impl Node {
 
     /// Handles a message that another node sent on the bus.
     fn hear(&self, bytes: &[u8]) {
-        match wire::decode(bytes) {
-            Some(News::Broadcast { ns, to, volatile, event }) => self.chat.hub.broadcast(&ns, to, volatile, event),
-            Some(News::Volatile(event)) => self.chat.receive_volatile(event),
-            Some(News::Access { node, settings }) => self.access.hear(&self.config, &self.chat.auth, node, &settings),
+        match peer::decode(bytes) {
+            Some(PeerNotice::Broadcast { ns, to, volatile, event }) => {
+                self.chat.hub.broadcast(&ns, to, volatile, event)
+            }
+            Some(PeerNotice::Volatile(event)) => self.chat.receive_volatile(event),
+            Some(PeerNotice::Access { node, settings }) => {
+                self.access.hear(&self.config, &self.chat.auth, node, &settings)
+            }
             None => tracing::debug!("another node sent a notice that this version does not know"),
-        }
-    }
-
-    /// Answers a question of another node.
-    pub(super) async fn answer(self: Arc<Self>, question: Bytes) -> Bytes {
-        match wire::is_adapters(&question) {
-            true => self.chat.hub.answer(&question).await,
-            false => admin::answer_peer(self, question).await,
         }
     }
 

@@ -177,7 +177,7 @@ impl Start {
         let (watching, watch_stop) = (node.clone(), stop.child_token());
         tasks.spawn(async move { watch_stop.run_until_cancelled(watching.operators.watch()).await });
         let answering = node.clone();
-        node.store.on_ask(Box::new(move |question| answering.clone().answer(question).boxed()));
+        node.store.on_ask(Box::new(move |question| admin::answer_peer(answering.clone(), question).boxed()));
 
         let socketio = service::SocketIoSettings {
             ping_interval: node.config.ping.interval,

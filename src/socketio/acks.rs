@@ -23,11 +23,11 @@ use socketioxide::{AckError, socket::Sid};
 use socketioxide_core::{Value, adapter::BroadcastOptions, packet::Packet};
 use tokio::time::{Instant, timeout};
 
-use super::{
-    Hub, PeerAdapter, Reach,
-    wire::{AckOutcome, PeerAnswer, PeerQuestion},
+use super::{Hub, PeerAdapter, Reach};
+use crate::{
+    client::work::Job,
+    peer::{AckOutcome, PeerRequest, PeerResponse},
 };
-use crate::client::work::Job;
 
 /// Longest time that an answer waits for the first ack.
 const HELD: Duration = Duration::from_millis(200);
@@ -75,10 +75,10 @@ impl Gathers {
     }
 
     /// Returns the acks that have come since the last question.
-    pub async fn answer(&self, id: u64) -> PeerAnswer {
+    pub async fn answer(&self, id: u64) -> PeerResponse {
         // The stream is taken out while it is read. If the asker goes away, the stream is dropped with this future.
         let gather = self.0.lock().open.remove(&id);
-        let Some(Gather { mut acks, .. }) = gather else { return PeerAnswer::Unknown };
+        let Some(Gather { mut acks, .. }) = gather else { return PeerResponse::Unknown };
         let mut come = Vec::new();
         let mut next = timeout(HELD, acks.next()).await;
         let more = loop {
@@ -99,7 +99,7 @@ impl Gathers {
             let gather = Gather { acks, until: Instant::now() + FORGOTTEN };
             self.0.lock().open.insert(id, gather);
         }
-        PeerAnswer::Acks { acks: come, more }
+        PeerResponse::Acks { acks: come, more }
     }
 }
 
@@ -117,13 +117,13 @@ impl PeerAdapter {
         acks.map(move |(socket, result)| (names.public([socket]).first().copied().unwrap_or(Sid::ZERO), result)).boxed()
     }
 
-    pub(super) fn gather(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerAnswer {
+    pub(super) fn gather(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerResponse {
         if !self.hub.gathers().has_room() {
-            return PeerAnswer::Unknown;
+            return PeerResponse::Unknown;
         }
         let sids = self.sockets_here(opts.clone()).iter().map(Sid::to_string).collect();
         let id = self.hub.gathers().open(self.gather_here(packet, opts, timeout));
-        PeerAnswer::Gathering { id, sids }
+        PeerResponse::Gathering { id, sids }
     }
 }
 
@@ -153,8 +153,8 @@ pub fn pull(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> Acks {
 
 impl Pull {
     async fn ask(&mut self) {
-        let answers = self.hub.ask(Reach::On(self.node), PeerQuestion::Acks { id: self.id }).await;
-        if let Some((_, PeerAnswer::Acks { acks, more })) = answers.into_iter().next() {
+        let answers = self.hub.ask(Reach::On(self.node), PeerRequest::Acks { id: self.id }).await;
+        if let Some((_, PeerResponse::Acks { acks, more })) = answers.into_iter().next() {
             for (sid, acked) in acks {
                 let sid = sid.parse().unwrap_or(Sid::ZERO);
                 self.due.remove(&sid);

@@ -31,14 +31,8 @@ use socketioxide_core::{
     packet::Packet,
 };
 
-use super::{
-    acks,
-    hub::Hub,
-    names::Names,
-    saved::SocketData,
-    select::{self, Reach},
-    wire::{PeerAnswer, PeerEvent, PeerQuestion, SocketDescription},
-};
+use super::{acks, hub::Hub, names::Names, saved::SocketData, select, select::Reach};
+use crate::peer::{PeerEvent, PeerRequest, PeerResponse, SocketDescription, Unsendable};
 
 /// Longest time that a caller waits for another node. A node that takes longer is left out, so its sockets are missing from the
 /// result. A busy node must not be taken for a dead one: a node that was killed fails at once, and one that hangs is declared down after
@@ -58,18 +52,6 @@ pub struct PeerAdapter {
     /// Time for which broadcasts are kept for clients that are away, if they are.
     pub(super) keeps_events: Option<Duration>,
 }
-
-/// Error for a request that cannot be sent to other nodes.
-#[derive(Debug)]
-pub struct Unsendable(pub(crate) String);
-
-impl std::fmt::Display for Unsendable {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "not sent to the other nodes: {}", self.0)
-    }
-}
-
-impl std::error::Error for Unsendable {}
 
 impl From<Unsendable> for AdapterError {
     fn from(error: Unsendable) -> Self {
@@ -118,7 +100,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let reach = self.reach(&opts);
         let gather = match reach {
             Reach::Here => None,
-            _ => Some(PeerQuestion::Gather {
+            _ => Some(PeerRequest::Gather {
                 ns: self.ns(),
                 to: self.select(&opts),
                 event: PeerEvent::of(&packet)?,
@@ -130,7 +112,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         all.push(local);
         if let Some(gather) = gather {
             for (node, answer) in self.hub.ask(reach, gather).await {
-                if let PeerAnswer::Gathering { id, sids } = answer {
+                if let PeerResponse::Gathering { id, sids } = answer {
                     all.push(acks::pull(self.hub.clone(), node, id, sids));
                 }
             }
@@ -143,7 +125,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let (ns, to, names) = (self.ns(), self.select(&opts), texts(&rooms));
         let reach = self.reach(&opts);
         self.move_here(opts, rooms, true);
-        self.hub.ask(reach, PeerQuestion::Join { ns, to, rooms: names }).await;
+        self.hub.ask(reach, PeerRequest::Join { ns, to, rooms: names }).await;
         Ok(())
     }
 
@@ -153,14 +135,14 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let (ns, to, names) = (self.ns(), self.select(&opts), texts(&rooms));
         let reach = self.reach(&opts);
         self.move_here(opts, rooms, false);
-        self.hub.ask(reach, PeerQuestion::Leave { ns, to, rooms: names }).await;
+        self.hub.ask(reach, PeerRequest::Leave { ns, to, rooms: names }).await;
         Ok(())
     }
 
     /// Disconnects clients for good: they are told, and do not reconnect by themselves.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let reach = self.reach(&opts);
-        let question = PeerQuestion::Disconnect { ns: self.ns(), to: self.select(&opts) };
+        let question = PeerRequest::Disconnect { ns: self.ns(), to: self.select(&opts) };
         let done = self.disconnect_here(opts);
         self.hub.ask(reach, question).await;
         done.map_err(BroadcastError::Socket)
@@ -168,10 +150,10 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, Unsendable> {
         let reach = self.reach(&opts);
-        let question = PeerQuestion::Rooms { ns: self.ns(), to: self.select(&opts) };
+        let question = PeerRequest::Rooms { ns: self.ns(), to: self.select(&opts) };
         let mut rooms = self.local.rooms(self.here(opts));
         for (_, answer) in self.hub.ask(reach, question).await {
-            if let PeerAnswer::Rooms(theirs) = answer {
+            if let PeerResponse::Rooms(theirs) = answer {
                 rooms.extend(theirs.into_iter().map(Room::Owned));
             }
         }
@@ -180,11 +162,11 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Unsendable> {
         let reach = self.reach(&opts);
-        let question = PeerQuestion::Sockets { ns: self.ns(), to: self.select(&opts) };
+        let question = PeerRequest::Sockets { ns: self.ns(), to: self.select(&opts) };
         let data = |node, id| RemoteSocketData { id, server_id: select::server(node), ns: self.local.path().clone() };
         let mut found: Vec<_> = self.sockets_here(opts).into_iter().map(|sid| data(self.hub.me(), sid)).collect();
         for (node, answer) in self.hub.ask(reach, question).await {
-            if let PeerAnswer::Sockets(sids) = answer {
+            if let PeerResponse::Sockets(sids) = answer {
                 found.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| data(node, sid)));
             }
         }

@@ -17,12 +17,12 @@ use socketioxide_core::{
     packet::Packet,
 };
 
-use super::{
-    PeerAdapter, Reach,
-    adapter::Unsendable,
-    wire::{self, News, PeerEvent, Selection},
+use super::{PeerAdapter, Reach};
+use crate::{
+    limits::seldom::Seldom,
+    peer,
+    peer::{PeerEvent, PeerNotice, Selection, Unsendable},
 };
-use crate::limits::seldom::Seldom;
 
 impl PeerAdapter {
     pub(super) async fn broadcast_everywhere(
@@ -75,7 +75,7 @@ impl PeerAdapter {
         };
         let (event, volatile) = (PeerEvent::of(packet)?, opts.has_flag(BroadcastFlags::Volatile));
         let event = if store.supports(level::OFFSET_RESTORE) { event } else { without_last_string(event) };
-        let news = wire::encode(&News::Broadcast { ns: self.ns(), to: self.select(opts), volatile, event })?;
+        let news = peer::encode(&PeerNotice::Broadcast { ns: self.ns(), to: self.select(opts), volatile, event })?;
         store.bus_broadcast(to, &news).map_err(|why| Unsendable(why.why().to_owned()))
     }
 

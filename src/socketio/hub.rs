@@ -15,14 +15,14 @@ use socketioxide::socket::Sid;
 use socketioxide_core::Str;
 
 use super::{
-    Bound, PeerAdapter, Reach, ServerSide, SocketIo, SocketRef,
-    acks::Gathers,
-    adapter::{ANSWER, Unsendable},
-    lifetimes::Lifetimes,
+    Bound, PeerAdapter, Reach, ServerSide, SocketIo, SocketRef, acks::Gathers, adapter::ANSWER, lifetimes::Lifetimes,
     namespaces::ServedNamespaces,
-    wire::{self, News, PeerAnswer, PeerQuestion, SocketDescription},
 };
-use crate::client::{Transport, work::Work};
+use crate::{
+    client::{Transport, work::Work},
+    peer,
+    peer::{PeerNotice, PeerRequest, PeerResponse, SocketDescription, Unsendable},
+};
 
 /// State that all adapters of a node share. Cheap to clone. The default one belongs to a server without other nodes.
 #[derive(Clone, Default)]
@@ -94,8 +94,8 @@ impl Hub {
     /// question, may serve it, so it counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
         let others = self.others().len();
-        let answers = self.ask(Reach::Everywhere, PeerQuestion::Serves { ns: ns.to_owned() }).await;
-        answers.len() < others || answers.iter().any(|(_, answer)| *answer != PeerAnswer::Serves(false))
+        let answers = self.ask(Reach::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
+        answers.len() < others || answers.iter().any(|(_, answer)| *answer != PeerResponse::Serves(false))
     }
 
     /// Gives a socket the public sid of its session as its name. Call it in the connect middleware. Returns false if
@@ -117,9 +117,9 @@ impl Hub {
     ///
     /// # Errors
     /// If the news is too large for the bus.
-    pub fn tell(&self, reach: Reach, news: &News) -> Result<(), Unsendable> {
+    pub fn tell(&self, reach: Reach, news: &PeerNotice) -> Result<(), Unsendable> {
         let Some(store) = &self.0.store else { return Ok(()) };
-        let bytes = wire::encode(news)?;
+        let bytes = peer::encode(news)?;
         let sent = match reach {
             Reach::Here => Ok(()),
             Reach::On(node) => store.bus_send_to(node, &bytes),
@@ -130,7 +130,7 @@ impl Hub {
 
     /// Asks all nodes that can hold the sockets, at the same time. Nodes that do not answer within [`ANSWER`] are
     /// left out.
-    pub(super) async fn ask(&self, reach: Reach, question: PeerQuestion) -> Vec<(NodeId, PeerAnswer)> {
+    pub(super) async fn ask(&self, reach: Reach, question: PeerRequest) -> Vec<(NodeId, PeerResponse)> {
         self.ask_within(reach, question, ANSWER).await
     }
 
@@ -138,28 +138,19 @@ impl Hub {
     pub async fn ask_within(
         &self,
         reach: Reach,
-        question: PeerQuestion,
+        question: PeerRequest,
         within: Duration,
-    ) -> Vec<(NodeId, PeerAnswer)> {
+    ) -> Vec<(NodeId, PeerResponse)> {
         let nodes = match reach {
             Reach::Here => Vec::new(),
             Reach::On(node) => vec![node],
             Reach::Everywhere => self.others(),
         };
         let (Some(store), false) = (&self.0.store, nodes.is_empty()) else { return Vec::new() };
-        let Ok(question) = wire::encode(&question) else { return Vec::new() };
-        let asked = nodes.into_iter().map(|node| {
-            let question = question.clone();
-            async move {
-                match store.ask(node, question, within).await {
-                    Ok(answer) => Some((node, wire::decode(&answer)?)),
-                    Err(error) => {
-                        tracing::debug!(node, %error, "a node is left out");
-                        None
-                    }
-                }
-            }
-        });
+        let question = &question;
+        let asked = nodes
+            .into_iter()
+            .map(|node| async move { Some((node, peer::request(store, node, question, within).await?)) });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
@@ -170,10 +161,10 @@ impl Hub {
     pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, Unsendable> {
         let mut all = self.adapter(ns).map(|adapter| adapter.describe(&sids)).unwrap_or_default();
         let reach = if all.len() == sids.len() { Reach::Here } else { Reach::Everywhere };
-        for (_, answer) in self.ask(reach, PeerQuestion::Describe { ns: ns.to_owned(), sids }).await {
+        for (_, answer) in self.ask(reach, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
             match answer {
-                PeerAnswer::Described(theirs) => all.extend(theirs),
-                PeerAnswer::Unknown => {
+                PeerResponse::Described(theirs) => all.extend(theirs),
+                PeerResponse::Unknown => {
                     return Err(Unsendable("one of them needs a newer version of moim for this".into()));
                 }
                 _ => {}

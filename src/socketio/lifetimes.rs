@@ -15,8 +15,8 @@ use socketioxide::{
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Hub, PeerAdapter, Reach, SavedSocket, SocketRef, adapter::ANSWER, wire::PeerQuestion};
-use crate::client::Transport;
+use super::{Hub, PeerAdapter, Reach, SavedSocket, SocketRef, adapter::ANSWER};
+use crate::{client::Transport, peer::PeerRequest};
 
 /// Disconnects a socket for good. Use this function instead of socketioxide's own, so that [`end_reason`] is right.
 pub fn disconnect(socket: SocketRef) -> Result<(), SocketError> {
@@ -83,6 +83,6 @@ impl Hub {
     /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
     pub async fn ended_before(&self, holder: &Holder, last: Option<NodeId>) {
         let reach = last.filter(|node| self.others().contains(node)).map_or(Reach::Here, Reach::On);
-        tokio::join!(self.lifetimes().ended_before(holder), self.ask(reach, PeerQuestion::EndedBefore(holder.clone())));
+        tokio::join!(self.lifetimes().ended_before(holder), self.ask(reach, PeerRequest::EndedBefore(holder.clone())));
     }
 }

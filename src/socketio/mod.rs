@@ -31,7 +31,6 @@ mod saved;
 mod select;
 mod server_side;
 pub mod service;
-pub mod wire;
 
 pub use self::{
     adapter::{AckSender, PeerAdapter, SocketIo, SocketRef},

@@ -7,7 +7,8 @@ use socketioxide_core::{
     adapter::{BroadcastFlags, BroadcastOptions, Room},
 };
 
-use super::{PeerAdapter, wire::Selection};
+use super::PeerAdapter;
+use crate::peer::Selection;
 
 /// Nodes on which the sockets of a selection can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::wire::PeerAnswer;
+use crate::peer::PeerResponse;
 
 /// Takes and returns JSON. `None` if the data cannot be read.
 type OnServerEvent = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
@@ -44,11 +44,11 @@ impl ServerSide {
     }
 
     /// Calls all handlers of another node's event. The first one that can take it gives the answer.
-    pub async fn answer(&self, event: &str, data: String) -> PeerAnswer {
-        let Some(handlers) = self.0.get(event) else { return PeerAnswer::Unknown };
+    pub async fn answer(&self, event: &str, data: String) -> PeerResponse {
+        let Some(handlers) = self.0.get(event) else { return PeerResponse::Unknown };
         // The panic hook has reported a panic. The other node hears at once that there is no answer.
         let calls =
             handlers.iter().map(|handler| AssertUnwindSafe(async { handler(data.clone()).await }).catch_unwind());
-        PeerAnswer::ServerSide(join_all(calls).await.into_iter().find_map(|answered| answered.ok()?))
+        PeerResponse::ServerSide(join_all(calls).await.into_iter().find_map(|answered| answered.ok()?))
     }
 }

@@ -6,12 +6,13 @@
 use std::{fs, path::Path};
 
 /// Top-level modules of `src`, from the ground up. `lib.rs` and the program in `bin/` are above all of them.
-const MOIM: [&str; 15] = [
+const MOIM: [&str; 16] = [
     "json",
     "limits",
     "tls",
     "http_client",
     "client",
+    "peer",
     "socketio",
     "config",
     "auth",

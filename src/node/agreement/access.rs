@@ -9,7 +9,8 @@ use std::{
 use crate::{
     auth::Authenticator,
     config::{Config, keys},
-    socketio::{Hub, Reach, wire::News},
+    peer::PeerNotice,
+    socketio::{Hub, Reach},
 };
 use parking_lot::Mutex;
 
@@ -49,7 +50,7 @@ impl Access {
         if told.is_none_or(|told| told.elapsed() >= INTERVAL) {
             *told = Some(Instant::now());
             // An error means that the lists are too long for a message. Then they are not compared.
-            let news = News::Access { node: config.name.clone(), settings: settings(config, auth) };
+            let news = PeerNotice::Access { node: config.name.clone(), settings: settings(config, auth) };
             hub.tell(Reach::Everywhere, &news).ok();
         }
     }

@@ -7,9 +7,10 @@ use socketioxide::socket::Sid;
 use socketioxide_core::adapter::{BroadcastFlags, Room};
 
 use super::Hub;
-use crate::socketio::{
-    PeerAdapter,
-    wire::{self, PeerAnswer, PeerEvent, PeerQuestion, Selection},
+use crate::{
+    peer,
+    peer::{PeerEvent, PeerRequest, PeerResponse, Selection},
+    socketio::PeerAdapter,
 };
 
 impl Hub {
@@ -25,69 +26,70 @@ impl Hub {
         }
     }
 
-    /// Answers a question of another node's adapter.
-    pub async fn answer(&self, question: &[u8]) -> Bytes {
-        let answer = match wire::decode(question) {
-            Some(PeerQuestion::Acks { id }) => self.0.gathers.answer(id).await,
-            Some(PeerQuestion::ServerSide { event, data }) => match self.0.server_side.get() {
+    /// Responds to a request of another node's adapter.
+    pub(crate) async fn respond(&self, request: PeerRequest) -> PeerResponse {
+        match request {
+            PeerRequest::Acks { id } => self.0.gathers.answer(id).await,
+            PeerRequest::ServerSide { event, data } => match self.0.server_side.get() {
                 Some(handlers) => {
                     let _job = self.work().begin();
                     handlers.answer(&event, data).await
                 }
-                None => PeerAnswer::Unknown,
+                None => PeerResponse::Unknown,
             },
-            Some(PeerQuestion::EndedBefore(holder)) => {
+            PeerRequest::EndedBefore(holder) => {
                 self.lifetimes().ended_before(&holder).await;
-                PeerAnswer::Done
+                PeerResponse::Done
             }
-            Some(question) => self.act(question),
-            None => PeerAnswer::Unknown,
-        };
-        // An answer that is too large for a frame is sent empty, which counts as no answer.
-        wire::encode(&answer).unwrap_or_default()
+            request => self.act(request),
+        }
     }
 
-    fn act(&self, question: PeerQuestion) -> PeerAnswer {
+    /// The same as `respond`, for an encoded request.
+    pub async fn answer(&self, request: &[u8]) -> Bytes {
+        peer::respond(request, |request| self.respond(request)).await
+    }
+
+    fn act(&self, question: PeerRequest) -> PeerResponse {
         let texts = |sids: Vec<Sid>| sids.iter().map(Sid::to_string).collect();
         let rooms = |names: Vec<String>| names.into_iter().map(Room::Owned).collect::<Vec<Room>>();
         match question {
-            PeerQuestion::Join { ns, to, rooms: names } => self.on(&ns, PeerAnswer::Done, |adapter| {
+            PeerRequest::Join { ns, to, rooms: names } => self.on(&ns, PeerResponse::Done, |adapter| {
                 adapter.move_here(to.options(), rooms(names), true);
-                PeerAnswer::Done
+                PeerResponse::Done
             }),
-            PeerQuestion::Leave { ns, to, rooms: names } => self.on(&ns, PeerAnswer::Done, |adapter| {
+            PeerRequest::Leave { ns, to, rooms: names } => self.on(&ns, PeerResponse::Done, |adapter| {
                 adapter.move_here(to.options(), rooms(names), false);
-                PeerAnswer::Done
+                PeerResponse::Done
             }),
-            PeerQuestion::Disconnect { ns, to } => self.on(&ns, PeerAnswer::Done, |adapter| {
+            PeerRequest::Disconnect { ns, to } => self.on(&ns, PeerResponse::Done, |adapter| {
                 if let Err(errors) = adapter.disconnect_here(to.options()) {
                     tracing::debug!(ns, ?errors, "sockets that were to be disconnected had gone");
                 }
-                PeerAnswer::Done
+                PeerResponse::Done
             }),
-            PeerQuestion::Rooms { ns, to } => self.on(&ns, PeerAnswer::Rooms(Vec::new()), |adapter| {
+            PeerRequest::Rooms { ns, to } => self.on(&ns, PeerResponse::Rooms(Vec::new()), |adapter| {
                 let rooms = adapter.local.rooms(adapter.here(to.options()));
-                PeerAnswer::Rooms(rooms.into_iter().map(Room::into_owned).collect())
+                PeerResponse::Rooms(rooms.into_iter().map(Room::into_owned).collect())
             }),
-            PeerQuestion::Sockets { ns, to } => self.on(&ns, PeerAnswer::Sockets(Vec::new()), |adapter| {
-                PeerAnswer::Sockets(texts(adapter.sockets_here(to.options())))
+            PeerRequest::Sockets { ns, to } => self.on(&ns, PeerResponse::Sockets(Vec::new()), |adapter| {
+                PeerResponse::Sockets(texts(adapter.sockets_here(to.options())))
             }),
-            PeerQuestion::Gather { ns, to, event, timeout_ms } => self.on(&ns, PeerAnswer::Done, |adapter| {
+            PeerRequest::Gather { ns, to, event, timeout_ms } => self.on(&ns, PeerResponse::Done, |adapter| {
                 adapter.gather(event.packet(ns.clone()), to.options(), Duration::from_millis(timeout_ms))
             }),
-            PeerQuestion::Serves { ns } => PeerAnswer::Serves(self.serves(&ns)),
-            PeerQuestion::Describe { ns, sids } => {
-                self.on(&ns, PeerAnswer::Done, |adapter| PeerAnswer::Described(adapter.describe(&sids)))
+            PeerRequest::Serves { ns } => PeerResponse::Serves(self.serves(&ns)),
+            PeerRequest::Describe { ns, sids } => {
+                self.on(&ns, PeerResponse::Done, |adapter| PeerResponse::Described(adapter.describe(&sids)))
             }
-            PeerQuestion::Acks { .. } | PeerQuestion::EndedBefore(_) | PeerQuestion::ServerSide { .. } => {
-                PeerAnswer::Unknown
-            }
+            // The admin interface handles the other requests.
+            _ => PeerResponse::Unknown,
         }
     }
 
     /// Calls `act` for a namespace. A node without clients in a dynamic namespace does not have it, and answers
     /// `without`.
-    fn on(&self, ns: &str, without: PeerAnswer, act: impl FnOnce(&PeerAdapter) -> PeerAnswer) -> PeerAnswer {
+    fn on(&self, ns: &str, without: PeerResponse, act: impl FnOnce(&PeerAdapter) -> PeerResponse) -> PeerResponse {
         self.adapter(ns).map_or(without, |adapter| act(&adapter))
     }
 }

@@ -1,31 +1,27 @@
-//! Messages between the adapters of different nodes.
+//! Notices, requests and responses that nodes send each other above the store.
 //!
-//! Each is a byte with the version, then bincode. Enums grow only at their end, and structs do not change. A node
-//! answers a question that it does not know with [`PeerAnswer::Unknown`], and ignores unknown news. The types belong to
-//! this module, so that a new release of a library cannot change the format.
+//! Enums grow only at their end, and structs do not change, because bincode is not self-describing. A value that has to grow travels
+//! as [`Json`]. The types belong to this module, so that a new release of a library cannot change the format.
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
 use moim_raft::{
-    codec,
+    NodeId,
     command::{Holder, Namespace, Room},
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use socketioxide::{AckError, SocketError};
 use socketioxide_core::{
     Value,
     packet::{Packet, PacketData},
 };
 
-use super::adapter::Unsendable;
+use super::{Json, Unsendable};
 
-/// First byte of every message. No JSON text begins with it, which tells these messages from the admin's questions.
-const VERSION: u8 = 1;
-
-/// A message on the bus, without an answer.
+/// A message on the bus, without a response. A node ignores one that it does not know.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum News {
+pub enum PeerNotice {
     /// An event for sockets in socketioxide's rooms.
     Broadcast { ns: String, to: Selection, volatile: bool, event: PeerEvent },
     /// An event for the receivers in a room of the chat.
@@ -34,9 +30,10 @@ pub enum News {
     Access { node: String, settings: Vec<(String, String)> },
 }
 
-/// A question on the call lane, which has a deadline.
+/// A request to another node. A node responds to one that it does not know with [`PeerResponse::Unknown`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum PeerQuestion {
+#[serde(rename_all = "snake_case")]
+pub enum PeerRequest {
     Join {
         ns: String,
         to: Selection,
@@ -86,10 +83,29 @@ pub enum PeerQuestion {
         ns: String,
         sids: Vec<String>,
     },
+    /// Describe this node.
+    About,
+    /// Name the kind of transport that this session has.
+    Transport(Holder),
+    Drain {
+        force: bool,
+    },
+    Undrain,
+    /// Transfer the leadership, to this node or to any other voter.
+    HandOver {
+        to: Option<NodeId>,
+    },
+    /// Send an operator's event to the sockets of this node.
+    Emit(Json),
+    /// Upgrade this node in place.
+    Upgrade,
+    /// Check the settings with which this node would start again.
+    Check,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum PeerAnswer {
+#[serde(rename_all = "snake_case")]
+pub enum PeerResponse {
     /// This version does not know the question, or has no room for it.
     Unknown,
     Done,
@@ -109,6 +125,17 @@ pub enum PeerAnswer {
     /// The handler's answer, in JSON. `None` if it could not take the event.
     ServerSide(Option<String>),
     Described(Vec<SocketDescription>),
+    About(Json),
+    Transport(Option<String>),
+    /// The request is refused because it would not be safe, with the reason.
+    Refused(String),
+    /// The request cannot be carried out now, with the reason.
+    Unavailable(String),
+    Emitted {
+        sockets: usize,
+    },
+    /// The node cannot be upgraded in place and has to be restarted, with the reason.
+    NeedsRestart(String),
 }
 
 /// A socket, as the handlers of other nodes see it.
@@ -207,26 +234,10 @@ impl From<AckOutcome> for Result<Value, AckError> {
     }
 }
 
-/// # Errors
-/// If the message is larger than any frame.
-pub fn encode(message: &impl Serialize) -> Result<Bytes, Unsendable> {
-    let body = codec::body(message).map_err(|e| Unsendable(e.to_string()))?;
-    Ok([&[VERSION], &body[..]].concat().into())
-}
-
-/// Decodes a message. `None` if this version does not know it, or if it is damaged.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::from_body(bytes.strip_prefix(&[VERSION])?).ok()
-}
-
-/// True if these bytes are a message of an adapter, of any version.
-pub fn is_adapters(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|version| (1..b' ').contains(version) && !b"\t\n\r".contains(version))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::encode;
 
     fn hex(message: &impl Serialize) -> String {
         encode(message).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
@@ -238,33 +249,33 @@ mod tests {
 
     /// Nodes of version 1 send these bytes, so they may not change.
     #[test]
-    fn what_is_sent_stays_as_it_is() {
+    fn adapter_messages_keep_their_bytes() {
         let event = PeerEvent { json: r#"["a",1]"#.into(), attachments: vec![Bytes::from_static(&[7])] };
-        let broadcast = News::Broadcast { ns: "/".into(), to: to(), volatile: true, event: event.clone() };
+        let broadcast = PeerNotice::Broadcast { ns: "/".into(), to: to(), volatile: true, event: event.clone() };
         assert_eq!(hex(&broadcast), "0100012f010172010165010001075b2261222c315d010107");
-        let gather = PeerQuestion::Gather { ns: "/".into(), to: to(), event, timeout_ms: 5000 };
+        let gather = PeerRequest::Gather { ns: "/".into(), to: to(), event, timeout_ms: 5000 };
         assert_eq!(hex(&gather), "0105012f01017201016501 00075b2261222c315d010107fb1388".replace(' ', ""));
-        assert_eq!(hex(&PeerQuestion::Acks { id: 9 }), "010609");
-        assert_eq!(hex(&PeerQuestion::Serves { ns: "/a".into() }), "0107022f61");
-        assert_eq!(hex(&PeerQuestion::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
-        assert_eq!(hex(&PeerQuestion::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
+        assert_eq!(hex(&PeerRequest::Acks { id: 9 }), "010609");
+        assert_eq!(hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");
+        assert_eq!(hex(&PeerRequest::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
+        assert_eq!(hex(&PeerRequest::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
         let (sid, user, data) = ("s".into(), "u".into(), "{}".into());
         let socket = SocketDescription { sid, user, address: [127, 0, 0, 1].into(), rooms: vec!["r".into()], data };
-        assert_eq!(hex(&PeerAnswer::Described(vec![socket])), "01080101730175007f000001010172027b7d");
-        assert_eq!(hex(&PeerAnswer::Serves(true)), "010601");
-        assert_eq!(hex(&PeerAnswer::ServerSide(Some("1".into()))), "0107010131");
-        assert_eq!(hex(&PeerAnswer::Gathering { id: 9, sids: vec!["s".into()] }), "010409010173");
+        assert_eq!(hex(&PeerResponse::Described(vec![socket])), "01080101730175007f000001010172027b7d");
+        assert_eq!(hex(&PeerResponse::Serves(true)), "010601");
+        assert_eq!(hex(&PeerResponse::ServerSide(Some("1".into()))), "0107010131");
+        assert_eq!(hex(&PeerResponse::Gathering { id: 9, sids: vec!["s".into()] }), "010409010173");
         let acks = vec![("s".to_owned(), AckOutcome::TimedOut)];
-        assert_eq!(hex(&PeerAnswer::Acks { acks, more: true }), "0105010173".to_owned() + "0101");
+        assert_eq!(hex(&PeerResponse::Acks { acks, more: true }), "0105010173".to_owned() + "0101");
     }
 
     #[test]
-    fn what_is_not_known_is_nothing() {
-        assert_eq!(decode::<PeerQuestion>(&[1, 99]), None, "a question of a later version");
-        assert_eq!(decode::<PeerQuestion>(&[2, 6, 9]), None, "another format");
-        assert_eq!(decode::<PeerQuestion>(&[1, 6, 9, 9]), None, "bytes too many");
-        assert_eq!(decode::<PeerQuestion>(&[]), None);
-        assert!(is_adapters(&[1, 99]) && is_adapters(&[2]));
-        assert!(!is_adapters(b"\"about\"") && !is_adapters(b"{}") && !is_adapters(b" {}") && !is_adapters(b""));
+    fn admin_messages_keep_their_bytes() {
+        assert_eq!(hex(&PeerRequest::About), "010b");
+        assert_eq!(hex(&PeerRequest::Drain { force: true }), "010d01");
+        assert_eq!(hex(&PeerRequest::Emit(Json::of(&[1]))), "0110035b315d");
+        assert_eq!(hex(&PeerRequest::Check), "0112");
+        assert_eq!(hex(&PeerResponse::About(Json::of(&1))), "01090131");
+        assert_eq!(hex(&PeerResponse::NeedsRestart("x".into())), "010e0178");
     }
 }

@@ -1,0 +1,102 @@
+//! The JSON encoding in which released versions send and expect the admin's requests. Only a cluster with such a node uses it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, ser::Error};
+use serde_json::value::RawValue;
+
+use super::PeerRequest;
+
+/// A value as JSON text, which can gain fields in a later version. It is a string in bincode, and the value itself in JSON.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Json(String);
+
+impl Json {
+    pub fn of(value: &impl Serialize) -> Self {
+        // Plain data is always encoded. The receiver would fail to parse an empty text.
+        Self(serde_json::to_string(value).unwrap_or_default())
+    }
+
+    /// `None` if the value is no `T`: a node of another version may send values that this one does not know.
+    pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
+        decode(self.0.as_bytes())
+    }
+}
+
+impl Serialize for Json {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match serializer.is_human_readable() {
+            true => serde_json::from_str::<&RawValue>(&self.0).map_err(S::Error::custom)?.serialize(serializer),
+            false => self.0.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match deserializer.is_human_readable() {
+            true => Box::<RawValue>::deserialize(deserializer).map(|json| Self(json.get().to_owned())),
+            false => String::deserialize(deserializer).map(Self),
+        }
+    }
+}
+
+/// True for the requests that released versions know only in JSON. The list is complete: no later request has that form.
+pub fn has_json_form(request: &PeerRequest) -> bool {
+    use PeerRequest::{About, Check, Drain, Emit, HandOver, Transport, Undrain, Upgrade};
+    matches!(request, About | Transport(_) | Drain { .. } | Undrain | HandOver { .. } | Emit(_) | Upgrade | Check)
+}
+
+/// True unless the first byte is a version, which is a control character that JSON does not allow.
+pub fn is_json(bytes: &[u8]) -> bool {
+    bytes.first().is_none_or(|first| !(1..b' ').contains(first) || b"\t\n\r".contains(first))
+}
+
+pub fn encode(message: &impl Serialize) -> Bytes {
+    Json::of(message).0.into()
+}
+
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_raft::command::{Holder, Sid};
+    use serde_json::json;
+
+    use super::*;
+    use crate::peer::PeerResponse;
+
+    fn assert_encoding<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(message: T, json: &str) {
+        assert_eq!(encode(&message), json);
+        assert_eq!(decode(json.as_bytes()), Some(message));
+    }
+
+    #[test]
+    fn requests_have_the_json_of_released_versions() {
+        let session = Holder { sid: Sid::parse("AnnsSession_0001").unwrap(), generation: 2 };
+        for (request, json) in [
+            (PeerRequest::About, r#""about""#),
+            (PeerRequest::Transport(session), r#"{"transport":{"sid":"AnnsSession_0001","generation":2}}"#),
+            (PeerRequest::Drain { force: false }, r#"{"drain":{"force":false}}"#),
+            (PeerRequest::Undrain, r#""undrain""#),
+            (PeerRequest::HandOver { to: Some(7) }, r#"{"hand_over":{"to":7}}"#),
+            (PeerRequest::Emit(Json::of(&json!({ "event": "a" }))), r#"{"emit":{"event":"a"}}"#),
+            (PeerRequest::Upgrade, r#""upgrade""#),
+            (PeerRequest::Check, r#""check""#),
+        ] {
+            assert!(has_json_form(&request), "{json}");
+            assert_encoding(request, json);
+        }
+    }
+
+    #[test]
+    fn responses_have_the_json_of_released_versions() {
+        assert_encoding(PeerResponse::About(Json::of(&json!({ "sockets": 3 }))), r#"{"about":{"sockets":3}}"#);
+        assert_encoding(PeerResponse::Transport(None), r#"{"transport":null}"#);
+        assert_encoding(PeerResponse::Done, r#""done""#);
+        assert_encoding(PeerResponse::Unavailable("a".into()), r#"{"unavailable":"a"}"#);
+        assert_encoding(PeerResponse::Emitted { sockets: 3 }, r#"{"emitted":{"sockets":3}}"#);
+        assert_encoding(PeerResponse::NeedsRestart("a".into()), r#"{"needs_restart":"a"}"#);
+    }
+}

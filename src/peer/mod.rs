@@ -1,0 +1,143 @@
+//! Messages between nodes above the store: those of the Socket.IO adapters, and those of the admin interface.
+//!
+//! Every message is a version byte, then bincode. Released versions know the admin's requests only as JSON, which `legacy`
+//! reads and writes for them.
+
+mod legacy;
+mod message;
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use moim_raft::{NodeId, Store, codec};
+use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::{
+    legacy::Json,
+    message::{AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, RoomEvent, Selection, SocketDescription},
+};
+
+/// First byte of every message. No JSON text begins with it.
+const VERSION: u8 = 1;
+/// Timeout of a request that a node responds to at once, from its own memory.
+pub const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Error for a message that cannot be sent to other nodes.
+#[derive(Debug)]
+pub struct Unsendable(pub(crate) String);
+
+impl fmt::Display for Unsendable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "not sent to the other nodes: {}", self.0)
+    }
+}
+
+impl std::error::Error for Unsendable {}
+
+/// Sends a request to another node. Returns `None` if no response came in time, or if this version cannot read it.
+pub async fn request(store: &Store, node: NodeId, request: &PeerRequest, timeout: Duration) -> Option<PeerResponse> {
+    let send = async |bytes| {
+        let response = store.ask(node, bytes, timeout).await;
+        response.inspect_err(|error| tracing::debug!(node, %error, "a request to another node has failed")).ok()
+    };
+    exchange(request, send).await
+}
+
+async fn exchange<F>(request: &PeerRequest, send: impl Fn(Bytes) -> F) -> Option<PeerResponse>
+where
+    F: Future<Output = Option<Bytes>>,
+{
+    let response = decode(&send(encode(request).ok()?).await?)?;
+    // The node has not carried out a request that it does not know, so the request may be sent again.
+    match response == PeerResponse::Unknown && legacy::has_json_form(request) {
+        true => legacy::decode(&send(legacy::encode(request)).await?),
+        false => Some(response),
+    }
+}
+
+/// Reads the request of another node, and returns the response of `handle` in the same encoding.
+pub async fn respond<F>(request: &[u8], handle: impl FnOnce(PeerRequest) -> F) -> Bytes
+where
+    F: Future<Output = PeerResponse>,
+{
+    let is_legacy = legacy::is_json(request);
+    let response = match if is_legacy { legacy::decode(request) } else { decode(request) } {
+        Some(request) => handle(request).await,
+        None => PeerResponse::Unknown,
+    };
+    // A response that is too large for a frame is sent empty, which counts as no response.
+    if is_legacy { legacy::encode(&response) } else { encode(&response).unwrap_or_default() }
+}
+
+/// # Errors
+/// If the message is larger than any frame.
+pub fn encode(message: &impl Serialize) -> Result<Bytes, Unsendable> {
+    let body = codec::body(message).map_err(|e| Unsendable(e.to_string()))?;
+    Ok([&[VERSION], &body[..]].concat().into())
+}
+
+/// Decodes a message. `None` if this version does not know it, or if it is damaged.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::from_body(bytes.strip_prefix(&[VERSION])?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    /// Sends a request to a node that responds with `node`. Returns the response, and everything that was sent.
+    async fn exchanged(request: PeerRequest, node: impl AsyncFn(&[u8]) -> Bytes) -> (Option<PeerResponse>, Vec<Bytes>) {
+        let sent = Mutex::new(Vec::new());
+        let send = async |bytes: Bytes| {
+            sent.lock().push(bytes.clone());
+            Some(node(&bytes).await)
+        };
+        (exchange(&request, send).await, sent.into_inner())
+    }
+
+    async fn current(request: &[u8]) -> Bytes {
+        respond(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
+    }
+
+    /// A released node: it knows no admin request in bincode, and one in JSON.
+    async fn released(request: &[u8]) -> Bytes {
+        Bytes::from_static(match request {
+            br#"{"drain":{"force":true}}"# => br#"{"refused":"no quorum"}"#,
+            [VERSION, ..] => &[VERSION, 0],
+            _ => br#""unknown""#,
+        })
+    }
+
+    #[tokio::test]
+    async fn a_current_node_gets_each_request_once_in_bincode() {
+        let (response, sent) = exchanged(PeerRequest::Undrain, current).await;
+        assert_eq!((response, sent), (Some(PeerResponse::Refused("Undrain".into())), vec![vec![1, 14].into()]));
+    }
+
+    #[tokio::test]
+    async fn a_released_node_gets_only_admin_requests_again_in_json() {
+        let (response, sent) = exchanged(PeerRequest::Drain { force: true }, released).await;
+        assert_eq!((response, sent.len()), (Some(PeerResponse::Refused("no quorum".into())), 2));
+        assert_eq!(exchanged(PeerRequest::Upgrade, released).await.0, Some(PeerResponse::Unknown));
+        let (response, sent) = exchanged(PeerRequest::Serves { ns: "/".into() }, released).await;
+        assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1));
+    }
+
+    #[tokio::test]
+    async fn a_request_in_json_gets_its_response_in_json() {
+        assert_eq!(current(br#""undrain""#).await, r#"{"refused":"Undrain"}"#);
+        assert_eq!(current(br#" "later""#).await, r#""unknown""#);
+    }
+
+    #[tokio::test]
+    async fn a_request_that_cannot_be_decoded_is_unknown() {
+        for (request, why) in
+            [(&[1, 99][..], "a later request"), (&[2, 6, 9], "a later format"), (&[1, 6, 9, 9], "too long")]
+        {
+            assert_eq!(decode(&current(request).await), Some(PeerResponse::Unknown), "{why}");
+        }
+        assert_eq!(decode::<PeerRequest>(&[]), None);
+    }
+}
