@@ -164,6 +164,8 @@ pub mod limits;
 pub mod node;
 #[doc(hidden)]
 pub mod observe;
+#[doc(hidden)]
+pub mod packet;
 mod peer;
 pub mod server;
 #[doc(hidden)]
@@ -172,6 +174,8 @@ pub mod socketio;
 pub mod tls;
 #[doc(hidden)]
 pub mod web;
+#[doc(hidden)]
+pub mod workarounds;
 
 /// Paths of earlier versions. Programs that use them still compile.
 #[doc(hidden)]

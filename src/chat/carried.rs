@@ -18,13 +18,13 @@ use super::{
     Chat,
     attach::{Attachment, PassingRefusal, Resumed},
     connect::Final,
-    pattern::Pattern,
     who::IdentifiedClient,
 };
 use crate::{
     auth::{KeyPrint, Rights},
     client::Transport,
-    socketio::{SocketRef, service},
+    socketio::{PeerAdapter, SocketRef, service},
+    workarounds::dynamic_namespaces::Pattern,
 };
 
 /// One namespace that a client is in, as the record of an upgrade has it ([`handover`](crate::node::handover)).
@@ -72,11 +72,11 @@ impl Chat {
         socket: SocketRef,
         seat: CarriedSeat,
         played: Position,
-        pattern: Option<&Pattern>,
+        pattern: Option<&Pattern<PeerAdapter>>,
     ) -> Result<(), Final> {
         let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
         // The pattern hears of this client, because it removes a namespace without clients when it refuses another one.
-        let is_kept = pattern.is_none_or(|pattern| pattern.let_in(socket.ns(), Ok(())).is_ok());
+        let is_kept = pattern.is_none_or(|pattern| pattern.admit(socket.ns()));
         let attached = match is_kept {
             true => self.reattach(&socket, seat, played, &transport).await,
             false => Err("its namespace cannot be kept"),

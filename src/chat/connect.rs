@@ -42,6 +42,7 @@ use super::{
 use crate::{
     client::Transport,
     socketio::{Outlet, PeerAdapter, SavedSocket, SocketRef, lifetimes, service},
+    workarounds::connect_reply,
 };
 
 /// Longest time that a refused client gets to receive the reason, before its transport is closed.
@@ -123,8 +124,8 @@ impl Chat {
             Err(PassingRefusal::TooMany) => {
                 self.note_crowd(&client.ns, &client.user);
                 let sid = Sid::from_random(random());
-                transport
-                    .arm(service::reply(socket.ns(), socket.id), service::our_plain_reply(socket.ns(), sid.as_str()));
+                let reply = connect_reply::reply(socket.ns(), sid.as_str(), None);
+                transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
                 socket.extensions.insert(WaitingSocket::new(Admission::TurnedAway(refused::TOO_MANY_SESSIONS)));
                 return Ok(());
             }
@@ -136,10 +137,7 @@ impl Chat {
             }
         };
         let sid = attachment.seat.holder.sid.as_str();
-        let reply = match client.recovery {
-            true => service::our_reply(socket.ns(), sid, &attachment.pid),
-            false => service::our_plain_reply(socket.ns(), sid),
-        };
+        let reply = connect_reply::reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
         self.seat_socket(&socket, &transport, &client, attachment, reply)
     }
 
@@ -166,7 +164,7 @@ impl Chat {
         if client.recovery {
             transport.begins_at(socket.ns(), &self.encoder.offset(attachment.has));
         }
-        transport.arm(service::reply(socket.ns(), socket.id), reply);
+        transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
         inbox::register(self, socket, transport, attachment.seat.clone(), client);
         socket.extensions.insert(WaitingSocket::new(Admission::Seat(attachment)));
         Ok(())
@@ -181,9 +179,11 @@ impl Chat {
             Final::InvalidNamespace | Final::Cut => return refusal,
         };
         self.metrics.connection_refused(counted);
-        match data.map(|data| service::our_refusal(ns, &word, &data)) {
-            Some(ours) if ours.len() <= u16::MAX.into() => transport.arm(service::refusal(ns, &word), ours),
-            Some(_) => tracing::warn!(ns, "a client is refused without the data of the refusal, which exceeds 64 KiB"),
+        match data.map(|data| connect_reply::add_error_data(ns, &word, &data)) {
+            Some(Some(substitution)) => transport.substitute(substitution),
+            Some(None) => {
+                tracing::warn!(ns, "a client is refused without the data of the refusal, which exceeds 64 KiB")
+            }
             None => {}
         }
         refusal

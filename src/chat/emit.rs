@@ -103,9 +103,9 @@ impl Emit {
         self.check()?;
         self.rooms = self.rooms.into_iter().map(|room| chat.room_meant(&self.ns, room)).collect();
         self.users = self.users.into_iter().map(|user| chat.user_meant(user)).collect();
-        if !chat.store.supports(level::OFFSET_RESTORE) {
-            // A node of an earlier version sends the arguments on as they are.
-            self.end_in_no_string();
+        // A node of an earlier version forwards the arguments as they are.
+        if !chat.store.supports(level::OFFSET_RESTORE) && self.encoded().with_null().is_some() {
+            self.args.push(event::raw(&()));
         }
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
         let told = live.map(|node| {
@@ -140,11 +140,11 @@ impl Emit {
             true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
             false => chat.seats.named(&self.ns, &self.rooms, &self.users, &self.sids),
         };
-        let volatile = self.volatile;
-        let event = self.encoded();
+        let plain = self.encoded();
+        let event = Played { with_offset: plain.with_null().unwrap_or_else(|| plain.clone()), plain };
         for seat in &seats {
             let event = seat.form_of(&event);
-            match volatile {
+            match self.volatile {
                 true => seat.volatile(event),
                 // A seat that cannot take the event closes itself. Its client reconnects and recovers, but misses this
                 // event.
@@ -154,18 +154,7 @@ impl Emit {
         seats.len()
     }
 
-    /// The event for clients that can recover, and for all others.
-    fn encoded(mut self) -> Played {
-        let encode = |emit: &Self| Encoded::new(&emit.event, &emit.args.iter().map(|arg| &**arg).collect::<Vec<_>>());
-        let plain = encode(&self);
-        self.end_in_no_string();
-        Played { with_offset: encode(&self), plain }
-    }
-
-    fn end_in_no_string(&mut self) {
-        // An event without arguments ends in its name, which is a string too.
-        if self.args.last().is_none_or(|last| last.get().starts_with('"')) {
-            self.args.push(event::raw(&()));
-        }
+    fn encoded(&self) -> Encoded {
+        Encoded::new(&self.event, &self.args.iter().map(|arg| &**arg).collect::<Vec<_>>())
     }
 }

@@ -11,7 +11,7 @@ use std::{
 use moim_raft::command::User;
 use parking_lot::Mutex;
 
-use crate::client::accept::rate::{Meter, Rate};
+use crate::limits::rate::{Meter, Rate};
 
 /// Time in which a user may use the whole share.
 const PERIOD_SECONDS: u64 = 3600;

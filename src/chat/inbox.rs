@@ -28,9 +28,10 @@ use super::{
     who::IdentifiedClient,
 };
 use crate::{
-    client::{Transport, packet::event_name},
+    client::Transport,
     json,
     socketio::{Ack, PeerAdapter, SocketRef, lifetimes},
+    workarounds::event_name,
 };
 
 /// Largest number of events of one socket that may wait. Further ones are refused.

@@ -37,7 +37,6 @@ pub mod marks;
 mod missed;
 pub(crate) mod name;
 pub(crate) mod parting;
-mod pattern;
 mod payload;
 pub mod player;
 mod posted;

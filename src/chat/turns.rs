@@ -13,12 +13,10 @@ use moim_raft::command::PidHash;
 use tokio::time::{sleep, timeout};
 
 use super::{Chat, connect::Final};
-use crate::{
-    client::accept::rate::{Meter, Rate},
-    limits::{
-        reached::Limit,
-        shares::{Share, Shares},
-    },
+use crate::limits::{
+    rate::{Meter, Rate},
+    reached::Limit,
+    shares::{Share, Shares},
 };
 
 /// Longest time that a client waits for its turn. If it would have to wait longer, its connection is closed, and it

@@ -12,9 +12,11 @@ use serde_json::value::RawValue;
 
 use super::connect::Final;
 use crate::{
-    auth::{self, Authenticator, Identity, KeyPrint, Rights, TokenRefusal, Tokens, hook::HookQuestion},
-    client::session::ask,
-    json::{self, Object},
+    auth,
+    auth::{Authenticator, Identity, KeyPrint, Rights, TokenRefusal, Tokens, hook::HookQuestion},
+    client::request,
+    json,
+    json::Object,
     limits::seldom::Seldom,
     socketio::name_rule,
 };
@@ -186,7 +188,7 @@ fn can_recover(csr: Option<&str>, first_request: &Uri) -> bool {
     match csr {
         Some("true") => true,
         Some("false") => false,
-        _ => !ask::names_transport_first(first_request),
+        _ => !request::names_transport_first(first_request),
     }
 }
 

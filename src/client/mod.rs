@@ -1,44 +1,47 @@
 //! Client connections, below Socket.IO and without knowledge of the store.
 //!
-//! socketioxide speaks the protocol, but has no hook to choose the id that a client is told, to decide which clients
-//! are closed and how, or to see which bytes have really left this machine. These things are done here, on the byte
-//! stream beneath socketioxide.
+//! moim serves each connection through its own stream, beneath socketioxide. So it decides which clients are closed and how, sees
+//! which bytes have left this machine, and can apply the [workarounds](crate::workarounds).
 //!
-//! | folder | purpose |
+//! The modules are layers. From the top:
+//!
+//! | module | purpose |
 //! | --- | --- |
-//! | [`accept`] | a connection from its first byte to a checked request, with the limits on clients |
-//! | [`session`] | Engine.IO sessions: the request layer, long-polling, upgrades, and requests for other nodes |
-//! | [`packet`] | packets of Engine.IO and Socket.IO, read and rewritten |
-//! | [`bytes`] | the bytes of one connection, as the kernel, hyper and tungstenite have them |
+//! | [`accept`] | a connection from its first byte to a checked request |
+//! | [`engineio`] | the request layer before socketioxide: long-polling, handshakes and upgrades |
+//! | [`proxy`] | forwards the requests for sessions of other nodes |
+//! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
+//! | `request`, [`polling_id`] | the operation of an Engine.IO request; the id of a polling session, which names its node |
+//! | `address_limit`, [`rate_limit`] | limits on the connections of one address, and on the speed of one client |
+//! | [`address`], `warnings` | the client's true address; log lines about clients that can never connect |
 //! | [`work`] | work in progress that a planned stop, or the next packet, has to wait for |
 
 pub mod accept;
-pub mod bytes;
-pub mod packet;
-pub mod session;
+pub mod address;
+pub(crate) mod address_limit;
+pub mod engineio;
+pub mod polling_id;
+pub mod proxy;
+pub mod rate_limit;
+pub(crate) mod request;
+pub mod transport;
+mod warnings;
 pub mod work;
 
-/// Paths of earlier versions. Programs that use them still compile.
-#[doc(hidden)]
-pub use self::{
-    accept::{address, balancers, gate, listener, origins, pace},
-    bytes::{connection, outgoing, stream},
-    packet::{event_name, frame, rewrite},
-    session::{engine, relay, tag, transport, transports},
-};
 pub use self::{
     accept::{
-        address::Proxies,
         balancers::Balancers,
         gate::Gate,
         listener::{PortLimits, Sources, serve},
         origins::AllowedOrigins,
-        places::Places,
     },
-    bytes::{connection::Connection, stream::ClientStream},
-    session::{
-        relay::Relay,
-        transport::Transport,
-        transports::{TransportCounts, Transports},
+    address::Proxies,
+    address_limit::Places,
+    proxy::Relay,
+    transport::{
+        Transport,
+        connection::Connection,
+        stream::ClientStream,
+        table::{TransportCounts, Transports},
     },
 };

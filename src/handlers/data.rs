@@ -15,7 +15,7 @@ use socketioxide::{
     socket::Socket,
 };
 
-use crate::chat::team::arguments;
+use crate::workarounds::arguments;
 
 /// The arguments of an event, or the `auth` of a connection. A tuple is several arguments, and any other type is the first one.
 ///

@@ -9,6 +9,7 @@
 //! | `shares` | pools of places that anybody can take; no address can keep the others out |
 
 pub mod descriptors;
+pub(crate) mod rate;
 pub mod reached;
 pub mod room;
 pub mod seldom;

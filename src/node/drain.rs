@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     chat::{Chat, parting},
-    client::{Balancers, Relay, Transport, listener::OwnRoutes},
+    client::{Balancers, Relay, Transport, accept::listener::OwnRoutes},
     config,
     observe::health::Health,
 };

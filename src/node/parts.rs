@@ -20,8 +20,9 @@ use super::{
 };
 use crate::{
     auth::{Authenticator, operators::Operators},
-    chat::{self, Chat, event::Encoder, growth::HistoryGrowth, loss::Losses, parting, player::Records, seats::Seats},
-    client::{Balancers, Gate, Places, Relay, Transports, accept::pace::Allowed, session::relay},
+    chat,
+    chat::{Chat, event::Encoder, growth::HistoryGrowth, loss::Losses, parting, player::Records, seats::Seats},
+    client::{Balancers, Gate, Places, Relay, Transports, proxy, rate_limit::Allowed},
     config::Config,
     handlers::Handlers,
     limits::room::Room,
@@ -135,9 +136,9 @@ impl Node {
 }
 
 /// Functions by which the relay reaches other nodes and their clients.
-fn others(chat: &Chat, for_work: Duration) -> relay::Others {
+fn others(chat: &Chat, for_work: Duration) -> proxy::Others {
     let (dialing, asking, leaving) = (chat.store.clone(), chat.store.clone(), chat.clone());
-    relay::Others {
+    proxy::Others {
         me: chat.store.node(),
         dial: Arc::new(move |node| {
             let store = dialing.clone();

@@ -9,19 +9,27 @@
 //!
 //! Invariants:
 //! - No caller waits for a node that does not answer for longer than [`ANSWER`].
-//! - **An Engine.IO id never leaves its node.** socketioxide uses it as the socket's id, and anyone who knows it can act
-//!   as that client if the client polls. So `fetch_sockets` and acks name sockets by moim's public sid, which has the same
-//!   length. The node that holds the socket turns it into the socket's own id (`names`). Each socket is in a room named
-//!   after its public sid. A remote socket is looked up in the replicated state, so the name stays right when its client
-//!   moves to another node.
+//! - `fetch_sockets` and acks name sockets by their public sids, because socketioxide's own id of a socket changes with each connection
+//!   and means nothing on another node. The node that holds a socket translates its sid (`workarounds::public_ids`). Each socket is in a
+//!   room named after its public sid. A remote socket is looked up in the replicated state, so its sid stays valid when its client moves
+//!   to another node.
 //!
 //! These rooms are socketioxide's. Each is known to the nodes of its sockets, and is saved with their sessions (`saved`). The
 //! rooms of the chat are in the log, and their messages are played from it.
 
+mod acks;
+mod broadcast;
+mod hub;
+mod selection;
+
 use std::{sync::Arc, time::Duration};
 
 use futures_util::stream::{BoxStream, SelectAll};
-use socketioxide::{AckError, BroadcastError, SocketError, adapter::Emitter, socket::Sid};
+use socketioxide::{
+    AckError, BroadcastError, SocketError,
+    adapter::Emitter,
+    socket::{Sid, Socket},
+};
 use socketioxide_core::{
     Str, Value,
     adapter::{
@@ -31,8 +39,13 @@ use socketioxide_core::{
     packet::Packet,
 };
 
-use super::{acks, hub::Hub, names::Names, saved::SocketData, select, select::Reach};
-use crate::peer::{PeerEvent, PeerRequest, PeerResponse, SocketDescription, Unsendable};
+pub use self::{hub::Hub, selection::Reach};
+use super::socket_state::{SavedSocket, SocketData};
+use crate::{
+    client::Transport,
+    peer::{PeerEvent, PeerRequest, PeerResponse, SocketDescription, Unsendable},
+    workarounds::public_ids::PublicIds,
+};
 
 /// Longest time that a caller waits for another node. A node that takes longer is left out, so its sockets are missing from the
 /// result. A busy node must not be taken for a dead one: a node that was killed fails at once, and one that hangs is declared down after
@@ -44,13 +57,22 @@ pub type SocketIo = socketioxide::SocketIo<PeerAdapter>;
 pub type SocketRef = socketioxide::extract::SocketRef<PeerAdapter>;
 pub type AckSender = socketioxide::extract::AckSender<PeerAdapter>;
 
+/// The public sids of a namespace's sockets, each with its transport and its session.
+type SocketIds = PublicIds<(Transport, Option<Arc<SavedSocket>>)>;
+
+/// The public sid of a socket: the id that its client knows, and that `fetch_sockets` returns. The `id` of
+/// socketioxide's own `Socket` belongs to the connection: clients do not know it, and it changes when they reconnect.
+pub fn public_sid(socket: &Socket<PeerAdapter>) -> Option<Sid> {
+    SocketIds::of(socket)
+}
+
 /// One namespace's adapter on this node.
 pub struct PeerAdapter {
-    pub(super) hub: Hub,
-    pub(super) local: CoreLocalAdapter<Emitter>,
-    pub(super) names: Arc<Names>,
+    hub: Hub,
+    local: CoreLocalAdapter<Emitter>,
+    ids: Arc<SocketIds>,
     /// Time for which broadcasts are kept for clients that are away, if they are.
-    pub(super) keeps_events: Option<Duration>,
+    keeps_events: Option<Duration>,
 }
 
 impl From<Unsendable> for AdapterError {
@@ -68,7 +90,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     type InitRes = ();
 
     fn new(hub: &Hub, local: CoreLocalAdapter<Emitter>) -> Self {
-        Self { hub: hub.clone(), keeps_events: hub.keeps_events(local.path()), local, names: Arc::default() }
+        Self { hub: hub.clone(), keeps_events: hub.keeps_events(local.path()), local, ids: Arc::default() }
     }
 
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) {
@@ -163,7 +185,8 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Unsendable> {
         let reach = self.reach(&opts);
         let question = PeerRequest::Sockets { ns: self.ns(), to: self.select(&opts) };
-        let data = |node, id| RemoteSocketData { id, server_id: select::server(node), ns: self.local.path().clone() };
+        let data =
+            |node, id| RemoteSocketData { id, server_id: selection::server(node), ns: self.local.path().clone() };
         let mut found: Vec<_> = self.sockets_here(opts).into_iter().map(|sid| data(self.hub.me(), sid)).collect();
         for (node, answer) in self.hub.ask(reach, question).await {
             if let PeerResponse::Sockets(sids) = answer {
@@ -205,14 +228,24 @@ impl PeerAdapter {
         Packet::event(self.local.path().clone(), event)
     }
 
-    pub(super) fn ns(&self) -> String {
+    fn ns(&self) -> String {
         self.local.path().to_string()
     }
 
+    /// The transports of these sockets.
+    fn transports(&self, sockets: Vec<Sid>) -> Vec<Transport> {
+        self.ids.select(sockets, |(transport, _)| Some(transport.clone()))
+    }
+
+    /// The sessions behind these sockets.
+    fn saved(&self, sockets: Vec<Sid>) -> Vec<Arc<SavedSocket>> {
+        self.ids.select(sockets, |(_, saved)| saved.clone())
+    }
+
     /// Puts sockets of this node into rooms, or takes them out.
-    pub(super) fn move_here(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
+    fn move_here(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
         let opts = self.here(opts);
-        let moved = self.names.saved(self.local.sockets(opts.clone()));
+        let moved = self.saved(self.local.sockets(opts.clone()));
         match joins {
             true => self.local.add_sockets(opts, rooms.clone()),
             false => self.local.del_sockets(opts, rooms.clone()),
@@ -221,17 +254,17 @@ impl PeerAdapter {
     }
 
     /// Disconnects the selected sockets of this node; see [`end_reason`](super::lifetimes::end_reason).
-    pub(super) fn disconnect_here(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
+    fn disconnect_here(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
         let opts = self.here(opts);
-        self.names.saved(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
+        self.saved(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
         self.local.disconnect_socket(opts)
     }
 
     /// Describes the sockets of this node that have these public sids.
-    pub(super) fn describe(&self, sids: &[String]) -> Vec<SocketDescription> {
+    fn describe(&self, sids: &[String]) -> Vec<SocketDescription> {
         let described = sids.iter().filter_map(|sid| {
-            let socket = self.names.socket(sid.parse().ok()?)?;
-            let saved = self.names.saved(vec![socket]).pop()?;
+            let socket = self.ids.socket_id(sid.parse().ok()?)?;
+            let saved = self.saved(vec![socket]).pop()?;
             Some(SocketDescription {
                 sid: sid.clone(),
                 user: saved.user.to_string(),
@@ -244,7 +277,7 @@ impl PeerAdapter {
     }
 
     /// Broadcasts to the sockets of this node.
-    pub(super) fn broadcast_here(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
+    fn broadcast_here(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let opts = self.here(opts);
         // Volatile packets are not counted, because each replaces the one before.
         if !opts.has_flag(BroadcastFlags::Volatile) {
@@ -254,15 +287,15 @@ impl PeerAdapter {
     }
 
     /// Counts a packet among the bytes that wait for its sockets.
-    pub(super) fn count(&self, packet: &Packet, opts: &BroadcastOptions) {
+    fn count(&self, packet: &Packet, opts: &BroadcastOptions) {
         if let Some(bound) = self.hub.bound() {
-            bound.count(packet, &self.names.transports(self.local.sockets(opts.clone())));
+            bound.count(packet, &self.transports(self.local.sockets(opts.clone())));
         }
     }
 
     /// The public sids of this node's sockets.
-    pub(super) fn sockets_here(&self, opts: BroadcastOptions) -> Vec<Sid> {
-        self.names.public(self.local.fetch_sockets(self.here(opts)).into_iter().map(|socket| socket.id))
+    fn sockets_here(&self, opts: BroadcastOptions) -> Vec<Sid> {
+        self.ids.public_sids(self.local.fetch_sockets(self.here(opts)).into_iter().map(|socket| socket.id))
     }
 }
 

@@ -4,29 +4,31 @@
 //! handlers of the new one wait for the end of the old one, on whichever node that is. So a list of ids that a program fills on connect
 //! and empties on disconnect stays right.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use moim_raft::{NodeId, command::Holder};
+use moim_raft::command::Holder;
 use parking_lot::Mutex;
 use socketioxide::{
     SocketError,
+    adapter::Adapter,
+    extract::SocketRef,
     socket::{DisconnectReason, Socket},
 };
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Hub, PeerAdapter, Reach, SavedSocket, SocketRef, adapter::ANSWER};
-use crate::{client::Transport, peer::PeerRequest};
+use super::socket_state::SavedSocket;
+use crate::client::Transport;
 
 /// Disconnects a socket for good. Use this function instead of socketioxide's own, so that [`end_reason`] is right.
-pub fn disconnect(socket: SocketRef) -> Result<(), SocketError> {
+pub fn disconnect<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
     SavedSocket::of(&socket).inspect(|saved| saved.mark_disconnected());
     socket.disconnect()
 }
 
 /// The reason of a socket's end. socketioxide sends the DISCONNECT packet before it ends the socket. A quick client closes its
 /// connection in between, and socketioxide then reports that as the reason.
-pub fn end_reason(socket: &Socket<PeerAdapter>, reported: DisconnectReason) -> DisconnectReason {
+pub fn end_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
     match SavedSocket::of(socket).is_some_and(|saved| saved.is_disconnected()) {
         true if reported != DisconnectReason::ClientNSDisconnect => DisconnectReason::ServerNSDisconnect,
         _ => reported,
@@ -51,11 +53,11 @@ impl Lifetimes {
         Lifetime { all: self.clone(), holder, _ended: ended.drop_guard() }
     }
 
-    /// Waits for the end of the earlier sockets of this session, for at most [`ANSWER`].
-    pub(super) async fn ended_before(&self, holder: &Holder) {
+    /// Waits for the end of the earlier sockets of this session, for at most `within`.
+    pub(super) async fn ended_before(&self, holder: &Holder, within: Duration) {
         let first = Holder { generation: 0, ..holder.clone() };
         let earlier = self.0.lock().range(&first..holder).map(|(_, (_, ended))| ended.clone()).collect();
-        if timeout(ANSWER, all(earlier)).await.is_err() {
+        if timeout(within, all(earlier)).await.is_err() {
             tracing::warn!(sid = %holder.sid, "a client is back, and a connect or disconnect handler of its former socket still runs. The new socket does not wait any longer");
         }
     }
@@ -76,13 +78,5 @@ async fn all(ends: Vec<CancellationToken>) {
 impl Drop for Lifetime {
     fn drop(&mut self) {
         self.all.0.lock().remove(&self.holder);
-    }
-}
-
-impl Hub {
-    /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
-    pub async fn ended_before(&self, holder: &Holder, last: Option<NodeId>) {
-        let reach = last.filter(|node| self.others().contains(node)).map_or(Reach::Here, Reach::On);
-        tokio::join!(self.lifetimes().ended_before(holder), self.ask(reach, PeerRequest::EndedBefore(holder.clone())));
     }
 }

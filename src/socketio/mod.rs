@@ -1,45 +1,34 @@
 //! Socket.IO between the chat and a client's connection: socketioxide, its adapter over the peer links, and the way to one
 //! socket.
 //!
-//! | file | purpose |
+//! The modules are layers. From the top:
+//!
+//! | module | purpose |
 //! |---|---|
-//! | `service` | socketioxide with every limit named, and the exact bytes of its CONNECT reply |
-//! | `outlet` | writes to one socket: encodes once, limits the bytes, and writes nothing after a lost packet |
-//! | `adapter` | a handler's `io` and `socket.to(…)` reach all nodes |
-//! | `broadcast` | the way of a handler's event to all nodes, or to none |
-//! | `saved` | rooms and data of a socket, which come back with its session |
-//! | `lifetimes` | the reason of a socket's end; one order of disconnect and connect for one id |
-//! | `hub` | the adapters of all namespaces, and the peer links beneath them |
-//! | `wire`, `acks` | messages between the adapters of two nodes; acks that come from other nodes |
+//! | [`service`] | builds socketioxide with every limit named |
+//! | [`outlet`] | writes to one socket: encodes once, limits the bytes, and writes nothing after a lost packet |
+//! | [`adapter`] | a handler's `io` and `socket.to(…)` reach all nodes; the hub holds the adapters of all namespaces |
+//! | [`lifetimes`] | the reason of a socket's end; one order of disconnect and connect for one id |
+//! | `socket_state` | rooms and data of a socket, which come back with its session |
+//! | `server_side` | the application's handlers of events from other nodes |
+//! | `queue_limit` | bytes that may wait for a socket, for broadcasts |
 //! | `namespaces` | the namespaces that a node serves, and the rule for names |
-//! | `reserved` | names of events that have a meaning for Socket.IO or for the chat |
-//! | `server_side` | the team's handlers of events from other nodes |
-//! | `names`, `select` | public sids and the sockets behind them; sockets and nodes that a broadcast goes to |
-//! | `bound` | bytes that may wait for a socket, for broadcasts |
 
-pub mod acks;
 pub mod adapter;
-mod bound;
-mod broadcast;
-mod hub;
 pub mod lifetimes;
-mod names;
 pub(crate) mod namespaces;
 pub mod outlet;
+mod queue_limit;
 pub mod reserved;
-mod saved;
-mod select;
 mod server_side;
 pub mod service;
+mod socket_state;
 
 pub use self::{
-    adapter::{AckSender, PeerAdapter, SocketIo, SocketRef},
-    bound::Bound,
-    hub::Hub,
-    names::public_sid,
+    adapter::{AckSender, Hub, PeerAdapter, Reach, SocketIo, SocketRef, public_sid},
     namespaces::name_rule,
-    outlet::{Ack, Encoded, LastBurst, Lost, Outlet},
-    saved::{SavedSocket, SocketData},
-    select::Reach,
+    outlet::{Ack, Encoded, Lost, Outlet},
+    queue_limit::Bound,
     server_side::ServerSide,
+    socket_state::{SavedSocket, SocketData},
 };

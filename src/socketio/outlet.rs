@@ -7,8 +7,6 @@
 //! Each socket is written to separately, so that an error belongs to a socket. socketioxide's broadcast returns
 //! errors without naming the socket, and no error at all for a socket that it does not have.
 
-mod several;
-
 use std::{collections::VecDeque, convert::Infallible, fmt, sync::Arc};
 
 use bytes::Bytes;
@@ -21,11 +19,14 @@ use socketioxide::{
 };
 use socketioxide_core::Str;
 
-pub use self::several::LastBurst;
-use super::{AckSender, Hub, PeerAdapter, SocketRef, bound::extra_room, service::Prefix};
-use crate::client::{
-    Transport,
-    packet::{frame::frame_bytes, offsets},
+use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::extra_room};
+use crate::{
+    client::Transport,
+    workarounds::{
+        burst::LastBurst,
+        offsets,
+        packet_size::{event_bytes, packet_bytes},
+    },
 };
 
 /// Default limit for the bytes that wait for one socket's transport (`limits.queue-bytes`). The outlet is poisoned if
@@ -54,13 +55,13 @@ impl Encoded {
 
     /// An event with one argument, then the offset that the client has with it.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
-        Self(format!("[\"{name}\",{body},\"{offset}{}", offsets::END).into(), None)
+        Self(offsets::append_offset(format_args!("[\"{name}\",{body}"), offset).into(), None)
     }
 
     /// A handler's broadcast, which is encoded already. An offset becomes its last argument.
     pub fn broadcast(json: &str, attachments: &[Bytes], offset: Option<&str>) -> Self {
         let json = match json.strip_suffix(']').zip(offset) {
-            Some((start, offset)) => format!("{start},\"{offset}{}", offsets::END),
+            Some((start, offset)) => offsets::append_offset(start, offset),
             None => json.to_owned(),
         };
         Self(json.into(), Some(Arc::new(attachments.iter().cloned().collect())))
@@ -74,23 +75,15 @@ impl Encoded {
         Ok(Self::new(name, &[&RawValue::from_string(json)?]))
     }
 
+    /// The event with a `null` as its last argument, if it ends in a string: see [`offsets`].
+    pub fn with_null(&self) -> Option<Self> {
+        offsets::append_null(&self.0).map(|json| Self(json.into(), self.1.clone()))
+    }
+
     /// Size of the event on a WebSocket in this namespace.
     pub fn bytes(&self, ns: &str) -> usize {
         event_bytes(ns, &self.0, self.1.as_deref())
     }
-}
-
-/// Size of an event with its attachments on a WebSocket.
-pub(super) fn event_bytes(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
-    let Some(attachments) = attachments.filter(|all| !all.is_empty()) else { return packet_bytes(ns, 0, json.len()) };
-    // A binary event begins with `451-` instead of `42`.
-    let digits = 1 + attachments.len().to_string().len();
-    packet_bytes(ns, digits, json.len()) + attachments.iter().map(|one| frame_bytes(one.len())).sum::<usize>()
-}
-
-/// Size of a frame with `4`, packet type, namespace, ack id and data.
-fn packet_bytes(ns: &str, id_digits: usize, data: usize) -> usize {
-    frame_bytes(2 + Prefix(ns).len() + id_digits + data)
 }
 
 /// The ack that a client may ask for with an event. Handlers use this extractor instead of `AckSender`, which does
@@ -177,6 +170,23 @@ impl Outlet {
                 Value::Str(event.0.clone(), event.1.as_deref().filter(|all| !all.is_empty()).cloned()),
             )
         })
+    }
+
+    /// Queues events in their order, as one [burst](crate::workarounds::burst) if that is possible.
+    ///
+    /// # Errors
+    /// The same as for [`Outlet::event`].
+    pub fn events(&self, events: &[Encoded], last: &mut LastBurst) -> Result<(), Lost> {
+        if events.len() > 1
+            && let Some(bursts) = self.transport.bursts()
+            && events.iter().all(|event| event.1.is_none())
+            && let Some(burst) = last.of(self.socket.ns(), events.iter().map(|event| &event.0))
+            && burst.frames.len() <= self.limit
+        {
+            let send = |placeholder: String| self.adapter.send(&self.socket, Value::Str(placeholder.into(), None));
+            return self.queue(burst.frames.len(), 0, || bursts.queue(burst, send));
+        }
+        events.iter().try_for_each(|event| self.event(event))
     }
 
     /// Queues the answer `data` to an event. Does nothing if the client did not ask for one.

@@ -1,20 +1,15 @@
-//! socketioxide with every limit set explicitly, and the exact bytes of its CONNECT reply, which is replaced when it is
-//! written.
-//!
-//! The replacement can be removed once socketioxide lets the server choose a socket's id and add to the CONNECT reply
-//! (its issue 729).
+//! Builds the service of the client port: socketioxide with every limit set explicitly, behind the request layer.
 
 use std::time::Duration;
 
 use axum::Router;
-use serde_json::json;
-use socketioxide::{ParserConfig, TransportType, service::SocketIoService, socket::Sid};
+use socketioxide::{ParserConfig, TransportType, service::SocketIoService};
 
 use super::{Hub, PeerAdapter, SocketIo, SocketRef};
-use crate::client::{
-    Relay, Transport, Transports,
-    packet::{event_name, incoming::FRAME_BYTES},
-    session::{ask::PATH, engine::Engine, transport::Opened},
+use crate::{
+    client::{Relay, Transport, Transports, engineio::Engine, transport::Opened},
+    packet::PATH,
+    workarounds::{event_name, inbound::FRAME_BYTES},
 };
 
 /// Largest number of packets in socketioxide's queue of one connection. It is so large that the limit in bytes
@@ -99,54 +94,4 @@ pub fn service(
 /// The transport of a socket; `None` if it did not come through the listener.
 pub fn transport(socket: &SocketRef) -> Option<Transport> {
     socket.req_parts().extensions.get::<Opened>().map(|opened| opened.transport().clone())
-}
-
-/// The payload of the CONNECT reply that socketioxide writes for a socket (`Namespace::connect`, `ConnectPacket`).
-pub fn reply(ns: &str, eio_sid: Sid) -> Vec<u8> {
-    format!("40{}{{\"sid\":\"{eio_sid}\"}}", Prefix(ns)).into_bytes()
-}
-
-/// The payload of our reply. A stock client takes `sid` as its id, and `pid` as the sign that it can recover. Neither
-/// needs escaping in JSON, because both are base-64 text that moim has made.
-pub fn our_reply(ns: &str, sid: &str, pid: &str) -> Vec<u8> {
-    format!("40{}{{\"sid\":\"{sid}\",\"pid\":\"{pid}\"}}", Prefix(ns)).into_bytes()
-}
-
-/// Our reply for a client that switched recovery off. It has no `pid`, so the client does not try to recover.
-pub fn our_plain_reply(ns: &str, sid: &str) -> Vec<u8> {
-    format!("40{}{{\"sid\":\"{sid}\"}}", Prefix(ns)).into_bytes()
-}
-
-/// The payload of an event without arguments.
-pub fn bare_event(ns: &str, name: &str) -> Vec<u8> {
-    format!("42{}{}", Prefix(ns), json!([name])).into_bytes()
-}
-
-/// The payload of the CONNECT_ERROR that socketioxide writes when a client is refused with `message`.
-pub fn refusal(ns: &str, message: &str) -> Vec<u8> {
-    format!("44{}{}", Prefix(ns), json!({ "message": message })).into_bytes()
-}
-
-/// The payload of our refusal, which also has the `data` of the client's error.
-pub fn our_refusal(ns: &str, message: &str, data: &serde_json::Value) -> Vec<u8> {
-    format!("44{}{}", Prefix(ns), json!({ "message": message, "data": data })).into_bytes()
-}
-
-/// A namespace as written in a packet: nothing for `/`, else its name and a comma (Socket.IO protocol, packet
-/// encoding).
-pub(super) struct Prefix<'a>(pub &'a str);
-
-impl Prefix<'_> {
-    pub fn len(&self) -> usize {
-        if self.0 == "/" { 0 } else { self.0.len() + 1 }
-    }
-}
-
-impl std::fmt::Display for Prefix<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0 {
-            "/" => Ok(()),
-            ns => write!(f, "{ns},"),
-        }
-    }
 }

@@ -6,9 +6,10 @@ use std::{
 };
 
 use moim::{
-    client::{PortLimits, outgoing::ARMED_MAX, tag},
+    client::{PortLimits, polling_id},
     limits::room::Room,
     socketio::{Ack, Encoded, Lost, Outlet, SocketRef, service},
+    workarounds::outbound::{SUBSTITUTIONS_MAX, Substitution},
 };
 use moim_raft::command::Sid;
 use serde_json::value::RawValue;
@@ -142,8 +143,8 @@ async fn other_transports_and_foreign_sids_are_refused_in_socket_ios_words() {
     assert_eq!(node.get("/socket.io/").await, unknown);
     let old = (400, r#"{"code":5,"message":"Unsupported protocol version"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=3&transport=polling").await, old);
-    let stale = tag::tagged(NODE, "AAAAAAAAAAAAAAHs".parse().unwrap());
-    let elsewhere = tag::tagged(NODE + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
+    let stale = polling_id::tagged(NODE, "AAAAAAAAAAAAAAHs".parse().unwrap());
+    let elsewhere = polling_id::tagged(NODE + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
     for sid in ["AAAAAAAAAAAAAAHs", "x", "", &stale, &elsewhere] {
         let answer = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={sid}")).await;
         assert_eq!(answer, (400, UNKNOWN.to_owned()), "{sid}");
@@ -220,7 +221,7 @@ async fn a_lost_websocket_is_learnt_from_its_stream() {
     assert!(transport.is_websocket());
     assert_eq!(transport.peer(), ws.get_ref().local_addr().unwrap());
     // A session that began as a WebSocket cannot be polled or upgraded, whatever id a client makes up for it.
-    for id in [sid.to_string(), tag::tagged(NODE, sid)] {
+    for id in [sid.to_string(), polling_id::tagged(NODE, sid)] {
         let again = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await;
         assert_eq!(again, (400, UNKNOWN.to_owned()));
     }
@@ -405,9 +406,9 @@ async fn past_the_bound_of_armed_replies_the_connection_is_cut() {
     let node = Node::plain().await;
     node.io.ns("/", async |socket: SocketRef| {
         let transport = service::transport(&socket).unwrap();
-        for n in 0..ARMED_MAX {
+        for n in 0..SUBSTITUTIONS_MAX {
             assert!(!transport.is_closed());
-            transport.arm(format!("never {n}").into_bytes(), Vec::new());
+            transport.substitute(Substitution::Exact { from: format!("never {n}").into_bytes(), to: Vec::new() });
         }
         assert!(transport.is_closed());
     });

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use futures_util::SinkExt;
 use http::{HeaderMap, HeaderValue};
 use moim::{
-    client::{
-        PortLimits, Proxies, event_name,
-        frame::{self, Edit, Packet},
-        rewrite,
+    client::{PortLimits, Proxies},
+    packet::{
+        body, frame,
+        frame::{Edit, Packet},
     },
     socketio::{AckSender, SocketRef},
+    workarounds::event_name,
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_tungstenite::tungstenite::Message;
@@ -100,11 +101,11 @@ fn what_is_rewritten_on_its_way_keeps_its_form_whatever_it_is() {
         let cut = &written[random.below(written.len())..];
         frame::edit(cut, edit);
         let body = [PACKETS[2], &packet, PACKETS[6]].join("\x1e");
-        assert_eq!(rewrite::packets(body.as_bytes()).count(), 3 + packet.matches('\x1e').count(), "seed {seed}");
-        rewrite::edit(body.as_bytes(), edit);
-        rewrite::events(body.clone().into());
-        rewrite::without_close(body.clone().into());
-        let (first, rest) = rewrite::split(body.clone().into(), 1 + random.below(4));
+        assert_eq!(body::packets(body.as_bytes()).count(), 3 + packet.matches('\x1e').count(), "seed {seed}");
+        body::edit(body.as_bytes(), edit);
+        event_name::rewrite_body(body.clone().into());
+        moim::workarounds::outbound::without_close(body.clone().into());
+        let (first, rest) = body::split(body.clone().into(), 1 + random.below(4));
         let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
         assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");
     }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use moim::{
-    client::{PortLimits, event_name::unmarked},
+    client::PortLimits,
     socketio::{AckSender, SocketRef, service},
+    workarounds::event_name::unmarked,
 };
 use serde_json::Value;
 use socketioxide::{extract::Data, handler::Value as Arguments};

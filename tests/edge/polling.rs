@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
-    client::{PortLimits, tag},
+    client::{PortLimits, polling_id},
     socketio::{Encoded, Lost, Outlet, SocketRef, service},
 };
 use tokio::{sync::mpsc, time::timeout};
@@ -180,7 +180,7 @@ async fn nobody_gets_into_a_session_by_the_id_that_handlers_see() {
     let path = node.polling().await;
     node.post(&path, "40").await;
     let id = timeout(PATIENCE, seen.recv()).await.unwrap().unwrap();
-    for id in [id.to_string(), tag::tagged(NODE, id)] {
+    for id in [id.to_string(), polling_id::tagged(NODE, id)] {
         assert_eq!(node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await, unknown());
     }
     polled(&node, &path, "40").await;

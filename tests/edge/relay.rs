@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use moim::{
     client::{
         PortLimits, Proxies, Relay,
-        relay::{Dial, Others},
+        proxy::{Dial, Others},
     },
     limits::room::Room,
     socketio::{Encoded, Outlet, SocketRef, service},

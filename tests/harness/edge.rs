@@ -14,6 +14,7 @@ use futures_util::{SinkExt, StreamExt};
 use moim::{
     client::{Balancers, Gate, PortLimits, Relay, Sources, Transports, serve},
     socketio::{Encoded, Hub, Outlet, SocketIo, SocketRef, service},
+    workarounds::connect_reply,
 };
 use socketioxide::handler::ConnectHandler;
 use tokio::{
@@ -73,7 +74,8 @@ impl Node {
         let (admit, ready) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(true)));
         let check = |flag: &Arc<AtomicBool>, word| {
             let flag = flag.clone();
-            Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) }) as moim::client::gate::NodeCheck
+            Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) })
+                as moim::client::accept::gate::NodeCheck
         };
         let gate = Gate {
             is_full: false,
@@ -108,7 +110,11 @@ impl Node {
     pub fn namespace(&self, path: &'static str) {
         let middleware = async move |socket: SocketRef| {
             let transport = service::transport(&socket).expect("it came through the listener");
-            transport.arm(service::reply(socket.ns(), socket.id), service::our_reply(socket.ns(), "ours", "secret"));
+            transport.substitute(connect_reply::replace_reply(
+                socket.ns(),
+                socket.id,
+                connect_reply::reply(socket.ns(), "ours", Some("secret")),
+            ));
             Ok::<(), Infallible>(())
         };
         let connected = async |socket: SocketRef| {

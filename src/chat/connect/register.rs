@@ -8,8 +8,9 @@ use socketioxide::{extract::TryData, handler::ConnectHandler};
 
 use super::{Connected, Final};
 use crate::{
-    chat::{Chat, carried::Carried, pattern::Pattern},
+    chat::{Chat, carried::Carried},
     socketio::{SocketIo, SocketRef, namespaces::is_pattern, service},
+    workarounds::dynamic_namespaces::Pattern,
 };
 
 /// Registers the chat in a namespace. A name with a part in braces is a pattern for dynamic namespaces.
@@ -47,7 +48,8 @@ pub(crate) fn register_with_carried(
             };
             let Some(pattern) = pattern else { return chat.connecting(socket, client).await };
             let ns = socket.ns().to_owned();
-            let client = pattern.let_in(&ns, client);
+            let client = client.inspect_err(|_| pattern.reject(&ns));
+            let client = client.and_then(|client| pattern.admit(&ns).then_some(client).ok_or(Final::Cut));
             let _kept = pattern.keep(&ns);
             chat.connecting(socket, client).await
         }
@@ -63,8 +65,8 @@ pub(crate) fn register_with_carried(
     for name in carried.iter().map(Namespace::as_str).filter(|name| chat.hub.pattern_of(name) == Some(ns)) {
         io.ns(name.to_owned(), handler.clone().with(middleware.clone()));
         // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
-        // An error means that the pattern has no room, and the clients of this namespace will have to reconnect.
-        _ = pattern.let_in(name, Ok(()));
+        // If the pattern is full, the clients of this namespace will have to reconnect.
+        pattern.admit(name);
     }
     io.dyn_ns(ns, handler.with(middleware)).map_err(|e| e.to_string())
 }

@@ -3,7 +3,10 @@
 use serde_json::value::RawValue;
 
 use super::{Fill, Gone, Live, Played, Seat, SeatPacket, Stage};
-use crate::socketio::{Ack, Encoded, LastBurst, Lost, Outlet, service};
+use crate::{
+    socketio::{Ack, Encoded, Lost, Outlet},
+    workarounds::{burst::LastBurst, flush_marker},
+};
 
 /// Largest number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is let go if one
 /// of the limits is exceeded.
@@ -93,13 +96,11 @@ impl Seat {
     /// Waits until everything that was emitted to the seat's WebSocket so far is written. The count of queued bytes cannot tell
     /// that, because it leaves out the acks and events that handlers send to a single socket.
     pub async fn written(&self) -> Result<(), Gone> {
-        /// Event that marks the end. It is removed before it reaches the client.
-        const LAST: &str = "moim:last";
         let transport = self.transport().ok_or(Gone)?;
         let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(Gone)?;
         self.flush()?;
-        transport.arm(service::bare_event(self.ns.as_str(), LAST), Vec::new());
-        socket.emit(LAST, &[(); 0]).map_err(|_| Gone)?;
+        transport.substitute(flush_marker::remove(self.ns.as_str()));
+        socket.emit(flush_marker::EVENT, &[(); 0]).map_err(|_| Gone)?;
         transport.unarmed().await;
         Ok(())
     }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use crate::{
     chat::seat::{Fill, Gone, Played, Seat},
-    socketio::{Encoded, LastBurst},
+    socketio::Encoded,
+    workarounds::burst::LastBurst,
 };
 
 /// Smallest number of this node's seats in a room with which they get events in bursts.

@@ -26,9 +26,9 @@ use crate::{
         request::Worker,
         who::{IdentifiedClient, named},
     },
-    client::packet::event_name,
     limits::seldom::Seldom,
     socketio::{Ack, PeerAdapter, SavedSocket, SocketRef, service},
+    workarounds::event_name,
 };
 
 /// An event as socketioxide passes it on.

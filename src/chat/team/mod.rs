@@ -6,11 +6,9 @@
 //! | `call` | asks whether a client is let in, and gives its events to their handlers in order |
 //! | `own` | the handlers of one socket |
 //! | `handshake`, `middleware` | a client that connects, and an event, before they are let through |
-//! | `arguments` | reads the arguments of an event, however many the client has sent |
 //! | `ended` | calls the handler of a session that has ended for good |
 //! | `states` | values that all handlers share |
 
-pub mod arguments;
 pub mod call;
 pub mod ended;
 pub mod handshake;

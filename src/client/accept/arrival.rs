@@ -8,7 +8,6 @@
 use std::{
     io::{self, ErrorKind::InvalidData},
     net::SocketAddr,
-    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -16,13 +15,11 @@ use proxy_header::{Error::BufferTooShort, ParseConfig, ProxyHeader};
 use tokio::{io::AsyncReadExt, net::TcpStream, sync::OwnedSemaphorePermit};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{
-    listener::{PortLimits, turn_away},
-    places::{Full, Place},
-};
-use crate::{
-    client::bytes::{stream::ClientStream, wire::Wire},
-    limits::seldom::Seldom,
+use super::listener::{PortLimits, turn_away};
+use crate::client::{
+    address_limit::{Full, Place},
+    transport::{stream::ClientStream, tls_stream::Wire},
+    warnings::report_header,
 };
 
 /// Largest length of a PROXY header in bytes. Version 2 may carry many fields that are not read here.
@@ -108,22 +105,6 @@ async fn must_be_tls(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
 
 const PLAIN: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 41\r\n\r\n\
                        this port speaks TLS: ask it by https://\n";
-
-/// Log lines about balancers that are not configured as this node is.
-pub(super) static BALANCERS: Seldom = Seldom::new(Duration::from_secs(60));
-
-/// Tells the operator if a connection begins with a PROXY header that is not expected. It is refused like everything that
-/// is no HTTP, and neither the balancer nor its clients could say why.
-pub(in crate::client) fn report_header(peer: SocketAddr, first: &[u8]) {
-    let is_header = first.starts_with(b"PROXY ") || first.starts_with(b"\r\n\r\n\0");
-    if is_header && BALANCERS.is_due("header") {
-        tracing::warn!(
-            "a connection from {} begins with a PROXY header, and is refused: if it is your balancer, name it in \
-             trusted-proxies and set proxy-protocol to true, or switch the header off there (HAProxy: `send-proxy`)",
-            peer.ip()
-        );
-    }
-}
 
 /// Reads the PROXY header. Returns the client that it names, and the bytes that were read after it. The outer `None`
 /// means that there is no header, so all bytes are returned; the inner `None`, that the header names no client.

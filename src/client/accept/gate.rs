@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
 
 use super::balancers::Balancers;
-use crate::client::session::ask::{is_opening, is_upgrade};
+use crate::client::request::{TurnedAway, is_opening, is_upgrade};
 
 /// A check of the node: succeeds, or returns the reason against it in one word.
 pub type NodeCheck = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
@@ -32,10 +32,6 @@ pub struct Gate {
 pub(super) fn is_probe(uri: &Uri) -> bool {
     ["/livez", "/readyz"].contains(&uri.path())
 }
-
-/// Mark on a WebSocket handshake that is not admitted. The engine answers it: see `client/session/handshake.rs`.
-#[derive(Clone, Copy)]
-pub(in crate::client) struct TurnedAway;
 
 impl Gate {
     /// Answers health probes, and requests that may not open a session now. `None` means that the request goes on.

@@ -26,16 +26,18 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Service;
 
 use super::{
-    address::Proxies,
     arrival::arrive,
     gate::Gate,
     idle::{IdleConnections, Wait},
     origins::AllowedOrigins,
-    places::{Place, Places},
     requests,
 };
 use crate::{
-    client::work::Work,
+    client::{
+        address::Proxies,
+        address_limit::{Place, Places},
+        work::Work,
+    },
     limits::{room::Room, shares::Shares},
     tls::Tls,
 };

@@ -15,32 +15,29 @@ use tokio::time::{Instant, sleep_until};
 use tower::Service;
 
 use super::{
-    address::{ClientAddress, Proxies},
-    arrival::{Arrived, BALANCERS, From},
+    arrival::{Arrived, From},
     gate::{Gate, is_probe, turned_away},
     idle::Wait,
     listener::PortLimits,
-    origins::{self, Judged, Way, preflight},
-    places::{Full, Place, Places},
+    origins,
+    origins::{Judged, Way, preflight},
 };
 use crate::{
     client::{
-        bytes::connection::Connection,
-        session::{
-            ask::{PATH, is_opening, is_poll},
-            tunnel,
-        },
+        address::{ClientAddress, Proxies},
+        address_limit::{Full, Place, Places},
+        proxy::tunnel,
+        request::{Relayed, is_opening, is_poll},
+        transport::connection::Connection,
+        warnings::BALANCERS,
         work::Work,
     },
     limits::{seldom::Seldom, shares::network},
+    packet::PATH,
 };
 
 /// Log lines about headers that are too large.
 static TOO_LARGE: Seldom = Seldom::new(Duration::from_secs(60));
-
-/// Marks a request that another node has passed on.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::client) struct Relayed;
 
 /// A connection whose last request was answered. It may be a WebSocket now.
 pub(super) struct Served {

@@ -24,7 +24,7 @@ use crate::{
     },
     client::{
         Transport,
-        bytes::connection::{Connection, MovedConnection},
+        transport::connection::{Connection, MovedConnection},
     },
     socketio::service::Service,
 };

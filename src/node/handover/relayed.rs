@@ -20,7 +20,7 @@ use super::{
     resume::{not_kept, serve_with_share},
 };
 use crate::{
-    client::{accept::listener::Serving, bytes::connection::MovedConnection, session::relay::RelayedWebSocket},
+    client::{accept::listener::Serving, proxy::RelayedWebSocket, transport::connection::MovedConnection},
     node::Node,
 };
 

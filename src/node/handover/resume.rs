@@ -14,8 +14,9 @@ use super::record::{ClientRecord, PollingRecord};
 use crate::{
     chat::carried::{Carried, CarriedSeat},
     client::{
-        accept::{listener::Serving, places::Place},
-        session::inherited::{Inherited, InheritedPolling},
+        accept::listener::Serving,
+        address_limit::Place,
+        engineio::inherited::{Inherited, InheritedPolling},
     },
     socketio::service::Service,
 };

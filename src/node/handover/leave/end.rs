@@ -12,13 +12,14 @@ use tokio::{net::TcpListener, time::timeout};
 
 use super::{Resting, TOLD};
 use crate::{
-    client::bytes::connection::MovedConnection,
+    client::transport::connection::MovedConnection,
     node::{
         Node,
         handover::{
             client::{KeptClient, Moved},
             program::Program,
-            record::{self, FormerProcess, HandoverRecord},
+            record,
+            record::{FormerProcess, HandoverRecord},
             relayed::LeavingRelayed,
         },
     },

@@ -1,0 +1,113 @@
+//! Sessions that poll, from one process to the next.
+//!
+//! Such a session has no connection to keep. The old process takes the packets that its client has not polled yet. The new
+//! one opens a session under the same id, connects it to its namespaces, and gives the client those packets first.
+
+use std::{convert::Infallible, io, net::SocketAddr};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{Method, Request, Response};
+use http_body_util::Full;
+use socketioxide::socket::Sid;
+use tokio::{task::unconstrained, time::timeout};
+use tower::Service;
+
+use super::ANSWERED_WITHIN;
+use crate::{
+    client::{
+        address_limit::Place,
+        engineio::Engine,
+        transport::{Ids, Opened, Transport, table::Begins},
+    },
+    packet::body,
+    workarounds::{
+        outbound::rewrite_open,
+        synthetic_client::{connect_packet, polling_request, send_request, session_ended},
+    },
+};
+
+/// A session that polls, which another process has opened.
+pub(crate) struct InheritedPolling {
+    /// Id by which the client's requests name the session.
+    pub secret: Sid,
+    pub client: SocketAddr,
+    /// Packets that the client has not polled yet, as one body.
+    pub unpolled: String,
+    /// Namespaces that the client is in.
+    pub namespaces: Vec<String>,
+    /// The request that opened the session.
+    pub request: Request<()>,
+}
+
+impl<S, B> Engine<S>
+where
+    S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone,
+    B: http_body::Body<Data = Bytes>,
+{
+    /// Takes all packets that the client of a [resting](Transport::rest) session has not polled yet, as one body. `None` if
+    /// the session has ended.
+    pub(crate) fn unpolled(&self, transport: &Transport) -> Option<String> {
+        let (mut engine, own) = (self.inner.clone(), transport.own_id()?);
+        // The poll has its answer at once if there are any packets.
+        let queued =
+            unconstrained(send_request(&mut engine, polling_request(Method::GET, own, Bytes::new()))).now_or_never();
+        let bodies = [transport.take_later().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
+        let body = body::join(bodies.iter().map(|body| &body[..]));
+        let is_open = !transport.is_closed() && body::packets(&body).all(|packet| packet != body::CLOSE);
+        String::from_utf8(transport.edit_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
+    }
+
+    /// Continues the session. `named` is called as soon as its requests find it; they wait until this function returns.
+    ///
+    /// # Errors
+    /// When the session has ended, or not all CONNECTs were answered in time.
+    pub(crate) async fn take_over_polling(
+        mut self,
+        session: InheritedPolling,
+        place: Place,
+        named: impl FnOnce(),
+    ) -> io::Result<()> {
+        let transport = self.transports.open(Begins::Inherited, session.client, self.max_payload, self.hangup.clone());
+        transport.has_place(Some(place));
+        let resumed = timeout(ANSWERED_WITHIN, self.resume(&transport, session, named)).await;
+        let resumed = resumed.unwrap_or_else(|late| Err(late.into()));
+        match resumed {
+            Ok(()) => transport.go_on(),
+            Err(_) => transport.cut(),
+        }
+        resumed
+    }
+
+    async fn resume(
+        &mut self,
+        transport: &Transport,
+        session: InheritedPolling,
+        named: impl FnOnce(),
+    ) -> io::Result<()> {
+        let InheritedPolling { secret, unpolled, namespaces, mut request, .. } = session;
+        request.extensions_mut().insert(Opened::new(transport.clone()));
+        let open = send_request(&mut self.inner, request.map(|()| Full::default())).await?;
+        let (own, _) = rewrite_open(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended)?;
+        transport.arrive(Ids { secret, own });
+        named();
+        let (editor, connects) =
+            (transport.editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
+        connects.iter().for_each(|packet| _ = editor.connects.hear(packet));
+        let connects = body::join(connects.iter().map(Vec::as_slice));
+        send_request(&mut self.inner, polling_request(Method::POST, own, connects.into())).await?;
+        // An empty body would count as one packet.
+        transport.queued(if unpolled.is_empty() { 0 } else { body::counted(unpolled.as_bytes()) });
+        // The answers to the CONNECTs are polled here, and become empty packets. Events may come with them.
+        let mut bodies = vec![unpolled.into_bytes()];
+        while editor.is_pending() {
+            let body = send_request(&mut self.inner, polling_request(Method::GET, own, Bytes::new())).await?;
+            if transport.is_closed() || body.is_empty() {
+                return Err(session_ended());
+            }
+            bodies.push(transport.edit_body(&body).unwrap_or_else(|| body.into()));
+        }
+        transport.keep_for_later(body::join(bodies.iter().flat_map(|body| body::packets(body))).into());
+        Ok(())
+    }
+}

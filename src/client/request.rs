@@ -1,0 +1,126 @@
+//! Reads what an Engine.IO request asks for, from its method, URI and headers.
+//!
+//! Invariants:
+//! - Refusals have the words and the order of Socket.IO's own server (engine.io, `Server.verify` and
+//!   `Server.errorMessages`).
+//! - Everything on which other modules rely in a request's head is checked here.
+
+use axum::body::Body;
+use http::{
+    HeaderMap, HeaderValue, Method, Response, StatusCode, Uri,
+    header::{CONTENT_TYPE, SEC_WEBSOCKET_KEY, UPGRADE},
+    request::Parts,
+};
+use socketioxide::socket::Sid;
+
+use super::polling_id;
+use crate::packet::PATH;
+
+/// Marks a request that another node has passed on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Relayed;
+
+/// Mark on a WebSocket handshake that is not admitted. The engine answers it: see `client/engineio/handshake.rs`.
+#[derive(Clone, Copy)]
+pub(super) struct TurnedAway;
+
+/// Answer to a request that is refused: the JSON text of its body.
+#[derive(PartialEq, Eq)]
+pub(super) struct RefusedRequest(&'static str);
+
+pub(super) const UNKNOWN_TRANSPORT: RefusedRequest = RefusedRequest(r#"{"code":0,"message":"Transport unknown"}"#);
+/// This answer makes a stock client open a new session and recover.
+pub(super) const UNKNOWN_SID: RefusedRequest = RefusedRequest(r#"{"code":1,"message":"Session ID unknown"}"#);
+pub(super) const BAD_METHOD: RefusedRequest = RefusedRequest(r#"{"code":2,"message":"Bad handshake method"}"#);
+pub(super) const BAD_REQUEST: RefusedRequest = RefusedRequest(r#"{"code":3,"message":"Bad request"}"#);
+pub(super) const BAD_PROTOCOL: RefusedRequest =
+    RefusedRequest(r#"{"code":5,"message":"Unsupported protocol version"}"#);
+
+impl RefusedRequest {
+    pub fn response(self) -> Response<Body> {
+        let mut response = Response::new(Body::from(self.0));
+        *response.status_mut() = StatusCode::BAD_REQUEST;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+    }
+}
+
+/// Operation that a request asks for.
+pub(super) enum SessionRequest<'a> {
+    Open { websocket: bool },
+    Of { id: &'a str, node: u64, sid: Sid, what: Operation },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operation {
+    Poll,
+    Post,
+    Upgrade,
+    /// Another node that relays requests of this session is leaving: see [`Relay::leave`](super::proxy::Relay::leave).
+    Release,
+    /// Another node waits until the session takes requests again, after an upgrade in place of this node.
+    Wait,
+}
+
+/// True if a request opens an Engine.IO session.
+pub(in crate::client) fn is_opening(uri: &Uri) -> bool {
+    is_engine(uri) && query(uri, "sid").is_none()
+}
+
+/// True if a request is a poll of an open session.
+pub(in crate::client) fn is_poll(method: &Method, uri: &Uri) -> bool {
+    let of_session = || is_engine(uri) && query(uri, "sid").is_some();
+    method == Method::GET && query(uri, "transport") == Some("polling") && of_session()
+}
+
+pub(super) fn is_engine(uri: &Uri) -> bool {
+    uri.path().strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest == "/")
+}
+
+fn query<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
+    let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.filter(|(k, _)| *k == key).map(|(_, value)| value).next()
+}
+
+/// True if a request names `transport` before `EIO`. The JavaScript client and its copies name `EIO` first.
+pub(crate) fn names_transport_first(uri: &Uri) -> bool {
+    let names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
+    names.into_iter().find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
+}
+
+/// Determines the operation that a request asks for, or returns the reason for refusing it.
+pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, RefusedRequest> {
+    let websocket = match query(&parts.uri, "transport") {
+        Some("polling") => false,
+        Some("websocket") => true,
+        _ => return Err(UNKNOWN_TRANSPORT),
+    };
+    let Some(id) = query(&parts.uri, "sid") else { return parse_open(parts, websocket) };
+    let (node, sid) = polling_id::parse(id).ok_or(UNKNOWN_SID)?;
+    let what = match (websocket, &parts.method) {
+        (_, &Method::DELETE) if parts.extensions.get::<Relayed>().is_some() => Operation::Release,
+        (_, &Method::HEAD) if parts.extensions.get::<Relayed>().is_some() => Operation::Wait,
+        (false, &Method::GET) => Operation::Poll,
+        (false, &Method::POST) => Operation::Post,
+        (true, &Method::GET) if is_upgrade(&parts.headers) => Operation::Upgrade,
+        _ => return Err(BAD_REQUEST),
+    };
+    Ok(SessionRequest::Of { id, node, sid, what })
+}
+
+fn parse_open(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, RefusedRequest> {
+    match () {
+        () if parts.method != Method::GET => Err(BAD_METHOD),
+        () if websocket && !is_upgrade(&parts.headers) => Err(BAD_REQUEST),
+        // Version 4 is the one that stock clients have spoken since 2020.
+        () if query(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL),
+        // Nodes relay only requests of existing sessions.
+        () if parts.extensions.get::<Relayed>().is_some() => Err(BAD_REQUEST),
+        () => Ok(SessionRequest::Open { websocket }),
+    }
+}
+
+/// True if a request is a WebSocket handshake.
+pub(in crate::client) fn is_upgrade(headers: &HeaderMap) -> bool {
+    headers.contains_key(UPGRADE) && headers.contains_key(SEC_WEBSOCKET_KEY)
+}

@@ -1,0 +1,466 @@
+//! A client's transport: one record per Engine.IO session, for all connections that carry it.
+//!
+//! A client that polls has no connection of its own, and one that upgrades has many connections first and then one.
+//! Writes, counts, replacements and closing therefore belong to the Engine.IO session, and the layers above hold this
+//! record of it.
+//!
+//! Invariants:
+//! * No packet goes out after `cut`. A poll that waits, and every later request, is answered with "session unknown".
+//! * `closed` comes true for every way in which a transport can end, and stays true: its WebSocket has ended, a poll
+//!   was given up halfway, socketioxide has dropped the session (no pong, no CONNECT in time), or it was cut.
+//! * One poll and one post at a time are allowed, as with Socket.IO's own server. A second one ends the transport.
+//! * The transport is cut when a client disconnects from a poll for which socketioxide gave packets, because these
+//!   packets are lost.
+
+pub mod connection;
+mod pause;
+mod polling;
+mod queue;
+pub mod stream;
+pub mod table;
+pub(super) mod tls_stream;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
+use socketioxide::socket::Sid;
+use tokio::{sync::Notify, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+pub(super) use self::polling::{NotNow, PollTurn};
+use self::{
+    connection::{CLOSE_TIMEOUT, Connection, WeakConnection},
+    pause::Rest,
+    queue::QueuedBytes,
+    table::Registry,
+};
+use super::{
+    address_limit::Place,
+    rate_limit::{Allowed, ClientPace},
+    work::ClientWork,
+};
+use crate::{
+    limits::{
+        seldom::Seldom,
+        shares::{Share, network},
+    },
+    workarounds::outbound::OutboundEditor,
+};
+
+/// Largest size of a packet from a client that is in no namespace yet. A token and other data of a CONNECT need far less, and anybody
+/// may open connections.
+const STRANGER_BYTES_MAX: usize = 64 << 10;
+
+/// Ends a session inside socketioxide. Needed for a session without a connection that could be cut.
+pub(super) type Hangup = Arc<dyn Fn(Sid) + Send + Sync>;
+
+/// A handle on one client's transport; see the module. Cheap to clone, and still valid after the transport has ended.
+#[derive(Clone)]
+pub struct Transport(Arc<TransportRecord>);
+
+struct TransportRecord {
+    id: u64,
+    /// Largest size of a packet from the client, in bytes, with its attachments.
+    packet_max: usize,
+    /// Length of the packet that has exceeded `packet_max`, or zero.
+    too_long: AtomicU64,
+    /// Counts what the client sends, and limits its speed.
+    pace: ClientPace,
+    editor: OutboundEditor,
+    queue: QueuedBytes,
+    work: ClientWork,
+    /// Wakes the tasks in [`Transport::until`].
+    progress: Notify,
+    /// Wakes the reader of the WebSocket, which may be waiting for a CONNECT reply or for another phase.
+    reader: AtomicWaker,
+    hangup: Hangup,
+    state: Mutex<TransportState>,
+    /// True if the WebSocket comes through another node.
+    relayed: AtomicBool,
+    /// Ends a waiting poll with a noop, because the client is about to upgrade, or the node that it came through is
+    /// leaving.
+    released: Notify,
+    closing: CancellationToken,
+    closed: CancellationToken,
+    /// True when `closed` is cancelled, or is about to be. This flag is read for each packet, because the token would
+    /// take a lock each time.
+    is_closed: AtomicBool,
+    registry: Registry,
+}
+
+impl TransportRecord {
+    fn close(&self) {
+        self.is_closed.store(true, Release);
+        self.closed.cancel();
+    }
+}
+
+/// Ids of a session that began with long-polling.
+#[derive(Clone, Copy)]
+pub(super) struct Ids {
+    /// Id by which the client's requests name the session. Anybody who knows it can act as the client.
+    pub secret: Sid,
+    /// socketioxide's id, which is no secret: a program's handlers see it, and may send it to others.
+    pub own: Sid,
+}
+
+struct TransportState {
+    peer: SocketAddr,
+    /// User that the client claims or proves to be; for operators.
+    user: Option<Box<str>>,
+    /// Ids of the session, if that began with long-polling.
+    ids: Option<Ids>,
+    /// Weak, because the connection holds its transport.
+    websocket: Option<WeakConnection>,
+    /// True while a poll is being answered.
+    polled: bool,
+    /// True while a post is being read or carried out.
+    posted: bool,
+    /// True while a WebSocket is offered that the client has not chosen yet.
+    offered: bool,
+    /// True if the node that the WebSocket comes through is leaving.
+    leaving: bool,
+    /// Set while a session that polls moves to another process.
+    rest: Option<Rest>,
+    ended: bool,
+    /// Packets that socketioxide gave for a poll, kept for the next poll.
+    later: Bytes,
+    /// Place among the sessions that poll and have no namespace yet.
+    newcomer: Option<Share>,
+    /// Place among the sessions of the client's address, held until the transport has ended.
+    place: Option<Place>,
+    /// Answer to a waiting poll when the transport ends. `None` stands for "session unknown".
+    last_word: Option<&'static [u8]>,
+}
+
+impl Transport {
+    fn new(id: u64, peer: SocketAddr, packet_max: usize, allowed: Allowed, hangup: Hangup, registry: Registry) -> Self {
+        Self(Arc::new(TransportRecord {
+            id,
+            packet_max,
+            too_long: AtomicU64::new(0),
+            pace: ClientPace::new(allowed),
+            editor: OutboundEditor::default(),
+            queue: QueuedBytes::default(),
+            work: ClientWork::default(),
+            progress: Notify::new(),
+            reader: AtomicWaker::new(),
+            hangup,
+            state: Mutex::new(TransportState {
+                peer,
+                user: None,
+                ids: None,
+                websocket: None,
+                polled: false,
+                posted: false,
+                offered: false,
+                leaving: false,
+                rest: None,
+                ended: false,
+                later: Bytes::new(),
+                newcomer: None,
+                place: None,
+                last_word: None,
+            }),
+            relayed: AtomicBool::new(false),
+            released: Notify::new(),
+            closing: CancellationToken::new(),
+            closed: CancellationToken::new(),
+            is_closed: AtomicBool::new(false),
+            registry,
+        }))
+    }
+
+    /// Number of this transport. No other transport of this node has had it since the node's start.
+    pub fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    /// Address of the client, from its first request, or from the upgrade if there was one.
+    pub fn peer(&self) -> SocketAddr {
+        self.lock().peer
+    }
+
+    /// Stores the transport's place among the sessions that poll and have no namespace yet.
+    pub(super) fn has_begun(&self, newcomer: Share) {
+        self.lock().newcomer = Some(newcomer);
+    }
+
+    /// Stores the transport's place among the sessions of the client's address.
+    pub(super) fn has_place(&self, place: Option<Place>) {
+        self.lock().place = place;
+    }
+
+    /// Names the client's user, for the log.
+    pub fn belongs_to(&self, user: &str) {
+        self.lock().user = Some(user.into());
+    }
+
+    /// Largest size of a packet, or of a post, that the client may send now.
+    pub(super) fn packet_max(&self) -> usize {
+        match self.0.editor.connects.has_connected() {
+            true => self.0.packet_max,
+            false => self.0.packet_max.min(STRANGER_BYTES_MAX),
+        }
+    }
+
+    /// Records that the client has sent a packet of `bytes` bytes, which is more than allowed. It is logged when the transport ends.
+    pub(super) fn said_too_much(&self, bytes: u64) {
+        self.0.too_long.store(bytes, Relaxed);
+    }
+
+    /// Length of the packet that ended the transport, if one did.
+    pub(super) fn too_long(&self) -> Option<u64> {
+        Some(self.0.too_long.load(Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    /// Counts packets and bytes that were read. Returns the delay before the next read, if the client sends too fast.
+    pub(super) fn count_received(&self, packets: usize, bytes: usize) -> Option<Duration> {
+        self.0.pace.read(packets, bytes, Instant::now())
+    }
+
+    /// True if the transport is a WebSocket by now. Otherwise it is long-polling.
+    pub fn is_websocket(&self) -> bool {
+        self.lock().websocket.is_some()
+    }
+
+    /// The client's WebSocket, if it has one that still exists.
+    pub(crate) fn websocket(&self) -> Option<Connection> {
+        self.lock().websocket.as_ref()?.upgrade()
+    }
+
+    /// Notes that all events of the client in one namespace were carried out.
+    pub(crate) fn has_become_idle(&self) {
+        self.0.progress.notify_waiters();
+    }
+
+    /// Waits until `holds` is true, or the transport has ended. `holds` is asked again whenever packets were written,
+    /// and when the client's packets are all handled.
+    pub(crate) async fn until(&self, mut holds: impl FnMut() -> bool) {
+        loop {
+            let notified = self.0.progress.notified();
+            if self.is_closed() || holds() {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// True if the WebSocket comes through another node.
+    pub fn is_relayed(&self) -> bool {
+        self.0.relayed.load(Relaxed)
+    }
+
+    /// Ends the transport before this function returns, in a way after which a client reconnects: see the module. May
+    /// be called again.
+    pub fn cut(&self) {
+        let first = self.end();
+        // Done even if another caller has begun to end the transport, because that one may not have come this far yet.
+        // Each caller relies on nothing going out after `cut` has returned. (Example: the CONNECTs of two namespaces of
+        // one client fail at once, and one of them then writes its 44.)
+        self.0.close();
+        let (ids, websocket) = {
+            let state = self.lock();
+            (state.ids, state.websocket.as_ref().and_then(WeakConnection::upgrade))
+        };
+        if let Some(websocket) = websocket {
+            websocket.cut();
+        }
+        // Needed even for a session that has just upgraded: socketioxide may not know of the upgrade yet.
+        if let Some(ids) = ids.filter(|_| first) {
+            (self.0.hangup)(ids.own);
+        }
+    }
+
+    /// Ends the transport after everything that it was given was written: with a WebSocket close (1012), or with
+    /// "session unknown" as the answer to a poll. Packets that the client sends meanwhile are ignored, because they
+    /// could not be answered. A client that does not read everything within [`CLOSE_TIMEOUT`] is cut. Dropping the
+    /// future cuts.
+    pub async fn close_gently(&self) {
+        let _cut = CutTransportOnDrop(self);
+        match self.websocket() {
+            Some(websocket) => websocket.close_gently().await,
+            None => {
+                self.0.closing.cancel();
+                // The transport is cut after this, whether it has ended in time or not.
+                timeout(CLOSE_TIMEOUT, self.closed()).await.ok();
+            }
+        }
+    }
+
+    /// Ends a waiting poll with a noop. The client polls again, perhaps through another node, or upgrades.
+    pub(super) fn release(&self) {
+        self.0.released.notify_waiters();
+    }
+
+    /// The work of a team's program for this client.
+    pub fn work(&self) -> &ClientWork {
+        &self.0.work
+    }
+
+    /// Counts an event of the client. Returns false if events come too fast and this one must be refused.
+    pub fn take_event(&self) -> bool {
+        self.0.pace.take_event(Instant::now())
+    }
+
+    /// Waits until the transport has ended.
+    pub async fn closed(&self) {
+        self.0.closed.cancelled().await;
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.0.is_closed.load(Acquire)
+    }
+
+    /// True if both handles are of one transport.
+    pub fn same(&self, other: &Transport) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Registers the ids of a session that began with long-polling, so that later requests find it.
+    pub(super) fn name(&self, ids: Ids) {
+        let Some(registry) = self.0.registry.upgrade() else { return };
+        let mut tables = table::lock(&registry);
+        let mut state = self.lock();
+        if !state.ended {
+            state.ids = Some(ids);
+            tables.name(ids, self.clone());
+        }
+    }
+
+    /// Attaches the WebSocket of a client at `peer`, which may come through another node (`relayed`). The transport
+    /// ends when the WebSocket ends. Returns false if there is a WebSocket already, or the transport has ended.
+    pub(super) fn upgraded(&self, websocket: &Connection, peer: SocketAddr, relayed: bool) -> bool {
+        {
+            let mut state = self.lock();
+            if state.ended || state.websocket.is_some() {
+                return false;
+            }
+            state.websocket = Some(websocket.downgrade());
+            state.peer = peer;
+        }
+        self.0.relayed.store(relayed, Relaxed);
+        websocket.set_transport(self);
+        true
+    }
+
+    /// Notes that the node that the WebSocket comes through is leaving. Returns true only for the first caller.
+    pub(super) fn begin_leaving(&self) -> bool {
+        !std::mem::replace(&mut self.lock().leaving, true)
+    }
+
+    /// Waits until a waiting poll must end, because the transport is about to end.
+    pub(super) async fn is_closing(&self) {
+        self.0.closing.cancelled().await;
+    }
+
+    /// True if [`close_gently`](Self::close_gently) has begun, or the transport has ended. Everything that the client
+    /// sends is ignored then.
+    pub(super) fn hears_nothing(&self) -> bool {
+        self.0.closing.is_cancelled() || self.is_closed()
+    }
+
+    /// Waits until [`hears_nothing`](Self::hears_nothing) is true.
+    pub(super) async fn ends(&self) {
+        tokio::select! {
+            () = self.closed() => {}
+            () = self.is_closing() => {}
+        }
+    }
+
+    pub(super) async fn released(&self) {
+        self.0.released.notified().await;
+    }
+
+    /// Notes that the transport has ended by itself. Nothing has to be cut then.
+    pub(super) fn ended(&self) {
+        self.end();
+    }
+
+    /// Marks the transport as ended, and removes it from the table. Returns true only for the first caller.
+    fn end(&self) -> bool {
+        let ids = {
+            let mut state = self.lock();
+            if std::mem::replace(&mut state.ended, true) {
+                return false;
+            }
+            state.place = None;
+            state.newcomer = None;
+            state.ids
+        };
+        if let Some(bytes) = self.too_long() {
+            let state = self.lock();
+            said_too_much(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
+        }
+        if let Some(registry) = self.0.registry.upgrade() {
+            table::lock(&registry).remove(self.0.id, ids);
+        }
+        self.0.close();
+        self.0.progress.notify_waiters();
+        true
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TransportState> {
+        self.0.state.lock()
+    }
+}
+
+impl std::fmt::Debug for Transport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Transport({})", self.peer())
+    }
+}
+
+/// Logs a packet of `bytes` bytes, where only `max` are allowed.
+pub(super) fn said_too_much(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
+    static TOLD: Seldom = Seldom::new(Duration::from_secs(60));
+    if TOLD.is_due(&format!("{user} at {}", network(peer.ip()))) {
+        tracing::warn!(user, %peer, bytes, max, "a client sent a packet that is too long: its connection is closed. See limits.packet");
+    }
+}
+
+struct CutTransportOnDrop<'a>(&'a Transport);
+
+impl Drop for CutTransportOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.cut();
+    }
+}
+
+/// Guard in the request that opened a session. socketioxide keeps that request as long as the session. Dropping the
+/// last clone ends the transport, so the transport ends with the session, whatever the cause.
+#[derive(Clone)]
+pub(crate) struct Opened(Arc<Guard>);
+
+struct Guard(Transport);
+
+impl Opened {
+    pub fn new(transport: Transport) -> Self {
+        Self(Arc::new(Guard(transport)))
+    }
+
+    pub fn transport(&self) -> &Transport {
+        &self.0.0
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.0.ended();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,327 @@
+//! A handle on one client connection: facts about it, and the two ways to end it (cut, close gently).
+//!
+//! Invariants:
+//! * The handle is cheap to clone, outlives the connection, and never keeps the descriptor open.
+//! * No byte goes out after `cut`, no matter who writes.
+//! * `closed` completes for every way in which a connection can end, and stays complete.
+//! * A connection that has moved to another process is never shut down by this one.
+
+mod migration;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{sync::Notify, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::migration::MovedConnection;
+
+use super::{Transport, tls_stream::Wire};
+use crate::packet::frame::{CLOSE_RESTART, close_too_big};
+
+/// Longest time that `close_gently` waits for a peer that reads slowly, or not at all, before it cuts the connection.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Handle on a client connection, for all code except the connection's own stream.
+#[derive(Clone)]
+pub struct Connection(pub(super) Arc<ConnectionState>);
+
+/// A [`Connection`] that does not keep its state alive.
+pub(super) struct WeakConnection(Weak<ConnectionState>);
+
+impl WeakConnection {
+    /// `None` only for a connection that has ended.
+    pub fn upgrade(&self) -> Option<Connection> {
+        self.0.upgrade().map(Connection)
+    }
+}
+
+pub(super) struct ConnectionState {
+    wire: Weak<Wire>,
+    peer: SocketAddr,
+    pub(super) out: Mutex<Out>,
+    opened: Instant,
+    /// Milliseconds from `opened` to the last byte that came from the peer.
+    heard: AtomicU64,
+    /// Set when the connection becomes a WebSocket.
+    transport: OnceLock<Transport>,
+    /// Notified when the client has sent a packet that is too long.
+    refused: Notify,
+    closed: CancellationToken,
+}
+
+/// Outgoing half of a connection. One lock guards everything that decides whether and how bytes leave.
+pub(super) struct Out {
+    pub(super) phase: Phase,
+    /// Bytes that were accepted from the writer and not yet taken by the kernel. They always end at the end of a frame.
+    pub(super) rest: Vec<u8>,
+    pub(super) handshake: HandshakeProgress,
+    /// Set while the connection is at rest: the bytes that were read and not handled, because they belong to the next
+    /// packet.
+    pub(super) unread: Option<Vec<u8>>,
+    /// True once the connection has ended, a moment before `closed` completes.
+    has_ended: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Open,
+    /// The same as `Open`, except that no further packet of the peer is read.
+    Resting,
+    /// `rest` still goes out. New writes succeed but are dropped, and so is everything that the peer sends.
+    Closing,
+    /// Nothing goes out any more, and reads return the end of the stream.
+    Cut,
+    /// Another process has the connection. Writes succeed but are dropped, and reads wait for ever.
+    Moved,
+}
+
+/// Progress of the answer to a WebSocket handshake that opens a session. The answer leaves together with the first frame.
+///
+/// Reason: if the connection ended between the two, a stock client would wait for the first frame until its connection
+/// attempt times out, which takes 20 s. A client that gets no answer at all tries again at once.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum HandshakeProgress {
+    /// Nothing is held back.
+    #[default]
+    Done,
+    /// The next write is the answer.
+    Due,
+    /// `rest` is the answer, which waits for the first frame.
+    Held,
+}
+
+impl HandshakeProgress {
+    /// The progress after the next write.
+    pub(super) fn next(self) -> Self {
+        match self {
+            Self::Due => Self::Held,
+            Self::Held | Self::Done => Self::Done,
+        }
+    }
+}
+
+impl Phase {
+    /// True if bytes are still written to the peer as they come.
+    pub(super) fn is_open(self) -> bool {
+        matches!(self, Self::Open | Self::Resting)
+    }
+}
+
+impl Connection {
+    pub(super) fn new(wire: &Arc<Wire>, peer: SocketAddr) -> Self {
+        let (phase, handshake) = (Phase::Open, HandshakeProgress::Done);
+        let out = Out { phase, rest: Vec::new(), handshake, unread: None, has_ended: false };
+        Self(Arc::new(ConnectionState {
+            wire: Arc::downgrade(wire),
+            peer,
+            out: Mutex::new(out),
+            opened: Instant::now(),
+            heard: AtomicU64::new(0),
+            transport: OnceLock::new(),
+            refused: Notify::new(),
+            closed: CancellationToken::new(),
+        }))
+    }
+
+    /// Ends the connection before this call returns: later writes are dropped, reads return the end of the stream, and
+    /// TCP is shut down. May be called again. The client sees a closed transport and reconnects.
+    pub fn cut(&self) {
+        {
+            let mut out = self.lock();
+            if matches!(out.phase, Phase::Cut | Phase::Moved) {
+                return;
+            }
+            out.phase = Phase::Cut;
+            out.rest = Vec::new();
+        }
+        self.wake_reader();
+        if let Some(wire) = self.0.wire.upgrade() {
+            // An error means that the peer has ended the connection already.
+            socket2::SockRef::from(&wire.tcp).shutdown(std::net::Shutdown::Both).ok();
+        }
+        self.ended();
+    }
+
+    /// Ends the connection after everything that its stream has accepted was written. A WebSocket also gets a close
+    /// frame (1012). The call then waits for the peer to close too, and cuts the connection after [`CLOSE_TIMEOUT`].
+    /// Bytes that the peer sends meanwhile are dropped unread, because they could not be answered. Dropping the future
+    /// cuts the connection.
+    pub async fn close_gently(&self) {
+        if self.begin_close(&CLOSE_RESTART) {
+            self.end_close().await;
+        }
+    }
+
+    /// Begins to close a WebSocket whose client has sent a packet of more than `max` bytes, with the close code for that
+    /// (1009). The task of the connection does the rest: see [`refused`](Self::refused).
+    pub(super) fn refuse(&self, max: usize) {
+        if self.begin_close(&close_too_big(max)) {
+            self.0.refused.notify_one();
+        }
+    }
+
+    /// Waits until the connection is [refused](Self::refuse), and then ends it.
+    pub(in crate::client) async fn refused(&self) {
+        self.0.refused.notified().await;
+        // Boxed, because otherwise every idle connection would reserve memory for this future.
+        Box::pin(self.end_close()).await;
+    }
+
+    /// Stops new writes. Only the bytes accepted so far still go out, followed by `frame` if this is a WebSocket.
+    /// Returns false if the connection was already ending.
+    fn begin_close(&self, frame: &[u8]) -> bool {
+        let mut out = self.lock();
+        if !out.phase.is_open() {
+            return false;
+        }
+        out.phase = Phase::Closing;
+        match std::mem::take(&mut out.handshake) {
+            HandshakeProgress::Done if self.is_upgraded() => out.rest.extend(frame),
+            HandshakeProgress::Done | HandshakeProgress::Due => {}
+            HandshakeProgress::Held => out.rest.clear(),
+        }
+        drop(out);
+        self.wake_reader();
+        true
+    }
+
+    /// Wakes a reader that waits, because such a reader does not notice a new phase by itself.
+    fn wake_reader(&self) {
+        if let Some(transport) = self.transport() {
+            transport.0.reader.wake();
+        }
+    }
+
+    /// Writes the remaining bytes and waits for the peer to close. The connection is cut afterwards in every case.
+    async fn end_close(&self) {
+        let Some(wire) = self.0.wire.upgrade() else { return };
+        let _cut = CutConnectionOnDrop(self);
+        let gently = async {
+            while !self.drain(&wire)? {
+                wire.tcp.writable().await?;
+            }
+            wire.end_writing()?;
+            self.closed().await;
+            std::io::Result::Ok(())
+        };
+        timeout(CLOSE_TIMEOUT, gently).await.ok();
+    }
+
+    /// Passes the accepted bytes to the kernel without waiting. Returns true if nothing is left.
+    fn drain(&self, wire: &Wire) -> std::io::Result<bool> {
+        let mut out = self.lock();
+        while !out.rest.is_empty() {
+            match wire.try_write(&out.rest) {
+                Ok(taken) => {
+                    out.rest.drain(..taken);
+                    self.wrote(taken);
+                }
+                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => return Ok(false),
+                Err(e) => return Err(e),
+            }
+        }
+        match wire.try_flush() {
+            Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => Ok(false),
+            flushed => flushed.map(|()| true),
+        }
+    }
+
+    /// The client's address, as TCP or a balancer's PROXY header gives it.
+    pub fn peer(&self) -> SocketAddr {
+        self.0.peer
+    }
+
+    /// True once this connection is a WebSocket.
+    pub fn is_upgraded(&self) -> bool {
+        self.transport().is_some()
+    }
+
+    /// Time since the last byte came from the client.
+    pub fn silent_for(&self) -> Duration {
+        self.0.opened.elapsed().saturating_sub(Duration::from_millis(self.0.heard.load(Relaxed)))
+    }
+
+    /// Waits until the connection has ended: closed by the peer, broken, cut, or dropped by the task that served it.
+    pub async fn closed(&self) {
+        self.0.closed.cancelled().await;
+    }
+
+    /// True if the connection has ended.
+    pub fn is_closed(&self) -> bool {
+        self.0.closed.is_cancelled()
+    }
+
+    /// True if both handles belong to the same connection.
+    pub fn same(&self, other: &Connection) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(super) fn downgrade(&self) -> WeakConnection {
+        WeakConnection(Arc::downgrade(&self.0))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Out> {
+        self.0.out.lock()
+    }
+
+    /// Makes the connection the WebSocket of `transport`, which then ends with it. Must be called before socketioxide writes the
+    /// first frame.
+    pub(super) fn set_transport(&self, transport: &Transport) {
+        // A connection becomes a WebSocket only once, because nothing else can follow the status 101.
+        self.0.transport.get_or_init(|| transport.clone());
+        let has_ended = self.lock().has_ended;
+        if has_ended {
+            transport.ended();
+        }
+    }
+
+    /// Holds the next write, which answers a WebSocket handshake, until the first frame follows: see [`HandshakeProgress`].
+    pub(in crate::client) fn answers_handshake(&self) {
+        self.lock().handshake = HandshakeProgress::Due;
+    }
+
+    pub(super) fn transport(&self) -> Option<&Transport> {
+        self.0.transport.get()
+    }
+
+    pub(super) fn heard(&self) {
+        self.0.heard.store(self.0.opened.elapsed().as_millis() as u64, Relaxed);
+    }
+
+    pub(super) fn wrote(&self, bytes: usize) {
+        if let Some(transport) = self.transport() {
+            transport.unqueued(bytes);
+        }
+    }
+
+    pub(super) fn ended(&self) {
+        if std::mem::replace(&mut self.lock().has_ended, true) {
+            return;
+        }
+        self.transport().inspect(|transport| transport.ended());
+        self.0.closed.cancel();
+    }
+}
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Connection({})", self.peer())
+    }
+}
+
+/// Cuts the connection when it is dropped.
+pub(in crate::client) struct CutConnectionOnDrop<'a>(pub &'a Connection);
+
+impl Drop for CutConnectionOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.cut();
+    }
+}

@@ -1,0 +1,206 @@
+//! The bytes of one client connection, as hyper and tungstenite read and write them.
+//!
+//! Invariants:
+//! * A write is accepted as a whole or not at all. Bytes that the kernel does not take wait in a buffer, and until it
+//!   is empty, writes are `Pending`. tungstenite writes whole frames (its `write_out_buffer` hands over everything that
+//!   it has), so every write on a WebSocket begins at the start of a frame. Replacing a frame and closing between two
+//!   frames depend on that.
+//! * Bytes that need no replacement go to the kernel without a copy.
+//! * The descriptor is closed when the stream is dropped, even if somebody still holds a [`Connection`]. Only a
+//!   connection that moves to another process stays open.
+
+mod read;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use tokio::{io::AsyncWrite, sync::OwnedSemaphorePermit, time::Sleep};
+
+use super::{
+    connection::{Connection, HandshakeProgress, Out, Phase},
+    tls_stream::Wire,
+};
+use crate::workarounds::inbound::IncomingFrames;
+
+/// A client's TCP stream; see the module.
+pub struct ClientStream {
+    wire: Arc<Wire>,
+    connection: Connection,
+    /// Reads the client's frames, once the connection is a WebSocket.
+    incoming: IncomingFrames,
+    /// True until something was read.
+    is_new: bool,
+    /// Bytes that the reader gets before anything else.
+    ready: Bytes,
+    /// Pause in reading, because the client sends too fast.
+    pause: Option<Pin<Box<Sleep>>>,
+    /// Write that waits for the log.
+    held: Option<HeldWrite>,
+    /// This connection's share of the listener's limit. Given back when the descriptor is closed.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// Bytes that may leave when the [commits](crate::client::work::ClientWork::commits) before them are done.
+struct HeldWrite {
+    bytes: usize,
+    committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+}
+
+impl ClientStream {
+    /// Takes over an accepted stream, from which the bytes `read` were read already. Sets TCP_NODELAY: the reply to a
+    /// CONNECT and the first event are two small writes, and the second one would otherwise wait 40 ms for the
+    /// acknowledgement of the first.
+    pub(in crate::client) fn new(
+        wire: Wire,
+        peer: SocketAddr,
+        read: Bytes,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> io::Result<Self> {
+        wire.tcp.set_nodelay(true)?;
+        let wire = Arc::new(wire);
+        let connection = Connection::new(&wire, peer);
+        let is_new = read.is_empty();
+        Ok(Self {
+            wire,
+            connection,
+            incoming: IncomingFrames::default(),
+            is_new,
+            ready: read,
+            pause: None,
+            held: None,
+            _permit: permit,
+        })
+    }
+
+    /// Takes over the WebSocket of a process before this one. The reader gets `packets`, and then nothing until the
+    /// connection may [go on](Connection::go_on). Then it gets `unread`, and after that what the client sends.
+    pub(in crate::client) fn taken_over(
+        wire: Wire,
+        peer: SocketAddr,
+        packets: Bytes,
+        unread: Vec<u8>,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<Self> {
+        let mut stream = Self::new(wire, peer, packets, Some(permit))?;
+        stream.incoming = IncomingFrames::after(unread);
+        stream.connection.rest();
+        Ok(stream)
+    }
+
+    /// A handle on this connection.
+    pub fn connection(&self) -> Connection {
+        self.connection.clone()
+    }
+
+    /// Gives as many of `bytes` to the kernel as it takes now, at least one.
+    fn poll_kernel(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(self.wire.tcp.poll_write_ready(cx))?;
+            match self.wire.try_write(bytes) {
+                Ok(taken) => {
+                    self.connection.wrote(taken);
+                    return Poll::Ready(Ok(taken));
+                }
+                // The readiness was stale; asking again registers this task.
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => continue,
+                Err(e) => return Poll::Ready(Err(e)),
+            }
+        }
+    }
+
+    /// Gives the kernel everything that waits, unless that is an answer which is [held back](HandshakeProgress).
+    fn poll_drain(&self, cx: &mut Context<'_>, out: &mut Out) -> Poll<io::Result<()>> {
+        if out.handshake == HandshakeProgress::Held {
+            return Poll::Ready(Ok(()));
+        }
+        while !out.rest.is_empty() {
+            let taken = ready!(self.poll_kernel(cx, &out.rest))?;
+            out.rest.drain(..taken);
+        }
+        // The buffer is freed, because most connections are idle most of the time.
+        out.rest = Vec::new();
+        loop {
+            match self.wire.try_flush() {
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.wire.tcp.poll_write_ready(cx))?,
+                flushed => return Poll::Ready(flushed),
+            }
+        }
+    }
+
+    /// Waits until a write of so many bytes may begin. Returns how many may leave: the writer may have added frames meanwhile.
+    fn poll_committed(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
+        let commits = self.connection.transport().map(|transport| &transport.work().commits);
+        if let Some(commits) = commits.filter(|commits| self.held.is_none() && !commits.is_idle()) {
+            self.held = Some(HeldWrite { bytes, committed: Box::pin(commits.so_far()) });
+        }
+        if let Some(held) = &mut self.held {
+            ready!(held.committed.as_mut().poll(cx));
+        }
+        Poll::Ready(self.held.take().map_or(bytes, |held| held.bytes.min(bytes)))
+    }
+
+    /// Does the work of `poll_write`. The caller holds the lock.
+    fn poll_accept(&self, cx: &mut Context<'_>, out: &mut Out, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if !out.phase.is_open() || bytes.is_empty() {
+            return Poll::Ready(Ok(bytes.len()));
+        }
+        ready!(self.poll_drain(cx, out))?;
+        let edited = self.connection.transport().and_then(|transport| transport.edit_frames(bytes));
+        if edited.is_none() && out.handshake == HandshakeProgress::Done {
+            let taken = ready!(self.poll_kernel(cx, bytes))?;
+            out.rest.extend_from_slice(&bytes[taken..]);
+        } else {
+            match edited {
+                Some(edited) if out.rest.is_empty() => out.rest = edited,
+                edited => out.rest.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
+            }
+            out.handshake = out.handshake.next();
+            if let Poll::Ready(Err(e)) = self.poll_drain(cx, out) {
+                return Poll::Ready(Err(e));
+            }
+        }
+        Poll::Ready(Ok(bytes.len()))
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let bytes = &bytes[..ready!(self.poll_committed(cx, bytes.len()))];
+        let result = self.poll_accept(cx, &mut self.connection.lock(), bytes);
+        if let Poll::Ready(Err(_)) = &result {
+            self.connection.ended();
+        }
+        result
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut out = self.connection.lock();
+        match out.phase {
+            Phase::Open | Phase::Resting => self.poll_drain(cx, &mut out),
+            Phase::Closing | Phase::Cut | Phase::Moved => Poll::Ready(Ok(())),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut out = self.connection.lock();
+        if out.phase == Phase::Moved {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_drain(cx, &mut out))?;
+        Poll::Ready(self.wire.end_writing())
+    }
+}
+
+impl Drop for ClientStream {
+    fn drop(&mut self) {
+        self.connection.cut();
+    }
+}

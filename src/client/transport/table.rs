@@ -1,0 +1,200 @@
+//! The table of transports: all Engine.IO sessions of this node, and an index of those that later requests name by
+//! their id.
+//!
+//! Invariant: a transport leaves the table when it ends, so the table never holds more transports than there are
+//! sessions.
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Weak},
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use socketioxide::socket::Sid;
+use tokio_util::task::TaskTracker;
+
+use super::{Hangup, Ids, Transport};
+use crate::{
+    client::rate_limit::Allowed,
+    limits::shares::{Share, Shares},
+};
+
+/// Largest number of sessions over long-polling that have not connected to a namespace yet. Enough for half of a
+/// node's clients to arrive at once.
+const NEWCOMERS_MAX: usize = 10_000;
+
+/// Transport with which a client begins.
+#[derive(Clone, Copy)]
+pub(in crate::client) enum Begins {
+    WebSocket,
+    Polling,
+    /// The session was opened in the process before this one.
+    Inherited,
+}
+
+/// Numbers of transports, for metrics. Those of an array are WebSockets first, then long-polling.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TransportCounts {
+    /// Transports that were opened since the node's start, by the way in which they began.
+    pub opened: [u64; 2],
+    /// Transports that are open now. One that has upgraded is a WebSocket.
+    pub open: [u64; 2],
+    /// Bytes that wait for clients to take them.
+    pub queued_bytes: u64,
+}
+
+/// The Engine.IO sessions of this node. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Transports {
+    tables: Arc<Mutex<TransportTables>>,
+    /// Upgrades in progress.
+    upgrades: TaskTracker,
+    /// Rates at which each client may send.
+    allowed: Allowed,
+    /// Places for sessions that poll and have no namespace yet. Such sessions have no connection that would count
+    /// against a limit.
+    newcomers: Newcomers,
+}
+
+#[derive(Clone)]
+struct Newcomers(Shares);
+
+impl Default for Newcomers {
+    fn default() -> Self {
+        Self(Shares::new(NEWCOMERS_MAX))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct TransportTables {
+    last: u64,
+    opened: [u64; 2],
+    all: HashMap<u64, Transport>,
+    /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with socketioxide's
+    /// own id.
+    by_secret: HashMap<Sid, (Sid, Transport)>,
+}
+
+impl Transports {
+    pub fn new(allowed: Allowed) -> Self {
+        Self { allowed, ..Self::default() }
+    }
+
+    /// Opens a transport for a client at `peer`, whose packets may have up to `packet_max` bytes.
+    pub(in crate::client) fn open(
+        &self,
+        begins: Begins,
+        peer: SocketAddr,
+        packet_max: usize,
+        hangup: Hangup,
+    ) -> Transport {
+        let mut tables = self.lock();
+        tables.last += 1;
+        tables.opened.get_mut(begins as usize).into_iter().for_each(|opened| *opened += 1);
+        let transport =
+            Transport::new(tables.last, peer, packet_max, self.allowed.clone(), hangup, Arc::downgrade(&self.tables));
+        tables.all.insert(transport.id(), transport.clone());
+        transport
+    }
+
+    /// Takes a place for a session that begins with long-polling. `None` if there is no room for this client.
+    pub(in crate::client) fn newcomer(&self, client: IpAddr) -> Option<Share> {
+        self.newcomers.0.take(client)
+    }
+
+    /// Opens a transport without a client, for tests of the layers above that only need something to cut.
+    #[cfg(test)]
+    pub fn open_for_nobody(&self) -> Transport {
+        self.open(Begins::WebSocket, ([127, 0, 0, 1], 1).into(), usize::MAX, Arc::new(|_| {}))
+    }
+
+    /// The Engine.IO session that a client's request names, if it began with long-polling: socketioxide's id of it, and its
+    /// transport.
+    pub(in crate::client) fn get(&self, secret: Sid) -> Option<(Sid, Transport)> {
+        self.lock().by_secret.get(&secret).cloned()
+    }
+
+    /// All open transports, for a drain.
+    pub fn all(&self) -> Vec<Transport> {
+        self.lock().all.values().cloned().collect()
+    }
+
+    /// Number of open transports.
+    pub fn len(&self) -> usize {
+        self.lock().all.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn counts(&self) -> TransportCounts {
+        let opened = self.lock().opened;
+        let mut counts = TransportCounts { opened, ..TransportCounts::default() };
+        for transport in self.all() {
+            counts.open[usize::from(!transport.is_websocket())] += 1;
+            counts.queued_bytes += transport.queued_bytes() as u64;
+        }
+        counts
+    }
+
+    /// Number of WebSockets that come to this node through another one.
+    pub fn relayed(&self) -> usize {
+        self.lock().all.values().filter(|transport| transport.is_relayed()).count()
+    }
+
+    /// Runs an upgrade as a task, which ends with its connection.
+    pub(in crate::client) fn spawn(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
+        self.upgrades.spawn(upgrade);
+    }
+
+    /// Waits until no upgrade is in progress any more. Must be called after the port was closed.
+    pub async fn ended(&self) {
+        self.upgrades.close();
+        self.upgrades.wait().await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TransportTables> {
+        lock(&self.tables)
+    }
+}
+
+/// Reference from a transport to the table that holds it.
+pub(super) type Registry = Weak<Mutex<TransportTables>>;
+
+impl TransportTables {
+    pub fn name(&mut self, ids: Ids, transport: Transport) {
+        self.by_secret.insert(ids.secret, (ids.own, transport));
+    }
+
+    pub fn remove(&mut self, id: u64, ids: Option<Ids>) {
+        self.all.remove(&id);
+        ids.and_then(|ids| self.by_secret.remove(&ids.secret));
+    }
+}
+
+pub(super) fn lock(tables: &Mutex<TransportTables>) -> MutexGuard<'_, TransportTables> {
+    tables.lock()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_that_only_poll_are_bounded() {
+        let transports = Transports::default();
+        let open = || {
+            let place = transports.newcomer([203, 0, 113, 9].into())?;
+            let transport = transports.open_for_nobody();
+            transport.has_begun(place);
+            Some(transport)
+        };
+        let all: Vec<Transport> = std::iter::from_fn(open).collect();
+        assert_eq!(all.len(), NEWCOMERS_MAX / 2, "the other half is for other addresses");
+        all[0].cut();
+        assert!(open().is_some(), "one has ended");
+        assert!(open().is_none());
+    }
+}

@@ -1,0 +1,40 @@
+//! Warnings about clients and balancers that can never connect, because they speak another version of the protocol, use another
+//! parser, or send a PROXY header that is not expected. Such a client retries forever and shows its developer no reason.
+
+use std::{net::SocketAddr, time::Duration};
+
+use crate::limits::seldom::Seldom;
+
+static CLIENTS: Seldom = Seldom::new(Duration::from_secs(3600));
+
+/// Reports a client that does not speak version 4 of Engine.IO.
+pub(super) fn report_version(peer: SocketAddr) {
+    if CLIENTS.is_due("version") {
+        tracing::warn!(%peer, "a client's library is too old for this server: it needs socket.io-client 3 or later, or another \
+            library for Socket.IO 3 or later. Others are not logged for an hour");
+    }
+}
+
+/// Reports a client whose first packet is binary, which no packet of the default parser is.
+pub(super) fn report_parser(peer: SocketAddr) {
+    if CLIENTS.is_due("parser") {
+        tracing::warn!(%peer, "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: leave \
+            out its option `parser`. Others are not logged for an hour");
+    }
+}
+
+/// Log lines about balancers that are not configured as this node is.
+pub(super) static BALANCERS: Seldom = Seldom::new(Duration::from_secs(60));
+
+/// Tells the operator if a connection begins with a PROXY header that is not expected. It is refused like everything that
+/// is no HTTP, and neither the balancer nor its clients could say why.
+pub(super) fn report_header(peer: SocketAddr, first: &[u8]) {
+    let is_header = first.starts_with(b"PROXY ") || first.starts_with(b"\r\n\r\n\0");
+    if is_header && BALANCERS.is_due("header") {
+        tracing::warn!(
+            "a connection from {} begins with a PROXY header, and is refused: if it is your balancer, name it in \
+             trusted-proxies and set proxy-protocol to true, or switch the header off there (HAProxy: `send-proxy`)",
+            peer.ip()
+        );
+    }
+}

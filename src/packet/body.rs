@@ -1,0 +1,102 @@
+//! Bodies of long-polling: their packets are listed, joined, split and replaced.
+//!
+//! All functions are pure and take whole bodies. A body is one packet, or several with a record separator between them
+//! (Engine.IO protocol 4, HTTP long-polling). No packet contains a separator, because JSON escapes it and binary data
+//! is base 64.
+
+use bytes::Bytes;
+
+use super::frame::{Edit, Packet, frame_bytes};
+
+/// Separator between two packets of a body.
+const SEPARATOR: u8 = 0x1e;
+
+/// The body that ends a waiting poll without a message: one packet, noop.
+pub const NOOP: &[u8] = b"6";
+/// The body that ends a session: one packet, close.
+pub const CLOSE: &[u8] = b"1";
+
+/// Changes the packets of `body` as `edit` says. `None` if nothing changes.
+pub fn edit(body: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option<Vec<u8>> {
+    replace(body, |packet| {
+        let read = if packet.starts_with(b"b") { Packet::Attachment } else { Packet::Text(packet) };
+        Some(match edit(read)? {
+            Edit::Instead(other) => other,
+            Edit::After(next) => [packet, &[SEPARATOR], &next].concat(),
+            Edit::Frames(_) => return None,
+        })
+    })
+}
+
+/// Replaces each packet of `body` for which there is a `replacement`. `None` if there is none.
+pub(crate) fn replace(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
+    let mut replaced: Option<Vec<u8>> = None;
+    let (mut at, mut copied) = (0, 0);
+    for packet in body.split(is_separator) {
+        let end = at + packet.len();
+        if let Some(to) = replacement(packet) {
+            let out = replaced.get_or_insert_with(|| Vec::with_capacity(body.len() + 64));
+            out.extend(&body[copied..at]);
+            out.extend(to);
+            copied = end;
+        }
+        at = end + 1;
+    }
+    if let Some(out) = &mut replaced {
+        out.extend(&body[copied..]);
+    }
+    replaced
+}
+
+/// Bytes that the packets of `body` would have as WebSocket frames. Packets are counted like that when they are queued.
+pub fn counted(body: &[u8]) -> usize {
+    packets(body).map(|packet| frame_bytes(packet.len())).sum()
+}
+
+/// The packets of `body`.
+pub fn packets(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    body.split(is_separator)
+}
+
+/// Joins packets to a body, and leaves out empty ones.
+pub fn join<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&SEPARATOR)
+}
+
+/// Splits `body` into its first packets, at most `most` of them, and the others.
+pub fn split(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
+    match body.iter().enumerate().filter(|(_, byte)| is_separator(byte)).nth(most - 1) {
+        None => (body, Bytes::new()),
+        Some((end, _)) => {
+            let others = body.split_off(end);
+            (body, others.slice(1..))
+        }
+    }
+}
+
+fn is_separator(byte: &u8) -> bool {
+    *byte == SEPARATOR
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_is_split_between_packets() {
+        let body = Bytes::from_static(b"1\x1e22\x1e333");
+        for (most, first, others) in
+            [(1, "1", "22\x1e333"), (2, "1\x1e22", "333"), (3, "1\x1e22\x1e333", ""), (9, "1\x1e22\x1e333", "")]
+        {
+            assert_eq!(split(body.clone(), most), (first.into(), others.into()), "{most}");
+        }
+        assert_eq!(split(Bytes::new(), 1), (Bytes::new(), Bytes::new()));
+    }
+
+    #[test]
+    fn a_body_counts_as_its_frames() {
+        assert_eq!(counted(b"2"), 3);
+        assert_eq!(counted(b"42[1]\x1e6"), 7 + 3);
+        assert_eq!(counted(&[b'x'; 200]), 204);
+    }
+}

@@ -1,0 +1,177 @@
+//! The part of WebSocket framing (RFC 6455, section 5.2) that is needed to recognise a frame that a server writes:
+//! unmasked, in one piece. Payload bytes are never interpreted.
+
+use bytes::Bytes;
+
+/// A close frame with code 1012, "service restart" (RFC 6455's registry): the client should reconnect.
+pub const CLOSE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
+
+/// Reason that a client is given for a packet of more than `max` bytes.
+pub fn too_large(max: usize) -> String {
+    format!("Payload too large: at most {max} bytes")
+}
+
+/// A close frame with code 1009, "message too big", and the reason.
+pub fn close_too_big(max: usize) -> Vec<u8> {
+    let reason = too_large(max);
+    [&[0x88, 2 + reason.len() as u8, 0x03, 0xf1], reason.as_bytes()].concat()
+}
+
+/// First byte of a whole text frame: FIN and opcode 1.
+const TEXT: u8 = 0x81;
+/// First byte of a whole binary frame: FIN and opcode 2.
+const BINARY: u8 = 0x82;
+
+/// Length on the wire of an unmasked frame with `payload` bytes of payload, header included.
+pub const fn frame_bytes(payload: usize) -> usize {
+    let header = match payload {
+        0..126 => 2,
+        126..65536 => 4,
+        _ => 10,
+    };
+    header + payload
+}
+
+/// Builds the text frame for `payload`, as a server writes it.
+///
+/// # Panics
+/// Panics if `payload` is longer than 65,535 bytes. The packets for which this function is made, such as CONNECT
+/// replies, are shorter.
+pub fn text(payload: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(payload.len()).expect("moim's own packets are far below 64 KiB");
+    let mut frame = Vec::with_capacity(frame_bytes(payload.len()));
+    begin_text(&mut frame, length);
+    frame.extend(payload);
+    frame
+}
+
+/// Appends the header of a text frame whose payload has this length.
+pub(crate) fn begin_text(frames: &mut Vec<u8>, length: u16) {
+    frames.push(TEXT);
+    match length {
+        0..126 => frames.push(length as u8),
+        _ => {
+            frames.push(126);
+            frames.extend(length.to_be_bytes());
+        }
+    }
+}
+
+/// Builds the text frame for `payload`, as a client writes it. The mask is zero, so the payload is readable.
+///
+/// # Panics
+/// The same as [`text`].
+pub fn masked(payload: &[u8]) -> Vec<u8> {
+    let mut frame = text(payload);
+    let header = frame.len() - payload.len();
+    frame[1] |= 0x80;
+    frame.splice(header..header, [0; 4]);
+    frame
+}
+
+/// Length on the wire of a small text frame that a client writes, with `payload` bytes of payload.
+pub const fn masked_bytes(payload: usize) -> usize {
+    2 + 4 + payload
+}
+
+/// Payload of a text frame from a client. `None` unless `frame` is exactly one such frame with fewer than 126 bytes of
+/// payload.
+pub fn unmask(frame: &[u8]) -> Option<Vec<u8>> {
+    let (header, rest) = frame.split_at_checked(2)?;
+    let (mask, payload) = rest.split_at_checked(4)?;
+    let right = header[0] == TEXT && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
+    right.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
+}
+
+/// A packet as a frame carries it.
+pub enum Packet<'a> {
+    Text(&'a [u8]),
+    Attachment,
+}
+
+/// A change to a packet on its way out.
+pub enum Edit {
+    /// Another packet is written instead. An empty one removes the packet, because no packet is empty.
+    Instead(Vec<u8>),
+    /// One more packet is written after it.
+    After(Vec<u8>),
+    /// These frames are written instead. Only a WebSocket has any.
+    Frames(Bytes),
+}
+
+/// Changes the packets in `written` as `edit` says. Returns `None` if nothing changes.
+///
+/// `written` must begin at the start of a frame. This function walks from frame to frame, so that the same bytes inside
+/// a message are never taken for a frame.
+pub fn edit(written: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option<Vec<u8>> {
+    let mut edited: Option<Vec<u8>> = None;
+    let (mut at, mut copied) = (0, 0);
+    while let Some((header, length)) = frame_length(&written[at..]) {
+        let end = at + length;
+        let change = match written[at] {
+            TEXT => edit(Packet::Text(&written[at + header..end])),
+            BINARY => edit(Packet::Attachment),
+            _ => None,
+        };
+        if let Some(change) = change {
+            let out = edited.get_or_insert_with(|| Vec::with_capacity(written.len() + 64));
+            let kept = if matches!(change, Edit::After(_)) { end } else { at };
+            out.extend(&written[copied..kept]);
+            match change {
+                Edit::Instead(packet) if packet.is_empty() => {}
+                Edit::Instead(packet) | Edit::After(packet) => out.extend(text(&packet)),
+                Edit::Frames(frames) => out.extend_from_slice(&frames),
+            }
+            copied = end;
+        }
+        at = end;
+    }
+    if let Some(out) = &mut edited {
+        out.extend(&written[copied..]);
+    }
+    edited
+}
+
+/// Lengths of the header and of the whole unmasked frame at the start of `bytes`; `None` if the frame is incomplete.
+fn frame_length(bytes: &[u8]) -> Option<(usize, usize)> {
+    let second = *bytes.get(1)?;
+    let (header, payload) = match second & 0x7f {
+        126 => (4, u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?) as usize),
+        127 => (10, usize::try_from(u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?)).ok()?),
+        short => (2, short as usize),
+    };
+    let length = payload.checked_add(header)?;
+    (length <= bytes.len()).then_some((header, length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clients_frame_is_unmasked() {
+        let frame = [0x81, 0x82, 1, 2, 3, 4, b'h' ^ 1, b'i' ^ 2];
+        assert_eq!(unmask(&frame).as_deref(), Some(&b"hi"[..]));
+        assert_eq!(frame.len(), masked_bytes(2));
+        assert_eq!(unmask(&masked(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
+        assert_eq!(masked(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
+        for (at, wrong) in [(0, 0x82), (0, 0x01), (0, 0x88), (1, 0x02), (1, 0x83)] {
+            let mut other = frame;
+            other[at] = wrong;
+            assert_eq!(unmask(&other), None);
+        }
+        for cut in 0..frame.len() {
+            assert_eq!(unmask(&frame[..cut]), None);
+        }
+    }
+
+    #[test]
+    fn frame_bytes_counts_the_header() {
+        for (payload, header) in [(0, 2), (125, 2), (126, 4), (65535, 4), (65536, 10)] {
+            assert_eq!(frame_bytes(payload), payload + header);
+        }
+        for payload in [0, 125, 126, 65535] {
+            assert_eq!(text(&vec![0; payload]).len(), frame_bytes(payload));
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The head of a Socket.IO packet: its type, the number of its attachments, and its namespace.
+//!
+//! ```text
+//! 452-/g,7["hi",…]
+//! 4                   Engine.IO: a message
+//!  5                  Socket.IO: an event with attachments
+//!   2-                two of them
+//!     /g,             the namespace; missing for "/"
+//!        7["hi",…]    the id of an ack, and the arguments
+//! ```
+
+/// Type of a packet. Events and acks with attachments have a digit of their own on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PacketKind {
+    Connect,
+    Disconnect,
+    Event,
+    Ack,
+    /// CONNECT_ERROR
+    Refusal,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct PacketHead<'a> {
+    pub kind: PacketKind,
+    pub attachments: usize,
+    /// The namespace. It ends at a comma or at the end of the packet, as socketioxide reads it.
+    pub ns: &'a [u8],
+    /// Bytes after the head. `None` if the packet ends within its namespace.
+    pub rest: Option<&'a [u8]>,
+}
+
+/// Reason why a packet has no head.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NoHead {
+    /// The packet, or as much of it as there is, ends before its namespace.
+    Short,
+    /// The packet is none of Socket.IO.
+    Other,
+}
+
+/// True if a packet, or the start of one, is an ack.
+pub fn is_ack(packet: &[u8]) -> bool {
+    PacketHead::read(packet).is_ok_and(|head| head.kind == PacketKind::Ack)
+}
+
+impl<'a> PacketHead<'a> {
+    /// Reads the head of a packet, from the packet or from as much of its start as there is.
+    pub fn read(packet: &'a [u8]) -> Result<Self, NoHead> {
+        let (kind, rest) = match packet {
+            [] | [b'4'] => return Err(NoHead::Short),
+            [b'4', kind, rest @ ..] => (*kind, rest),
+            _ => return Err(NoHead::Other),
+        };
+        let (kind, has_attachments) = match kind {
+            b'0' => (PacketKind::Connect, false),
+            b'1' => (PacketKind::Disconnect, false),
+            b'2' => (PacketKind::Event, false),
+            b'3' => (PacketKind::Ack, false),
+            b'4' => (PacketKind::Refusal, false),
+            b'5' => (PacketKind::Event, true),
+            b'6' => (PacketKind::Ack, true),
+            _ => return Err(NoHead::Other),
+        };
+        let (attachments, rest) = if has_attachments { count(rest)? } else { (0, rest) };
+        let (ns, rest) = match rest {
+            [b'/', ..] => match rest.iter().position(|byte| *byte == b',') {
+                Some(comma) => (&rest[..comma], Some(&rest[comma + 1..])),
+                None => (rest, None),
+            },
+            _ => (&b"/"[..], Some(rest)),
+        };
+        Ok(Self { kind, attachments, ns, rest })
+    }
+}
+
+/// Reads the number of attachments and the dash behind it.
+fn count(rest: &[u8]) -> Result<(usize, &[u8]), NoHead> {
+    let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(NoHead::Short)?;
+    let number = std::str::from_utf8(&rest[..digits]).ok().and_then(|digits| digits.parse().ok());
+    match (number, rest[digits]) {
+        (Some(number), b'-') => Ok((number, &rest[digits + 1..])),
+        _ => Err(NoHead::Other),
+    }
+}
+
+/// A namespace as written in a packet: nothing for `/`, else its name and a comma (Socket.IO protocol, packet
+/// encoding).
+pub struct Prefix<'a>(pub &'a str);
+
+impl Prefix<'_> {
+    pub fn len(&self) -> usize {
+        if self.0 == "/" { 0 } else { self.0.len() + 1 }
+    }
+}
+
+impl std::fmt::Display for Prefix<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            "/" => Ok(()),
+            ns => write!(f, "{ns},"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_part_of_a_head_is_read() {
+        let head = |packet: &'static str| PacketHead::read(packet.as_bytes());
+        let read = |kind, attachments, ns: &'static str, rest: Option<&'static str>| {
+            Ok(PacketHead { kind, attachments, ns: ns.as_bytes(), rest: rest.map(str::as_bytes) })
+        };
+        assert_eq!(head("452-/g,7[\"hi\"]"), read(PacketKind::Event, 2, "/g", Some("7[\"hi\"]")));
+        assert_eq!(head("42[\"/g,\"]"), read(PacketKind::Event, 0, "/", Some("[\"/g,\"]")));
+        assert_eq!(head("461-7[]"), read(PacketKind::Ack, 1, "/", Some("7[]")));
+        assert_eq!(head("40"), read(PacketKind::Connect, 0, "/", Some("")));
+        assert_eq!(head("41/g"), read(PacketKind::Disconnect, 0, "/g", None));
+        assert_eq!(head("44/g,{}"), read(PacketKind::Refusal, 0, "/g", Some("{}")));
+    }
+
+    #[test]
+    fn a_packet_without_a_head_says_whether_more_of_it_would_help() {
+        for short in ["", "4", "45", "4512"] {
+            assert_eq!(PacketHead::read(short.as_bytes()), Err(NoHead::Short), "{short}");
+        }
+        for other in ["2", "b4A", "47", "45-[]", "451[]", "4599999999999999999999-[]"] {
+            assert_eq!(PacketHead::read(other.as_bytes()), Err(NoHead::Other), "{other}");
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Packets of Engine.IO and Socket.IO on the wire. All functions are pure.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `head` | the type, the attachments and the namespace of a packet |
+//! | `frame` | packets in WebSocket frames |
+//! | `body` | packets in bodies of long-polling |
+
+pub mod body;
+pub mod frame;
+pub(crate) mod head;
+
+/// Path of the Socket.IO protocol that stock clients use.
+pub const PATH: &str = "/socket.io";

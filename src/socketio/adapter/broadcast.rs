@@ -1,0 +1,111 @@
+//! A handler's broadcast on its way to all nodes: over the bus, or through the log if its namespace keeps events.
+//!
+//! A broadcast that cannot go to the other nodes does not go to the sockets of this one either. The reason is logged, because
+//! handlers usually drop the error.
+
+use std::time::Duration;
+
+use moim_raft::{
+    Store,
+    command::{self, Broadcast, Command, Namespace},
+    level,
+    state::State,
+};
+use socketioxide::BroadcastError;
+use socketioxide_core::{
+    adapter::{BroadcastFlags, BroadcastOptions, errors::AdapterError},
+    packet::Packet,
+};
+
+use crate::{
+    limits::seldom::Seldom,
+    peer,
+    peer::{PeerEvent, PeerNotice, Selection, Unsendable},
+    socketio::{PeerAdapter, Reach},
+    workarounds::offsets,
+};
+
+impl PeerAdapter {
+    pub(super) async fn broadcast_everywhere(
+        &self,
+        packet: Packet,
+        opts: BroadcastOptions,
+    ) -> Result<(), BroadcastError> {
+        let Some(store) = self.hub.store() else { return self.broadcast_here(packet, opts) };
+        let chat_room = self.chat_room(store, &opts);
+        match self.kept(store, &packet, &opts) {
+            Some(command) => _ = store.call(command).await.map_err(|why| self.failed(why.why()))?,
+            None => {
+                self.tell(store, &packet, &opts).map_err(|Unsendable(why)| self.failed(&why))?;
+                self.broadcast_here(packet, opts)?;
+            }
+        }
+        chat_room.map_or(Ok(()), |room| {
+            Err(self.failed(&format!(
+                "{room:?} is a room of the chat, and no handler has put a socket into a room of that name. \
+                 Namespace::send_to_room reaches its members"
+            )))
+        })
+    }
+
+    /// The command for a broadcast that has to be kept.
+    fn kept(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
+        let is_passing = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
+        let keep = self.keeps_events.filter(|_| !is_passing && store.supports(level::STORED_BROADCASTS))?;
+        let Selection { mut rooms, mut except, all, one } = self.select(opts);
+        rooms.extend(one);
+        match all {
+            true => except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string)),
+            false if rooms.is_empty() => return None,
+            false => {}
+        }
+        let PeerEvent { json, attachments } = PeerEvent::of(packet).ok()?;
+        let broadcast = Box::new(Broadcast { rooms, except, json, attachments });
+        Some(Command::Broadcast {
+            ns: Namespace::new(self.local.path().as_str())?,
+            broadcast,
+            keep_ms: keep.as_millis() as u64,
+        })
+    }
+
+    fn tell(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Result<(), Unsendable> {
+        let to = match self.reach(opts) {
+            Reach::Here => return Ok(()),
+            Reach::On(node) => Some(node),
+            Reach::Everywhere => None,
+        };
+        let (mut event, volatile) = (PeerEvent::of(packet)?, opts.has_flag(BroadcastFlags::Volatile));
+        if !store.supports(level::OFFSET_RESTORE) {
+            event.json = offsets::append_null(&event.json).unwrap_or(event.json);
+        }
+        let news = peer::encode(&PeerNotice::Broadcast { ns: self.ns(), to: self.select(opts), volatile, event })?;
+        store.bus_broadcast(to, &news).map_err(|why| Unsendable(why.why().to_owned()))
+    }
+
+    /// A room of the chat that a broadcast names, if the broadcast reaches nobody. The two kinds of rooms are kept apart, because
+    /// clients join those of the chat by themselves, and could listen to any handler.
+    fn chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
+        // The state knows the rooms of sockets since this level.
+        let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.supports(level::SOCKET_STATE))?;
+        let is_chats = |state: &State, name: &str| {
+            let record = command::Room::new(name).and_then(|room| state.room(&ns, &room));
+            record.is_some_and(|record| record.members + record.entered > 0)
+        };
+        let room = store.read(|state| {
+            let room = opts.rooms.iter().find(|room| is_chats(state, room))?;
+            opts.rooms.iter().all(|room| !state.has_socket_room(&ns, room)).then(|| room.to_string())
+        })?;
+        // A socket of this node may have joined a moment ago.
+        let mut here = BroadcastOptions::default();
+        here.rooms.clone_from(&opts.rooms);
+        self.local.sockets(here).is_empty().then_some(room)
+    }
+
+    fn failed(&self, why: &str) -> BroadcastError {
+        static FAILED: Seldom = Seldom::new(Duration::from_secs(10));
+        if FAILED.is_due(self.local.path()) {
+            tracing::warn!(ns = self.ns(), "a handler's broadcast has failed: {why}");
+        }
+        AdapterError(Box::new(std::io::Error::other(why))).into()
+    }
+}

@@ -1,0 +1,252 @@
+//! The hub: this node's adapters, one for each namespace, and their connection to the same adapters of other nodes.
+
+mod requests;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use moim_raft::{NodeId, Store, command};
+use parking_lot::Mutex;
+use socketioxide::socket::Sid;
+use socketioxide_core::Str;
+
+use super::{ANSWER, acks::Gathers};
+use crate::{
+    client::{Transport, work::Work},
+    peer,
+    peer::{PeerNotice, PeerRequest, PeerResponse, SocketDescription, Unsendable},
+    socketio::{
+        Bound, PeerAdapter, Reach, ServerSide, SocketIo, SocketRef, lifetimes::Lifetimes, namespaces::ServedNamespaces,
+        socket_state::SavedSocket,
+    },
+};
+
+/// State that all adapters of a node share. Cheap to clone. The default one belongs to a server without other nodes.
+#[derive(Clone, Default)]
+pub struct Hub(Arc<HubInner>);
+
+/// Returns the time for which a namespace keeps its broadcasts, if it does.
+pub type KeepsEvents = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
+
+#[derive(Default)]
+struct HubInner {
+    store: Option<Store>,
+    bound: Option<Bound>,
+    /// Namespaces of this node, those of patterns included that no client has asked for yet.
+    served: ServedNamespaces,
+    /// The references are weak, because adapters hold the hub.
+    namespaces: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
+    /// Lock for adding a namespace, here and in socketioxide.
+    adding: Mutex<()>,
+    gathers: Gathers,
+    keeps_events: Option<KeepsEvents>,
+    lifetimes: Lifetimes,
+    work: Work,
+    /// The team's handlers of events from other nodes.
+    server_side: OnceLock<ServerSide>,
+    /// The server above the adapters. Weak, because it holds them.
+    io: OnceLock<Weak<SocketIo>>,
+}
+
+impl Hub {
+    pub fn new(store: Store, bound: Bound, served: ServedNamespaces, keeps_events: KeepsEvents) -> Self {
+        Self(Arc::new(HubInner {
+            store: Some(store),
+            bound: Some(bound),
+            served,
+            keeps_events: Some(keeps_events),
+            ..HubInner::default()
+        }))
+    }
+
+    /// Sets the handlers that answer events of other nodes. May be called once.
+    pub fn on_server_side(&self, handlers: ServerSide) {
+        if self.0.server_side.set(handlers).is_err() {
+            tracing::error!("second handlers of server-side events were ignored (a bug)");
+        }
+    }
+
+    /// Sets the server that has the adapters. May be called once.
+    pub fn belongs_to(&self, io: &Arc<SocketIo>) {
+        if self.0.io.set(Arc::downgrade(io)).is_err() {
+            tracing::error!("a second server for the same adapters was ignored (a bug)");
+        }
+    }
+
+    /// The server that has the adapters; `None` before it runs and after it has ended.
+    pub fn io(&self) -> Option<SocketIo> {
+        self.0.io.get()?.upgrade().map(|io| SocketIo::clone(&io))
+    }
+
+    pub fn serves(&self, ns: &str) -> bool {
+        self.0.served.contains(ns)
+    }
+
+    /// See [`ServedNamespaces::pattern_of`].
+    pub(crate) fn pattern_of(&self, ns: &str) -> Option<&str> {
+        self.0.served.pattern_of(ns)
+    }
+
+    /// True if another live node serves this namespace. A node that does not answer, or whose version does not know the
+    /// question, may serve it, so it counts too.
+    pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
+        let others = self.others().len();
+        let answers = self.ask(Reach::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
+        answers.len() < others || answers.iter().any(|(_, answer)| *answer != PeerResponse::Serves(false))
+    }
+
+    /// Gives a socket the public sid of its session as its name. Call it in the connect middleware. Returns false if
+    /// socketioxide has replaced the socket's namespace (see `Hub::add`): the socket would get no broadcasts, so it
+    /// has to be cut.
+    pub fn name(&self, socket: &SocketRef, sid: &command::Sid, transport: &Transport) -> bool {
+        // Earlier versions made longer sids, which cannot be names here. Other nodes do not see these sockets.
+        let Ok(public) = sid.as_str().parse::<Sid>() else { return true };
+        // The lock is held until the socket is named. If another task replaces the namespace, either that task finds the
+        // socket, or the socket finds the new namespace.
+        let namespaces = self.0.namespaces.lock();
+        let Some(adapter) = namespaces.get(socket.ns()).and_then(Weak::upgrade) else { return false };
+        adapter.ids.register(socket, public, (transport.clone(), SavedSocket::of(socket)));
+        // The room of a socket's name is in its own namespace.
+        adapter.local.socket_rooms(socket.id).contains(public.as_str())
+    }
+
+    /// Sends news that may be lost to other nodes. Never waits.
+    ///
+    /// # Errors
+    /// If the news is too large for the bus.
+    pub fn tell(&self, reach: Reach, news: &PeerNotice) -> Result<(), Unsendable> {
+        let Some(store) = &self.0.store else { return Ok(()) };
+        let bytes = peer::encode(news)?;
+        let sent = match reach {
+            Reach::Here => Ok(()),
+            Reach::On(node) => store.bus_send_to(node, &bytes),
+            Reach::Everywhere => store.bus_send(&bytes),
+        };
+        sent.map_err(|e| Unsendable(e.to_string()))
+    }
+
+    /// Asks all nodes that can hold the sockets, at the same time. Nodes that do not answer within [`ANSWER`] are
+    /// left out.
+    pub(super) async fn ask(&self, reach: Reach, question: PeerRequest) -> Vec<(NodeId, PeerResponse)> {
+        self.ask_within(reach, question, ANSWER).await
+    }
+
+    /// The same with another time limit.
+    pub async fn ask_within(
+        &self,
+        reach: Reach,
+        question: PeerRequest,
+        within: Duration,
+    ) -> Vec<(NodeId, PeerResponse)> {
+        let nodes = match reach {
+            Reach::Here => Vec::new(),
+            Reach::On(node) => vec![node],
+            Reach::Everywhere => self.others(),
+        };
+        let (Some(store), false) = (&self.0.store, nodes.is_empty()) else { return Vec::new() };
+        let question = &question;
+        let asked = nodes
+            .into_iter()
+            .map(|node| async move { Some((node, peer::request(store, node, question, within).await?)) });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Describes the sockets of all nodes that have these public sids.
+    ///
+    /// # Errors
+    /// If a node runs a version that does not know the question.
+    pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, Unsendable> {
+        let mut all = self.adapter(ns).map(|adapter| adapter.describe(&sids)).unwrap_or_default();
+        let reach = if all.len() == sids.len() { Reach::Here } else { Reach::Everywhere };
+        for (_, answer) in self.ask(reach, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
+            match answer {
+                PeerResponse::Described(theirs) => all.extend(theirs),
+                PeerResponse::Unknown => {
+                    return Err(Unsendable("one of them needs a newer version of moim for this".into()));
+                }
+                _ => {}
+            }
+        }
+        Ok(all)
+    }
+
+    /// The other nodes that the log counts as live.
+    pub fn others(&self) -> Vec<NodeId> {
+        let Some(store) = &self.0.store else { return Vec::new() };
+        let me = store.node();
+        let live = store.read(|state| state.nodes());
+        live.into_iter().filter(|node| node.live && node.id != me).map(|node| node.id).collect()
+    }
+
+    /// The node on which a session is, as the log says.
+    pub(super) fn holder(&self, sid: Sid) -> Option<NodeId> {
+        let sid = command::Sid::parse(sid.as_str())?;
+        self.0.store.as_ref()?.read(|state| state.session(&sid)).map(|session| session.node)
+    }
+
+    pub(super) fn me(&self) -> NodeId {
+        self.0.store.as_ref().map_or(0, Store::node)
+    }
+
+    pub(super) fn store(&self) -> Option<&Store> {
+        self.0.store.as_ref()
+    }
+
+    pub fn keeps_events(&self, ns: &str) -> Option<Duration> {
+        self.0.keeps_events.as_ref()?(ns)
+    }
+
+    /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
+    pub async fn ended_before(&self, holder: &command::Holder, last: Option<NodeId>) {
+        let reach = last.filter(|node| self.others().contains(node)).map_or(Reach::Here, Reach::On);
+        tokio::join!(
+            self.lifetimes().ended_before(holder, ANSWER),
+            self.ask(reach, PeerRequest::EndedBefore(holder.clone()))
+        );
+    }
+
+    pub fn lifetimes(&self) -> &Lifetimes {
+        &self.0.lifetimes
+    }
+
+    /// All handlers that run on this node. A planned stop waits for them.
+    pub fn work(&self) -> &Work {
+        &self.0.work
+    }
+
+    pub(super) fn bound(&self) -> Option<&Bound> {
+        self.0.bound.as_ref()
+    }
+
+    pub(super) fn gathers(&self) -> &Gathers {
+        &self.0.gathers
+    }
+
+    /// Adds a namespace. If two clients open a new dynamic namespace at once, socketioxide creates it twice and keeps
+    /// the second. Namespaces are added one at a time, so that the same one is kept here. Sockets in the first one
+    /// would get no broadcasts, so they are cut and reconnect.
+    pub(super) fn add(&self, ns: &Str, adapter: &Arc<PeerAdapter>, known: impl FnOnce()) {
+        let _adding = self.0.adding.lock();
+        let before = self.0.namespaces.lock().insert(ns.clone(), Arc::downgrade(adapter));
+        known();
+        if let Some(before) = before.and_then(|before| before.upgrade()) {
+            before.transports(before.ids.socket_ids()).iter().for_each(Transport::cut);
+        }
+    }
+
+    /// Removes the namespace, unless another adapter has taken its place.
+    pub(super) fn remove(&self, adapter: &PeerAdapter) {
+        let mut namespaces = self.0.namespaces.lock();
+        if namespaces.get(adapter.local.path()).is_some_and(|known| std::ptr::eq(known.as_ptr(), adapter)) {
+            namespaces.remove(adapter.local.path());
+        }
+    }
+
+    pub(crate) fn adapter(&self, ns: &str) -> Option<Arc<PeerAdapter>> {
+        self.0.namespaces.lock().get(ns)?.upgrade()
+    }
+}

@@ -1,0 +1,55 @@
+//! Limit for the bytes that wait for a socket, broadcasts included. The transport is cut above it, and the client
+//! recovers. Events that a handler emits to a single socket (`socket.emit`) are not counted here; socketioxide limits
+//! their number.
+
+use prometheus::IntCounter;
+use socketioxide_core::{
+    Value,
+    packet::{Packet, PacketData},
+};
+
+use crate::{client::Transport, workarounds::packet_size::event_bytes};
+
+/// Size above which a broadcast counts as large.
+const LARGE_BYTES: usize = 64 << 10;
+/// Number of large broadcasts that may wait beside the limit. Otherwise two pictures in a row would cut a client that reads.
+const LARGE_MAX: usize = 8;
+
+/// Bytes by which a broadcast of this size raises the limit of a queue, until that is empty again.
+pub(super) fn extra_room(bytes: usize) -> usize {
+    if bytes > LARGE_BYTES { bytes * LARGE_MAX } else { 0 }
+}
+
+/// Limit for one transport.
+pub struct Bound {
+    /// Largest number of bytes that may wait for it.
+    pub queue_bytes_max: usize,
+    /// Counts the transports that were cut.
+    pub slow: IntCounter,
+}
+
+impl Bound {
+    /// Counts a packet that is about to be queued for these transports, and cuts those whose limit it exceeds.
+    pub fn count(&self, packet: &Packet, transports: &[Transport]) {
+        let bytes = bytes(packet);
+        for transport in transports.iter().filter(|transport| !transport.is_closed()) {
+            if !transport.has_room(bytes, self.queue_bytes_max, extra_room(bytes)) {
+                self.slow.inc();
+                transport.cut();
+            } else {
+                transport.queued(bytes);
+            }
+        }
+    }
+}
+
+/// Size of an event on a WebSocket.
+fn bytes(packet: &Packet) -> usize {
+    match &packet.inner {
+        PacketData::Event(Value::Str(json, attachments), _)
+        | PacketData::BinaryEvent(Value::Str(json, attachments), _) => {
+            event_bytes(&packet.ns, json, attachments.as_ref())
+        }
+        _ => 0,
+    }
+}

@@ -1,0 +1,219 @@
+//! Rooms and data that handlers give a socket, saved with its session.
+//!
+//! A change takes effect on this node at once, and goes to the log in the background. Nothing more is written to the client until
+//! the log has it. So a client that has seen the ack of a join is in that room after any recovery, also if this node is killed.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use moim_raft::{
+    Store, Ticket,
+    command::{Command, Holder, SocketChange, User},
+    level,
+};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use socketioxide::{adapter::Adapter, socket::Socket};
+use socketioxide_core::adapter::Room;
+
+use crate::{client::Transport, limits::seldom::Seldom};
+
+/// Largest size of the rooms of one socket, and of its data. Clients often choose the names, and every node stores them.
+const BYTES_MAX: usize = 256 << 10;
+
+/// Values that handlers keep with a socket, by name.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SocketData(pub BTreeMap<String, Value>);
+
+impl SocketData {
+    pub fn parse(json: &str) -> Self {
+        // The values are read one by one, so that one which is nested too deep does not take the others with it.
+        let members: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_str(json).unwrap_or_default();
+        Self(members.into_iter().filter_map(|(name, json)| Some((name, json.get().parse().ok()?))).collect())
+    }
+
+    pub fn json(&self) -> String {
+        serde_json::json!(self.0).to_string()
+    }
+
+    /// The value of this name; `None` if there is none, or if it is no `T`.
+    pub fn get<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        T::deserialize(self.0.get(name)?).ok()
+    }
+
+    /// Sets a value. `null` removes it.
+    pub fn set(&mut self, name: String, value: Value) {
+        match value {
+            Value::Null => self.0.remove(&name),
+            value => self.0.insert(name, value),
+        };
+    }
+}
+
+/// The session behind a socket, which keeps this value in its extensions.
+pub struct SavedSocket {
+    store: Store,
+    holder: Holder,
+    pub user: User,
+    pub transport: Transport,
+    /// True if the socket gets broadcasts from the log, and so only those of the rooms that are saved.
+    keeps_events: bool,
+    /// Locked from a change to its proposal, so that the log gets the changes in their order.
+    state: Mutex<SavedState>,
+}
+
+#[derive(Default)]
+struct SavedState {
+    /// Rooms that the log has, or is about to have, and their size.
+    rooms: HashSet<String>,
+    rooms_bytes: usize,
+    data: SocketData,
+    has_new_data: bool,
+    /// True once no further change is saved.
+    is_frozen: bool,
+    /// True once the server has begun to disconnect the socket.
+    is_disconnected: bool,
+}
+
+impl SavedSocket {
+    /// Gives a socket the rooms and the data of its session.
+    pub fn restore<A: Adapter>(
+        socket: &Socket<A>,
+        store: Store,
+        (holder, user): (Holder, User),
+        transport: Transport,
+        keeps_events: bool,
+    ) -> Arc<Self> {
+        let mut state = SavedState::default();
+        if holder.generation > 1 {
+            let (rooms, data) = store.read(|state| (state.socket_rooms(&holder.sid), state.socket_data(&holder.sid)));
+            let rooms: Vec<String> = rooms.into_keys().collect();
+            socket.join(rooms.clone());
+            state.rooms.extend(rooms.iter().cloned());
+            state.rooms_bytes = SocketChange::Join(rooms).bytes();
+            state.data = data.as_deref().map(SocketData::parse).unwrap_or_default();
+        }
+        let saved = Arc::new(Self { store, holder, user, transport, keeps_events, state: Mutex::new(state) });
+        socket.extensions.insert(saved.clone());
+        saved
+    }
+
+    /// `None` for a socket without a session.
+    pub fn of<A: Adapter>(socket: &Socket<A>) -> Option<Arc<Self>> {
+        socket.extensions.get()
+    }
+
+    /// Saves that the socket has joined or left these rooms.
+    pub fn moved(&self, rooms: &[Room], has_joined: bool) {
+        self.save_rooms(&mut self.state.lock(), rooms.iter().map(|room| &**room), has_joined);
+    }
+
+    /// Saves everything that is not saved yet. Code that has socketioxide's own socket changes its rooms unnoticed, and a cluster
+    /// with nodes of an earlier version saves nothing. `rooms` returns those of the socket, unless it has ended.
+    pub fn catch_up(&self, rooms: impl FnOnce() -> Option<Vec<Room>>) {
+        let mut state = self.state.lock();
+        let Some(rooms) = rooms() else { return };
+        let now: HashSet<&str> = rooms.iter().map(|room| &**room).collect();
+        let left: Vec<String> = state.rooms.iter().filter(|room| !now.contains(room.as_str())).cloned().collect();
+        self.save_rooms(&mut state, left.iter().map(String::as_str), false);
+        self.save_rooms(&mut state, now.into_iter(), true);
+        self.save_data(&mut state);
+    }
+
+    /// Calls [`catch_up`](Self::catch_up) for a socket that is connected.
+    pub fn catch_up_with<A: Adapter>(socket: &Socket<A>) {
+        if let Some(saved) = Self::of(socket) {
+            // The rooms are read first, because socketioxide marks a socket as ended before it takes them away.
+            saved.catch_up(|| Some(socket.rooms()).filter(|_| socket.connected()));
+        }
+    }
+
+    /// The rooms that are saved, and the room of the socket's id.
+    pub fn rooms(&self) -> Vec<Room> {
+        self.state.lock().rooms.iter().cloned().chain([self.holder.sid.to_string()]).map(Room::Owned).collect()
+    }
+
+    pub fn read_data<T>(&self, read: impl FnOnce(&SocketData) -> T) -> T {
+        read(&self.state.lock().data)
+    }
+
+    pub fn set_data(&self, values: impl IntoIterator<Item = (String, Value)>) {
+        let mut state = self.state.lock();
+        for (name, value) in values {
+            state.has_new_data |= *state.data.0.get(&name).unwrap_or(&Value::Null) != value;
+            state.data.set(name, value);
+        }
+        self.save_data(&mut state);
+    }
+
+    /// Saves no further change. Disconnect handlers often clean up, which must not concern a client that returns.
+    pub fn freeze(&self) {
+        self.state.lock().is_frozen = true;
+    }
+
+    pub(super) fn mark_disconnected(&self) {
+        self.state.lock().is_disconnected = true;
+    }
+
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.state.lock().is_disconnected
+    }
+
+    fn can_save(&self, state: &SavedState) -> bool {
+        !state.is_frozen && self.store.supports(level::SOCKET_STATE)
+    }
+
+    fn save_rooms<'a>(&self, state: &mut SavedState, rooms: impl Iterator<Item = &'a str>, has_joined: bool) {
+        if !self.can_save(state) {
+            return;
+        }
+        let is_new = |room: &&str| match has_joined {
+            // Each socket is in the room of its id anyway.
+            true => {
+                *room != self.holder.sid.as_str() && !state.rooms.contains(*room) && state.rooms.insert((*room).into())
+            }
+            false => state.rooms.remove(*room),
+        };
+        let rooms: Vec<String> = rooms.filter(is_new).map(str::to_owned).collect();
+        if rooms.is_empty() {
+            return;
+        }
+        let change = if has_joined { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) };
+        match has_joined {
+            true => state.rooms_bytes += change.bytes(),
+            false => state.rooms_bytes -= change.bytes(),
+        }
+        self.propose(state, change);
+    }
+
+    fn save_data(&self, state: &mut SavedState) {
+        if self.can_save(state) && std::mem::take(&mut state.has_new_data) {
+            self.propose(state, SocketChange::Data(state.data.json()));
+        }
+    }
+
+    fn propose(&self, state: &mut SavedState, mut change: SocketChange) {
+        static OVERFLOWS: Seldom = Seldom::new(Duration::from_secs(60));
+        let overflows = state.rooms_bytes.max(change.bytes()) > BYTES_MAX;
+        if overflows {
+            (change, state.is_frozen) = (SocketChange::Overflow, true);
+            if OVERFLOWS.is_due(self.user.as_str()) {
+                tracing::warn!(user = %self.user, max = BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
+            }
+        }
+        let (transport, job) = (self.transport.clone(), self.transport.work().commits.begin());
+        let is_deaf = overflows && self.keeps_events;
+        // A refusal needs no handling: the session has ended or moved, and its seat with it.
+        let ticket = Ticket::new(move |outcome| {
+            if outcome.is_err() || is_deaf {
+                transport.cut();
+            }
+            drop(job);
+        });
+        self.store.propose(Command::ChangeSocket { by: self.holder.clone(), change }, ticket);
+    }
+}

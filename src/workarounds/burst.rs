@@ -1,0 +1,195 @@
+//! Bursts: several events that are framed once, and written to many WebSockets as they are.
+//!
+//! socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy room. A burst
+//! passes through socketioxide's queue as one short placeholder, so it keeps its place among all other packets. The
+//! placeholder is replaced by the burst's frames when it is written.
+//!
+//! Invariants:
+//! - A placeholder never reaches a client.
+//! - No other packet looks like a placeholder. It is an event of the form `[17 ]`, and every real event begins with its
+//!   name.
+
+use std::{collections::VecDeque, ops::Range};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use socketioxide_core::Str;
+
+use super::offsets;
+use crate::packet::{
+    frame,
+    head::{PacketHead, PacketKind, Prefix},
+};
+
+/// End of a placeholder, after its number.
+const END: &str = " ]";
+
+/// The frames of several events. Cheap to clone.
+#[derive(Clone)]
+pub struct Burst {
+    pub frames: Bytes,
+    /// Place of the last packet that gives its client a new offset.
+    last_offset: Option<Range<usize>>,
+}
+
+impl Burst {
+    /// Frames these events, each `["name",…]`, behind the `head` of their packets. `None` if one of them cannot be in a
+    /// burst: it is too long, or it has to be followed by the client's own offset (see [`offsets`]).
+    pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
+        let bytes = events.clone().map(|json| frame::frame_bytes(head.len() + json.len())).sum();
+        let (mut frames, mut last_offset) = (Vec::with_capacity(bytes), None);
+        for json in events {
+            if offsets::ends_in_string(json.as_bytes()) {
+                return None;
+            }
+            frame::begin_text(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
+            let start = frames.len();
+            frames.extend_from_slice(head.as_bytes());
+            frames.extend_from_slice(json.as_bytes());
+            if offsets::ends_in_offset(json.as_bytes()) {
+                last_offset = Some(start..frames.len());
+            }
+        }
+        Some(Self { frames: frames.into(), last_offset })
+    }
+
+    /// The last packet that gives its client a new offset.
+    pub fn last_offset(&self) -> Option<&[u8]> {
+        self.frames.get(self.last_offset.clone()?)
+    }
+}
+
+/// The burst that was framed last. The sockets of a room mostly get the same events, and then share it.
+#[derive(Default)]
+pub struct LastBurst {
+    ns: String,
+    events: Vec<Str>,
+    /// `None` if these events cannot be a burst.
+    burst: Option<Burst>,
+}
+
+impl LastBurst {
+    /// The burst of these events in this namespace, if they can be one.
+    pub(crate) fn of<'a>(
+        &mut self,
+        ns: &str,
+        events: impl ExactSizeIterator<Item = &'a Str> + Clone,
+    ) -> Option<&Burst> {
+        // Addresses are compared: a clone shares its text, and `self.events` keeps that text from being freed.
+        let is_clone = |(a, b): (&Str, &Str)| std::ptr::eq::<str>(&**a, &**b);
+        if self.ns != ns || self.events.len() != events.len() || !self.events.iter().zip(events.clone()).all(is_clone) {
+            let burst = Burst::new(&format!("42{}", Prefix(ns)), events.clone().map(|event| &**event));
+            *self = Self { ns: ns.to_owned(), events: events.cloned().collect(), burst };
+        }
+        self.burst.as_ref()
+    }
+}
+
+/// The bursts of one client whose placeholders are not written yet.
+#[derive(Default)]
+pub struct Bursts(Mutex<WaitingBursts>);
+
+#[derive(Default)]
+struct WaitingBursts {
+    last: u64,
+    /// Bursts by their numbers, oldest first.
+    waiting: VecDeque<(u64, Burst)>,
+}
+
+impl Bursts {
+    /// Keeps a burst, and has its placeholder queued by `send`.
+    ///
+    /// # Errors
+    /// The error of `send`. The burst is not written then.
+    pub fn queue<E>(&self, burst: &Burst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
+        let number = {
+            let mut bursts = self.0.lock();
+            bursts.last += 1;
+            let number = bursts.last;
+            bursts.waiting.push_back((number, burst.clone()));
+            number
+        };
+        send(format!("[{number}{END}")).inspect_err(|_| drop(self.take(number)))
+    }
+
+    /// Takes the burst with this number out. `None` if its placeholder was reported as not queued.
+    pub fn take(&self, number: u64) -> Option<Burst> {
+        let waiting = &mut self.0.lock().waiting;
+        let nth = waiting.iter().position(|(known, _)| *known == number)?;
+        waiting.remove(nth).map(|(_, burst)| burst)
+    }
+}
+
+/// Number of the burst that this packet stands for, if it is a placeholder.
+pub fn placeholder(packet: &[u8]) -> Option<u64> {
+    let packet = packet.strip_suffix(END.as_bytes()).filter(|start| start.last().is_some_and(u8::is_ascii_digit))?;
+    let head = PacketHead::read(packet).ok().filter(|head| head.kind == PacketKind::Event)?;
+    std::str::from_utf8(head.rest?.strip_prefix(b"[")?).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workarounds::outbound::OutboundEditor;
+
+    fn frames(packets: &[&str]) -> Vec<u8> {
+        packets.iter().flat_map(|packet| frame::text(packet.as_bytes())).collect()
+    }
+
+    /// Queues a burst in the namespace `/g`, and returns the packet of its placeholder.
+    fn queue(editor: &OutboundEditor, events: &[&str]) -> String {
+        let burst = Burst::new("42/g,", events.iter().copied()).expect("these fit");
+        let mut packet = "42/g,".to_owned();
+        let send = |json: String| {
+            packet.push_str(&json);
+            Ok::<_, ()>(())
+        };
+        editor.bursts.queue(&burst, send).expect("queued");
+        packet
+    }
+
+    #[test]
+    fn a_burst_is_written_in_the_place_of_its_placeholder_and_moves_the_offset() {
+        let editor = OutboundEditor::default();
+        editor.offsets.begin("/g", "m0");
+        let long = format!(r#"["message","{}","m2" ]"#, "x".repeat(300));
+        let first = queue(&editor, &[r#"["message",{},"m1" ]"#, &long, r#"["online",{}]"#]);
+        let second = queue(&editor, &[r#"["left",{}]"#]);
+        let written = editor.edit_frames(&frames(&["2", &first, r#"42/g,["hi","you"]"#, &second]), || {});
+        let wanted = [
+            "2",
+            r#"42/g,["message",{},"m1" ]"#,
+            &format!("42/g,{long}"),
+            r#"42/g,["online",{}]"#,
+            r#"42/g,["hi","you"]"#,
+            r#"42/g,["moim:offset","m2" ]"#,
+            r#"42/g,["left",{}]"#,
+        ];
+        assert_eq!(written, Some(frames(&wanted)));
+        assert_eq!(editor.edit_frames(&frames(&[&first, "2"]), || {}), Some(frames(&["2"])), "a burst is written once");
+    }
+
+    #[test]
+    fn a_burst_that_could_not_be_queued_is_not_kept() {
+        let bursts = Bursts::default();
+        let burst = Burst::new("42", [r#"["a",1]"#].into_iter()).expect("it fits");
+        assert_eq!(bursts.queue(&burst, |_| Err("closed")), Err("closed"));
+        assert!(bursts.take(1).is_none());
+    }
+
+    #[test]
+    fn events_that_need_more_than_a_short_frame_make_no_burst() {
+        let long = format!(r#"["a","{}",1]"#, "x".repeat(1 << 16));
+        for event in [&long, r#"["ends in","a string"]"#] {
+            assert!(Burst::new("42", [r#"["a",1]"#, event].into_iter()).is_none());
+        }
+    }
+
+    #[test]
+    fn no_event_or_ack_is_taken_for_a_placeholder() {
+        assert_eq!([b"42[17 ]".as_slice(), b"42/g,[3 ]"].map(placeholder), [Some(17), Some(3)]);
+        for packet in ["42[17]", r#"42["a",17 ]"#, r#"42["a","17" ]"#, "43[17 ]", "431[17 ]", "421[17 ]", "42[ ]", ""] {
+            assert_eq!(placeholder(packet.as_bytes()), None, "{packet}");
+        }
+    }
+}

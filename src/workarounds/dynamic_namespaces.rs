@@ -1,0 +1,114 @@
+//! Namespaces of a pattern such as `/t/{tenant}/chat`. Each one is made when a client asks for it.
+//!
+//! Anybody may name a namespace, and socketioxide keeps each one forever. So a pattern has at most [`NAMESPACES_MAX`]
+//! on a node. A namespace counts once an authorised client has asked for it. If the client is not authorised, the namespace is
+//! removed again before the client gets its refusal. If the limit is reached, one that nobody uses makes room.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use socketioxide::{SocketIo, adapter::Adapter};
+
+use crate::limits::seldom::Seldom;
+
+/// Largest number of namespaces of one pattern on a node.
+const NAMESPACES_MAX: usize = 1000;
+/// Time for which a namespace is kept after a CONNECT. socketioxide adds the socket only then.
+const KEPT: Duration = Duration::from_secs(5);
+
+/// Log lines about patterns without room.
+static FULL: Seldom = Seldom::new(Duration::from_secs(60));
+
+/// A pattern, and those of its namespaces that count.
+pub struct Pattern<A: Adapter> {
+    io: SocketIo<A>,
+    pattern: String,
+    names: Mutex<HashMap<String, Connects>>,
+}
+
+/// The CONNECTs to a namespace.
+struct Connects {
+    /// Number of those in progress.
+    open: usize,
+    last: Instant,
+}
+
+/// Keeps a namespace while a client connects to it.
+pub struct Connecting<'a, A: Adapter> {
+    pattern: &'a Pattern<A>,
+    ns: &'a str,
+}
+
+impl<A: Adapter> Pattern<A> {
+    pub fn new(io: &SocketIo<A>, pattern: &str) -> Self {
+        Self { io: io.clone(), pattern: pattern.to_owned(), names: Mutex::default() }
+    }
+
+    /// Counts the namespace of an authorised client. Returns false if the client has to try again, perhaps on another node.
+    pub fn admit(&self, ns: &str) -> bool {
+        let mut names = self.names.lock();
+        if names.contains_key(ns) {
+            return true;
+        }
+        // The namespace was removed after this CONNECT had arrived, because another client was refused.
+        if self.io.of(ns).is_none() {
+            return false;
+        }
+        if names.len() >= NAMESPACES_MAX && !self.make_room(&mut names) {
+            if FULL.is_due(&self.pattern) {
+                tracing::warn!(
+                    "{ns} is turned away: {} has clients in {NAMESPACES_MAX} namespaces on this node, which is the most. The \
+                     client tries again",
+                    self.pattern
+                );
+            }
+            self.io.delete_ns(ns);
+            return false;
+        }
+        names.insert(ns.to_owned(), Connects { open: 0, last: Instant::now() });
+        true
+    }
+
+    /// Removes the namespace of a refused client, unless it is counted.
+    pub fn reject(&self, ns: &str) {
+        // The lock is held during the removal, so that `admit` cannot count the namespace in between.
+        let names = self.names.lock();
+        if !names.contains_key(ns) {
+            self.io.delete_ns(ns);
+        }
+    }
+
+    /// Keeps the namespace until the result is dropped.
+    pub fn keep<'a>(&'a self, ns: &'a str) -> Connecting<'a, A> {
+        if let Some(connects) = self.names.lock().get_mut(ns) {
+            connects.open += 1;
+        }
+        Connecting { pattern: self, ns }
+    }
+
+    /// Removes the namespaces that nobody uses. Returns false if there is none.
+    fn make_room(&self, names: &mut HashMap<String, Connects>) -> bool {
+        let before = names.len();
+        names.retain(|ns, connects| {
+            let is_used = connects.open > 0
+                || connects.last.elapsed() < KEPT
+                || self.io.of(ns).is_some_and(|ns| !ns.sockets().is_empty());
+            if !is_used {
+                self.io.delete_ns(ns);
+            }
+            is_used
+        });
+        names.len() < before
+    }
+}
+
+impl<A: Adapter> Drop for Connecting<'_, A> {
+    fn drop(&mut self) {
+        if let Some(connects) = self.pattern.names.lock().get_mut(self.ns) {
+            *connects = Connects { open: connects.open.saturating_sub(1), last: Instant::now() };
+        }
+    }
+}

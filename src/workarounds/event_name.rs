@@ -1,0 +1,267 @@
+//! Names of events, rewritten so that socketioxide can read them.
+//!
+//! socketioxide closes the connection of a client that sends an event whose name contains an escape or is not a string.
+//! Python escapes every character that is not ASCII, and `emit(7)` in JavaScript sends a number. The start of such a
+//! packet is therefore rewritten before socketioxide gets it:
+//!
+//! | a client sends | socketioxide gets | and calls |
+//! |---|---|---|
+//! | `["\ubc18\uc751",1]` | `["반응",1]` | the handler of `반응` |
+//! | `[7,1]` | `["7",1]` | the handler of `7` |
+//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`unmarked`] restores the text |
+//!
+//! DEL stands for the character U+007F. A client cannot forge this mark, because a name that begins with it is marked
+//! as well.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::packet::{
+    body,
+    head::{NoHead, PacketHead, PacketKind},
+};
+
+/// Mark that replaces the name of an event if that name cannot be written without an escape.
+const DEL: char = '\u{7f}';
+/// Start of the text of a marked event.
+const MARKED: &str = "[\"\u{7f}\"";
+/// Largest number of bytes by which a packet may grow.
+pub const GROWTH: usize = MARKED.len();
+/// Number of bytes at the start of a packet within which the event's name must end. An event with a longer name is
+/// marked, whatever the name is.
+pub const HEAD_BYTES: usize = 2048;
+
+/// Way in which a client's packet has to be passed on to socketioxide.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Head {
+    /// The packet is passed on unchanged.
+    Same,
+    /// The first `bytes` bytes are replaced by `instead`.
+    Rewritten { bytes: usize, instead: Vec<u8> },
+    /// More of the packet is needed to decide. If there is no more, the packet is passed on unchanged.
+    Short,
+}
+
+/// Decides how an Engine.IO packet is passed on, from the packet or from as much of its start as there is.
+pub fn head(packet: &[u8]) -> Head {
+    let is_enough = packet.len() >= HEAD_BYTES;
+    let (open, name) = match arguments(packet) {
+        Ok(found) => found,
+        Err(Head::Short) if is_enough => return Head::Same,
+        Err(unknown) => return unknown,
+    };
+    match EventName::read(&packet[name..]) {
+        EventName::Readable => Head::Same,
+        EventName::Short if !is_enough => Head::Short,
+        EventName::Text { bytes, text } => {
+            let instead = [&packet[..open], b"\"", text.as_bytes(), b"\""].concat();
+            Head::Rewritten { bytes: name + bytes, instead }
+        }
+        EventName::Short | EventName::Unreadable => {
+            let comma: &[u8] = if packet[name] == b']' { b"" } else { b"," };
+            let list = packet[..open].len() - 1;
+            let instead = [&packet[..list], MARKED.as_bytes(), comma].concat();
+            Head::Rewritten { bytes: name, instead }
+        }
+    }
+}
+
+/// Rewrites the names of events in a post so that socketioxide can read them.
+pub fn rewrite_body(body: Bytes) -> Bytes {
+    let rewritten = |packet: &[u8]| match head(packet) {
+        Head::Rewritten { bytes, instead } => Some([&instead, &packet[bytes..]].concat()),
+        Head::Same | Head::Short => None,
+    };
+    body::replace(&body, rewritten).map_or(body, Bytes::from)
+}
+
+/// Restores the text of an event's arguments as the client sent it, by removing the mark if there is one.
+pub fn unmarked(arguments: &str) -> Cow<'_, str> {
+    match arguments.strip_prefix(MARKED) {
+        Some(rest) => Cow::Owned(format!("[{}", rest.strip_prefix(',').unwrap_or(rest))),
+        None => Cow::Borrowed(arguments),
+    }
+}
+
+/// Finds where the arguments of an event begin, and where the first of them begins, which is the event's name. The
+/// packet's type, the number of its attachments, its namespace and its ack's id come before the arguments.
+fn arguments(packet: &[u8]) -> Result<(usize, usize), Head> {
+    let rest = match PacketHead::read(packet) {
+        Ok(PacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(Head::Short)?,
+        Err(NoHead::Short) => return Err(Head::Short),
+        Ok(_) | Err(NoHead::Other) => return Err(Head::Same),
+    };
+    let list = skip(skip(rest, u8::is_ascii_digit)?, u8::is_ascii_whitespace)?;
+    let list = list.strip_prefix(b"[").ok_or(Head::Same)?;
+    let name = skip(list, u8::is_ascii_whitespace)?;
+    Ok((packet.len() - list.len(), packet.len() - name.len()))
+}
+
+/// Skips the bytes at the start of `rest` that match `these`. Fails with `Short` if no other byte follows.
+fn skip(rest: &[u8], these: impl Fn(&u8) -> bool) -> Result<&[u8], Head> {
+    let length = rest.iter().position(|byte| !these(byte)).ok_or(Head::Short)?;
+    Ok(&rest[length..])
+}
+
+/// The first argument of an event.
+enum EventName {
+    /// socketioxide can read it.
+    Readable,
+    /// The name takes `bytes` bytes and stands for `text`, which needs no escape.
+    Text { bytes: usize, text: String },
+    /// The name cannot be written as a string without an escape.
+    Unreadable,
+    /// The name does not end within the given bytes.
+    Short,
+}
+
+impl EventName {
+    /// Reads the JSON value at the start of `json`.
+    fn read(json: &[u8]) -> Self {
+        match json[0] {
+            b'"' => Self::string(json),
+            b'-' | b'0'..=b'9' => match skip(json, |byte| b"+-.0123456789Ee".contains(byte)) {
+                Ok(rest) => {
+                    let bytes = json.len() - rest.len();
+                    Self::Text { bytes, text: String::from_utf8_lossy(&json[..bytes]).into_owned() }
+                }
+                Err(_) => Self::Short,
+            },
+            _ => Self::Unreadable,
+        }
+    }
+
+    fn string(json: &[u8]) -> Self {
+        let (mut end, mut is_escaped) = (1, false);
+        while json.get(end).is_some_and(|byte| *byte != b'"') {
+            let escape = json[end] == b'\\';
+            is_escaped |= escape;
+            end += if escape { 2 } else { 1 };
+        }
+        if end >= json.len() {
+            return Self::Short;
+        }
+        if json[1] == DEL as u8 {
+            return Self::Unreadable;
+        }
+        if !is_escaped {
+            return Self::Readable;
+        }
+        let needs_escape = |c: char| matches!(c, '"' | '\\' | DEL | '\0'..' ');
+        match serde_json::from_slice::<String>(&json[..=end]) {
+            Ok(text) if !text.contains(needs_escape) => Self::Text { bytes: end + 1, text },
+            // An example is a lone surrogate, which is half of an emoji.
+            _ => Self::Unreadable,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The packet as socketioxide gets it.
+    fn read(packet: &str) -> String {
+        match head(packet.as_bytes()) {
+            Head::Same | Head::Short => packet.to_owned(),
+            Head::Rewritten { bytes, instead } => String::from_utf8(instead).unwrap() + &packet[bytes..],
+        }
+    }
+
+    #[test]
+    fn a_name_is_written_without_escapes_where_that_can_be() {
+        for (sent, got) in [
+            (r#"42["\ubc18\uc751",{"room":"a"}]"#, r#"42["반응",{"room":"a"}]"#),
+            (r#"42/group-chat,17["caf\u00e9"]"#, r#"42/group-chat,17["café"]"#),
+            (r#"451-["\ud83d\ude00",{"_placeholder":true,"num":0}]"#, r#"451-["😀",{"_placeholder":true,"num":0}]"#),
+            (r#"4512-/g,3["a\/b"]"#, r#"4512-/g,3["a/b"]"#),
+            (r#"42 [ "\u0061" , 1]"#, r#"42 ["a" , 1]"#),
+            ("42[7]", r#"42["7"]"#),
+            ("420[-1.5e3,1]", r#"420["-1.5e3",1]"#),
+        ] {
+            assert_eq!(read(sent), got);
+        }
+    }
+
+    #[test]
+    fn any_other_name_is_marked_and_can_be_restored() {
+        for name in [
+            r#""a\"b""#,
+            r#""a\nb""#,
+            r#""\\""#,
+            r#""\ud83d""#,
+            r#""\u007f""#,
+            "\"\u{7f}\"",
+            "null",
+            "true",
+            r#"{"a":1}"#,
+            "[]",
+        ] {
+            for rest in ["", ",1", r#",{"room":"a"}"#] {
+                let sent = format!("[{name}{rest}]");
+                let got = read(&format!("42/g,1{sent}"));
+                let arguments = got.strip_prefix("42/g,1").unwrap();
+                assert!(arguments.starts_with("[\"\u{7f}\","), "{arguments}");
+                assert_eq!(unmarked(arguments), sent);
+                serde_json::from_str::<serde::de::IgnoredAny>(arguments).unwrap();
+            }
+        }
+        assert_eq!(read("42[]"), "42[\"\u{7f}\"]");
+        assert_eq!(unmarked("[\"\u{7f}\"]"), "[]");
+    }
+
+    #[test]
+    fn all_else_is_handed_on_as_it_came() {
+        let long = format!(r#"42["{}"]"#, "x".repeat(1000));
+        for packet in [
+            r#"42["message",{"text":"\ubc18"}]"#,
+            r#"42/g,["반응"]"#,
+            r#"42["a'b"]"#,
+            "2",
+            "3probe",
+            "40",
+            r#"40/g,{"user":"\u00e9"}"#,
+            r#"431["\u00e9"]"#,
+            "41/g,",
+            r#"461-1["\u00e9"]"#,
+            "42",
+            "42{}",
+            "45x-[7]",
+            "rubbish",
+            "",
+            &long,
+        ] {
+            assert_eq!(read(packet), packet);
+            assert!(matches!(unmarked(packet), Cow::Borrowed(_)));
+        }
+    }
+
+    #[test]
+    fn the_names_of_events_are_written_so_that_they_can_be_read() {
+        let body = Bytes::from_static(b"42[\"\\u00e9\",1]\x1e3\x1e42[7]\x1ebAQID\x1e42[\"a\"]");
+        assert_eq!(rewrite_body(body), "42[\"\u{e9}\",1]\x1e3\x1e42[\"7\"]\x1ebAQID\x1e42[\"a\"]");
+        let plain = Bytes::from_static(b"42[\"a\",\"\\u00e9\"]\x1e3");
+        assert_eq!(rewrite_body(plain.clone()).as_ptr(), plain.as_ptr(), "not copied");
+    }
+
+    #[test]
+    fn it_is_told_as_soon_as_the_name_is_known() {
+        let packet = r#"4510-/group-chat,17["\ubc18",1]"#;
+        let end = packet.find(",1]").unwrap();
+        for length in 0..packet.len() {
+            let is_short = head(&packet.as_bytes()[..length]) == Head::Short;
+            assert_eq!(is_short, length < end, "{}", &packet[..length]);
+        }
+        assert_eq!(head(b"40"), Head::Same);
+    }
+
+    #[test]
+    fn what_does_not_end_is_not_waited_for() {
+        let name = format!("42[\"{}", "\\u0061".repeat(HEAD_BYTES));
+        let namespace = format!("42/{}", "x".repeat(HEAD_BYTES));
+        assert_eq!(head(&name.as_bytes()[..HEAD_BYTES - 1]), Head::Short);
+        assert!(matches!(head(&name.as_bytes()[..HEAD_BYTES]), Head::Rewritten { bytes: 3, .. }));
+        assert_eq!(head(&namespace.as_bytes()[..HEAD_BYTES]), Head::Same);
+    }
+}

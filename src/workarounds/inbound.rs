@@ -1,0 +1,313 @@
+//! Bytes that a client sends on its WebSocket, on their way to tungstenite.
+//!
+//! The bytes pass unchanged, except for two things:
+//! * An event whose name socketioxide could not read is rewritten ([`event_name`]).
+//! * A long frame is passed on in pieces. tungstenite's buffer grows to the longest frame that it reads and never
+//!   shrinks, so one large message would cost its size in memory for as long as the client is connected.
+//!
+//! Invariants:
+//! * A message that needs neither change is not copied.
+//! * Only the head of a message waits here, until it is clear how to pass the message on. A packet that comes too early
+//!   waits with everything that was read after it.
+//! * Packets that ask for a namespace or leave it are reported to the caller.
+
+mod frame;
+
+use std::ops::Range;
+
+use tungstenite::protocol::frame::{
+    FrameHeader,
+    coding::{Data, OpCode},
+};
+
+use self::frame::{ClientFrame, write};
+use super::{
+    connect_tracker::matters,
+    event_name,
+    event_name::{HEAD_BYTES, Head},
+};
+use crate::packet::head::{PacketHead, is_ack};
+
+/// Largest payload of a frame that is passed on. A multiple of four, so that all pieces of a frame have the same mask.
+pub const FRAME_BYTES: usize = 16 << 10;
+/// Largest number of bytes that wait for the head of one message. Only a client that puts nearly nothing into each frame
+/// sends more, and it counts as one that does not speak WebSocket.
+const HELD_BYTES: usize = 4 * HEAD_BYTES;
+
+/// Way in which the bytes that were read have to be passed on.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Forwarding {
+    /// The bytes are passed on unchanged.
+    Same,
+    /// These bytes are passed on instead. They may be empty for now.
+    Instead(Vec<u8>),
+    /// Nothing is passed on, because a packet is longer than allowed. The number is its length in bytes, with
+    /// attachments.
+    TooLong(u64),
+}
+
+/// State of the frames of a client's WebSocket, which come in pieces of any size.
+#[derive(Default)]
+pub struct IncomingFrames {
+    /// Frames that are held until more of their message's head has come, or until an early packet may pass.
+    held: Vec<u8>,
+    /// Frame whose payload is being passed on.
+    frame: Option<ClientFrame>,
+    /// Length of the latest packet so far, with its attachments.
+    packet_bytes: u64,
+    /// Number of packets that have begun since the last call of `take_packets`.
+    packets: usize,
+    /// Number of acks that have begun and were not taken by `take_acks`.
+    acks: usize,
+    /// True if the client does not speak WebSocket. All bytes then pass unchanged, and tungstenite closes the
+    /// connection.
+    is_rubbish: bool,
+    /// True if the held bytes begin with a packet that came too early.
+    is_early: bool,
+    /// True if the latest message goes on in another frame.
+    is_unfinished: bool,
+    /// Number of attachments of the latest packet that have not begun yet.
+    attachments: usize,
+    /// True if a binary message has come that is no attachment.
+    has_stray: bool,
+}
+
+/// Reason for not reading a client's frames any further.
+enum StopReading {
+    /// More bytes are needed.
+    Wait,
+    /// The next packet came too early, and has to wait until `is_early` is false for it.
+    Early,
+    TooLong,
+    Rubbish,
+}
+
+impl StopReading {
+    fn is_early(&self) -> bool {
+        matches!(self, Self::Early)
+    }
+}
+
+/// Result of reading the start of a frame or message: the number of bytes read, and the bytes that replace them, if
+/// any.
+type Begun = (usize, Option<Vec<u8>>);
+
+impl IncomingFrames {
+    /// State of a WebSocket that another process has read up to the end of a packet. `held` are the bytes that it has
+    /// read after that.
+    pub fn after(held: Vec<u8>) -> Self {
+        Self { is_early: !held.is_empty(), held, ..Self::default() }
+    }
+
+    /// Reads the next bytes and decides how to pass them on. A packet with its attachments may have `packet_max` bytes.
+    /// `tell` gets the head of each packet that [`matters`], before the packet is passed on. A packet for which
+    /// `is_early` is true is held, with everything after it. The caller must then call `read` again when that may have
+    /// changed, even if no new bytes have come.
+    pub fn read(
+        &mut self,
+        new: &[u8],
+        packet_max: u64,
+        is_early: impl Fn(&[u8]) -> bool,
+        mut tell: impl FnMut(&[u8]),
+    ) -> Forwarding {
+        self.is_early = false;
+        let held = std::mem::take(&mut self.held);
+        let joined = if held.is_empty() { Vec::new() } else { [&held, new].concat() };
+        let bytes = if held.is_empty() { new } else { &joined };
+        let mut edited = Edited { bytes, copied: 0, copy: (!held.is_empty()).then(Vec::new) };
+        let mut at = 0;
+        while at < bytes.len() && !self.is_rubbish {
+            if let Some(frame) = &mut self.frame {
+                at += frame.pass(bytes.len() - at);
+                if frame.left == 0 {
+                    self.frame = None;
+                } else if frame.piece == 0 {
+                    edited.replace(at..at, &frame.next_header());
+                }
+                continue;
+            }
+            match self.begin(&bytes[at..], packet_max, &is_early, &mut tell) {
+                Ok((length, instead)) => {
+                    if let Some(instead) = instead {
+                        edited.replace(at..at + length, &instead);
+                    }
+                    at += length;
+                }
+                Err(stop @ (StopReading::Wait | StopReading::Early))
+                    if stop.is_early() || bytes.len() - at < HELD_BYTES =>
+                {
+                    self.is_early = stop.is_early();
+                    self.held = bytes[at..].to_vec();
+                    edited.replace(at..bytes.len(), &[]);
+                    at = bytes.len();
+                }
+                Err(StopReading::TooLong) => return Forwarding::TooLong(self.packet_bytes),
+                Err(StopReading::Wait | StopReading::Early | StopReading::Rubbish) => self.is_rubbish = true,
+            }
+        }
+        edited.finish().map_or(Forwarding::Same, Forwarding::Instead)
+    }
+
+    /// Number of packets that have begun since the last call.
+    pub fn take_packets(&mut self) -> usize {
+        std::mem::take(&mut self.packets)
+    }
+
+    /// Number of acks that have arrived whole since the last call.
+    pub fn take_acks(&mut self) -> usize {
+        if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
+    }
+
+    /// True if the next packet is held because it came too early: see [`read`](Self::read).
+    pub fn is_early(&self) -> bool {
+        self.is_early
+    }
+
+    /// True if every packet that was passed on is whole, with its attachments.
+    pub fn is_between_packets(&self) -> bool {
+        self.frame.is_none() && !self.is_unfinished && self.attachments == 0 && !self.is_rubbish
+    }
+
+    /// True if a binary message has come that is no attachment, as from a client with another parser.
+    pub fn has_stray(&self) -> bool {
+        self.has_stray
+    }
+
+    /// The bytes that were read and not passed on yet.
+    pub fn held(&self) -> &[u8] {
+        &self.held
+    }
+
+    fn begin(
+        &mut self,
+        bytes: &[u8],
+        packet_max: u64,
+        is_early: impl Fn(&[u8]) -> bool,
+        tell: &mut impl FnMut(&[u8]),
+    ) -> Result<Begun, StopReading> {
+        let (mut frame, header) = ClientFrame::parse(bytes)?;
+        let is_text = frame.header.opcode == OpCode::Data(Data::Text);
+        let (glance, length) = frame.glance(&bytes[header..]);
+        if is_text && is_early(&glance[..length]) {
+            return Err(StopReading::Early);
+        }
+        if is_text && !frame.is_plain(&glance[..length]) {
+            return self.begin_with_head(bytes, packet_max, tell);
+        }
+        if frame.is_data() {
+            self.is_unfinished = !frame.header.is_final;
+            match frame.header.opcode {
+                OpCode::Data(Data::Text) => self.attachments = attachments(&glance[..length]),
+                OpCode::Data(Data::Binary) => match self.attachments.checked_sub(1) {
+                    Some(left) => self.attachments = left,
+                    None => self.has_stray = true,
+                },
+                _ => {}
+            }
+            self.packets += usize::from(is_text);
+            self.acks += usize::from(is_text && is_ack(&glance[..length]));
+            let before = if is_text { 0 } else { self.packet_bytes };
+            self.count(before.saturating_add(frame.left), packet_max)?;
+        }
+        let instead = (frame.left > FRAME_BYTES as u64).then(|| frame.next_header());
+        self.frame = Some(frame).filter(|frame| frame.left > 0);
+        Ok((header, instead))
+    }
+
+    /// Reads the head of a message before any of it is passed on. The head is passed on as one frame, even if it came
+    /// in several.
+    fn begin_with_head(
+        &mut self,
+        bytes: &[u8],
+        packet_max: u64,
+        tell: &mut impl FnMut(&[u8]),
+    ) -> Result<Begun, StopReading> {
+        let (mut at, mut length, mut head, mut out) = (0_usize, 0_u64, Vec::new(), Vec::new());
+        let (mut frame, is_whole) = loop {
+            let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
+            if !frame.is_data() {
+                // A control frame between the frames of this message is passed on before them.
+                let end = usize::try_from(frame.left).ok().and_then(|left| left.checked_add(at + header));
+                out.extend(bytes.get(at..end.ok_or(StopReading::Rubbish)?).ok_or(StopReading::Wait)?);
+                at = end.unwrap_or(at);
+                continue;
+            }
+            length = length.saturating_add(frame.left);
+            self.count(length, packet_max)?;
+            at += header;
+            at += frame.unmask(&bytes[at..], &mut head);
+            let is_whole = frame.left == 0 && frame.header.is_final;
+            if is_whole || head.len() == HEAD_BYTES || is_known(&head) {
+                break (frame, is_whole);
+            }
+            if frame.left > 0 {
+                return Err(StopReading::Wait);
+            }
+        };
+        self.packets += 1;
+        self.acks += usize::from(is_ack(&head));
+        self.is_unfinished = !frame.header.is_final;
+        self.attachments = attachments(&head);
+        if matters(&head) {
+            tell(&head);
+        }
+        if let Head::Rewritten { bytes, instead } = event_name::head(&head) {
+            head.splice(..bytes, instead);
+        }
+        let header = FrameHeader {
+            is_final: is_whole,
+            opcode: OpCode::Data(Data::Text),
+            mask: Some([0; 4]),
+            ..FrameHeader::default()
+        };
+        write(&header, head.len() as u64, &mut out);
+        out.append(&mut head);
+        if frame.left > 0 {
+            frame.header.opcode = OpCode::Data(Data::Continue);
+            out.extend(frame.next_header());
+            self.frame = Some(frame);
+        }
+        Ok((at, Some(out)))
+    }
+
+    fn count(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), StopReading> {
+        self.packet_bytes = packet_bytes;
+        if packet_bytes > packet_max { Err(StopReading::TooLong) } else { Ok(()) }
+    }
+}
+
+/// Number of attachments that follow a packet, as its start says.
+fn attachments(head: &[u8]) -> usize {
+    PacketHead::read(head).map_or(0, |head| head.attachments)
+}
+
+/// True if the start of a packet is enough to decide how the packet is passed on.
+fn is_known(head: &[u8]) -> bool {
+    !matters(head) && event_name::head(head) != Head::Short
+}
+
+/// Bytes of which some may be replaced. They are copied only if any are.
+struct Edited<'a> {
+    bytes: &'a [u8],
+    copied: usize,
+    copy: Option<Vec<u8>>,
+}
+
+impl Edited<'_> {
+    /// Replaces a range of bytes, which must come after all ranges that were replaced before.
+    fn replace(&mut self, range: Range<usize>, with: &[u8]) {
+        let copy = self.copy.get_or_insert_default();
+        copy.extend(&self.bytes[self.copied..range.start]);
+        copy.extend(with);
+        self.copied = range.end;
+    }
+
+    fn finish(self) -> Option<Vec<u8>> {
+        let mut copy = self.copy?;
+        copy.extend(&self.bytes[self.copied..]);
+        Some(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,163 @@
+//! Keeps a client's offset right when an event ends in a string.
+//!
+//! A stock client takes the last argument of any event for its offset if it is a string, and then cannot recover with it.
+//! [`ends_in_string`] is the one test for such an event. There are two remedies:
+//!
+//! - [`Offsets`] sees every packet that leaves. It adds a `moim:offset` event after such an event, which gives the client back the
+//!   offset that it had. The client gets exactly the arguments that the handler gave.
+//! - [`append_null`] adds a last argument. Operators' events promise that, and nodes of an earlier version need it.
+//!
+//! An event whose last argument really is the offset ends in [`END`]. No handler can emit such an event, because the serializer
+//! of socketioxide writes no spaces.
+
+use std::fmt::Display;
+
+use parking_lot::Mutex;
+
+use crate::packet::head::{PacketHead, PacketKind};
+
+/// End of an event whose last argument is the client's offset. The space has no meaning in JSON.
+const END: &str = "\" ]";
+
+/// True if a stock client would wrongly take the end of this event for its offset. An event without arguments ends in its name,
+/// which is a string too.
+pub fn ends_in_string(event: &[u8]) -> bool {
+    event.ends_with(b"\"]")
+}
+
+/// True if the last argument of this event is the client's offset.
+pub fn ends_in_offset(event: &[u8]) -> bool {
+    event.ends_with(END.as_bytes())
+}
+
+/// Returns the event with a `null` as its last argument, if it ends in a string.
+pub fn append_null(event: &str) -> Option<String> {
+    ends_in_string(event.as_bytes()).then(|| format!("{},null]", &event[..event.len() - 1]))
+}
+
+/// Ends an event with the offset as its last argument. `start` is the event without its closing bracket.
+pub fn append_offset(start: impl Display, offset: &str) -> String {
+    format!("{start},\"{offset}{END}")
+}
+
+/// Offsets of one client; see the module.
+#[derive(Default)]
+pub struct Offsets(Mutex<OffsetsState>);
+
+#[derive(Default)]
+struct OffsetsState {
+    /// The client's namespaces, without those in which it cannot recover.
+    namespaces: Vec<OffsetNamespace>,
+    /// Number of attachments that are still to be written, and the packet that follows the last one.
+    after_attachments: Option<(usize, Vec<u8>)>,
+}
+
+struct OffsetNamespace {
+    name: Box<[u8]>,
+    /// The offset that the client has in this namespace.
+    offset: Box<[u8]>,
+}
+
+impl Offsets {
+    /// Notes the offset with which a client begins in a namespace.
+    pub fn begin(&self, ns: &str, offset: &str) {
+        let mut state = self.0.lock();
+        state.namespaces.retain(|known| *known.name != *ns.as_bytes());
+        state.namespaces.push(OffsetNamespace { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
+    }
+
+    /// Notes a packet that is written to the client. Returns the packet that has to follow it.
+    pub fn after(&self, packet: &[u8]) -> Option<Vec<u8>> {
+        let is_offset = ends_in_offset(packet);
+        if !is_offset && !ends_in_string(packet) {
+            return None;
+        }
+        let Ok(PacketHead { kind: PacketKind::Event, ns, attachments, rest: Some(json) }) = PacketHead::read(packet)
+        else {
+            return None;
+        };
+        // An event with an ack begins with its id. Its last argument is a function, which is never taken for the offset.
+        if !json.starts_with(b"[") {
+            return None;
+        }
+        let mut state = self.0.lock();
+        let offset = &mut state.namespaces.iter_mut().find(|known| *known.name == *ns)?.offset;
+        if is_offset {
+            let json = &json[..json.len() - END.len()];
+            let start = json.iter().rposition(|byte| *byte == b'"')? + 1;
+            match offset.len() == json.len() - start {
+                true => offset.copy_from_slice(&json[start..]),
+                false => *offset = json[start..].into(),
+            }
+            return None;
+        }
+        let prefix = if ns == b"/" { Vec::new() } else { [ns, b","].concat() };
+        let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, END.as_bytes()].concat();
+        if attachments == 0 {
+            return Some(next);
+        }
+        state.after_attachments = Some((attachments, next));
+        None
+    }
+
+    /// Notes an attachment that is written to the client. Returns the packet that has to follow it.
+    pub fn after_attachment(&self) -> Option<Vec<u8>> {
+        let mut state = self.0.lock();
+        state.after_attachments.as_mut()?.0 -= 1;
+        state.after_attachments.take_if(|(due, _)| *due == 0).map(|(_, next)| next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes packets to a client that has the offset `m1.a.1` in `/` and `/g`, and returns what follows each.
+    fn follow(packets: &[&str]) -> Vec<Option<String>> {
+        let offsets = Offsets::default();
+        offsets.begin("/", "m1.a.0");
+        offsets.begin("/", "m1.a.1");
+        offsets.begin("/g", "m1.a.1");
+        let next = |packet: &&str| match packet.strip_prefix('b') {
+            Some(_) => offsets.after_attachment(),
+            None => offsets.after(packet.as_bytes()),
+        };
+        packets.iter().map(|packet| next(packet).map(|next| String::from_utf8(next).unwrap())).collect()
+    }
+
+    #[test]
+    fn an_event_that_ends_in_a_string_is_followed_by_the_offset() {
+        let main = Some(r#"42["moim:offset","m1.a.1" ]"#.to_owned());
+        let game = Some(r#"42/g,["moim:offset","m1.a.1" ]"#.to_owned());
+        assert_eq!(follow(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]), vec![main; 3]);
+        assert_eq!(follow(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
+        assert_eq!(follow(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]), [None, None, game, None]);
+    }
+
+    #[test]
+    fn the_offset_is_that_of_the_last_event_of_the_log() {
+        let log = [r#"42["message",{"a":"b"},"m1.a.2" ]"#, r#"42["message",{},"m1.abc.3" ]"#];
+        let followed = follow(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
+        let offset = |text| Some(format!(r#"42["moim:offset","{text}" ]"#));
+        assert_eq!(followed, [None, offset("m1.a.2"), None, offset("m1.abc.3")]);
+    }
+
+    #[test]
+    fn a_null_is_appended_only_after_a_string() {
+        assert_eq!(append_null(r#"["hello","you"]"#).unwrap(), r#"["hello","you",null]"#);
+        assert_eq!(append_null(r#"["hello"]"#).unwrap(), r#"["hello",null]"#, "the name counts too");
+        for other in [r#"["hello",1]"#, r#"["hello",["you"]]"#, r#"["hello",{"to":"you"}]"#, r#"["hello",null]"#] {
+            assert_eq!(append_null(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn other_packets_are_left_alone() {
+        let ack = [r#"43["you"]"#, r#"421["hi","you"]"#, r#"42/g,1["hi","you"]"#];
+        let no_string = [r#"42["hi",1]"#, r#"42["hi",["you"]]"#, r#"42["hi",{"to":"you"}]"#, "2", "40", ""];
+        let no_recovery = [r#"42/other,["hi"]"#, r#"451-/other,["hi","you"]"#, "b1"];
+        for packet in [&ack[..], &no_string, &no_recovery].concat() {
+            assert_eq!(follow(&[packet]), [None], "{packet}");
+        }
+    }
+}

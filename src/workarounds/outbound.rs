@@ -1,0 +1,138 @@
+//! Edits the packets that socketioxide has written for one client, before they leave.
+//!
+//! The edits belong to the Engine.IO session and not to a connection: a client that begins with long-polling and upgrades has
+//! many HTTP connections first, and then one WebSocket.
+//!
+//! Close packets are removed. socketioxide writes one whenever a session ends: no pong in time, no CONNECT, a packet that cannot
+//! be read. python-socketio would then stay away permanently. When only the connection ends, every client reconnects.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::Value;
+use socketioxide::socket::Sid;
+
+use super::{
+    burst::{self, Bursts},
+    connect_tracker::Asked,
+    offsets::Offsets,
+};
+use crate::packet::{
+    body::{self, CLOSE},
+    frame::{self, Edit, Packet},
+};
+
+/// Number of pending substitutions at which the transport is cut. Each CONNECT in progress needs one, and no ordinary client has
+/// as many namespaces.
+pub const SUBSTITUTIONS_MAX: usize = 1024;
+
+/// A pending replacement of one Engine.IO packet by another. It is used once.
+pub enum Substitution {
+    /// The packet `from` becomes `to`. An empty `to` removes it from a WebSocket.
+    Exact { from: Vec<u8>, to: Vec<u8> },
+    /// The OPEN packet, whose bytes are not known in advance, gets this `maxPayload`.
+    MaxPayload(usize),
+    /// The OPEN packet is removed, because the client has had one already.
+    DropOpen,
+}
+
+impl Substitution {
+    fn apply(&self, packet: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Exact { from, to } => (from == packet).then(|| to.clone()),
+            Self::MaxPayload(max_payload) => Some(rewrite_open(packet, *max_payload, |sid| sid.to_string())?.1),
+            Self::DropOpen => packet.starts_with(b"0").then(Vec::new),
+        }
+    }
+}
+
+/// The pending edits of one client's packets.
+#[derive(Default)]
+pub struct OutboundEditor {
+    substitutions: Mutex<Vec<Substitution>>,
+    pub(crate) connects: Asked,
+    pub(crate) offsets: Offsets,
+    pub(crate) bursts: Bursts,
+}
+
+impl OutboundEditor {
+    /// Adds a substitution. Must be called before its packet can be written. Returns false if too many are pending.
+    pub fn substitute(&self, substitution: Substitution) -> bool {
+        let mut substitutions = self.substitutions.lock();
+        if substitutions.len() < SUBSTITUTIONS_MAX {
+            substitutions.push(substitution);
+        }
+        substitutions.len() < SUBSTITUTIONS_MAX
+    }
+
+    /// True if a substitution is pending, or a CONNECT has no reply yet.
+    pub fn is_pending(&self) -> bool {
+        !self.substitutions.lock().is_empty() || self.connects.awaits()
+    }
+
+    /// Returns the WebSocket frames to write instead of `frames`. `None` if nothing changes. `wake` is called if
+    /// [`is_pending`](Self::is_pending) may have changed.
+    pub fn edit_frames(&self, frames: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
+        let wake = self.is_pending().then_some(&wake);
+        frame::edit(frames, |packet| match packet {
+            Packet::Text(CLOSE) => Some(Edit::Instead(Vec::new())),
+            Packet::Text(text) if let Some(number) = burst::placeholder(text) => Some(self.expand_burst(number)),
+            packet => self.edit(packet, wake),
+        })
+    }
+
+    /// The same as [`edit_frames`](Self::edit_frames), for the body of a poll's response.
+    pub fn edit_body(&self, body: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
+        let wake = self.is_pending().then_some(&wake);
+        body::edit(body, |packet| self.edit(packet, wake))
+    }
+
+    /// Edits one packet. `wake` is `None` if nothing is pending.
+    fn edit(&self, packet: Packet<'_>, wake: Option<&impl Fn()>) -> Option<Edit> {
+        let Packet::Text(packet) = packet else { return self.offsets.after_attachment().map(Edit::After) };
+        match wake.and_then(|wake| self.take_substitute(packet, wake)) {
+            Some(instead) => Some(Edit::Instead(instead)),
+            None => self.offsets.after(packet).map(Edit::After),
+        }
+    }
+
+    fn expand_burst(&self, number: u64) -> Edit {
+        let Some(burst) = self.bursts.take(number) else { return Edit::Instead(Vec::new()) };
+        if let Some(packet) = burst.last_offset() {
+            self.offsets.after(packet);
+        }
+        Edit::Frames(burst.frames)
+    }
+
+    fn take_substitute(&self, packet: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
+        self.connects.tell(packet);
+        let mut substitutions = self.substitutions.lock();
+        let found = substitutions.iter().enumerate().find_map(|(n, each)| Some((n, each.apply(packet)?)));
+        found.as_ref().inspect(|(n, _)| _ = substitutions.swap_remove(*n));
+        drop(substitutions);
+        wake();
+        found.map(|(_, to)| to)
+    }
+}
+
+/// Removes the close packet that socketioxide puts into the answer to a poll. `None` if nothing else is in it.
+pub fn without_close(body: Bytes) -> Option<Bytes> {
+    if body::packets(&body).all(|packet| packet != CLOSE) {
+        return Some(body);
+    }
+    let others = body::join(body::packets(&body).filter(|packet| *packet != CLOSE));
+    Some(others.into()).filter(|body: &Bytes| !body.is_empty())
+}
+
+/// Reads an OPEN packet of socketioxide. Returns its id, and the same packet with the id `name(id)` and our
+/// `max_payload`. All other fields stay as they were. `None` when this is not an OPEN packet.
+pub fn rewrite_open(body: &[u8], max_payload: usize, name: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
+    let mut packet: Value = serde_json::from_slice(body.strip_prefix(b"0")?).ok()?;
+    let sid: Sid = packet.get("sid")?.as_str()?.parse().ok()?;
+    let fields = packet.as_object_mut()?;
+    fields.insert("sid".to_owned(), name(sid).into());
+    fields.insert("maxPayload".to_owned(), max_payload.into());
+    Some((sid, format!("0{packet}").into_bytes()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,20 @@
+//! Predicts the number of bytes that socketioxide will write for a packet, so that a client's queue can be limited in bytes.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::packet::{frame::frame_bytes, head::Prefix};
+
+/// Size of an event with its attachments on a WebSocket.
+pub fn event_bytes(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
+    let Some(attachments) = attachments.filter(|all| !all.is_empty()) else { return packet_bytes(ns, 0, json.len()) };
+    // A binary event begins with `451-` instead of `42`.
+    let digits = 1 + attachments.len().to_string().len();
+    packet_bytes(ns, digits, json.len()) + attachments.iter().map(|one| frame_bytes(one.len())).sum::<usize>()
+}
+
+/// Size of a frame with `4`, packet type, namespace, ack id and data.
+pub fn packet_bytes(ns: &str, id_digits: usize, data: usize) -> usize {
+    frame_bytes(2 + Prefix(ns).len() + id_digits + data)
+}

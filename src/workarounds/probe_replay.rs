@@ -1,0 +1,57 @@
+//! Replays the probe of an upgrade to socketioxide, which insists on handling it, after moim has handled it already.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A WebSocket after the probe, for socketioxide, which handles the probe again: frames that were read are read once
+/// more, and the answer that was sent is not sent twice.
+pub struct ProbedWebSocket<I> {
+    io: I,
+    received: Bytes,
+    /// Number of bytes that are still swallowed instead of sent.
+    sent: usize,
+}
+
+impl<I> ProbedWebSocket<I> {
+    /// `received` are the frames that were read from `io`, and `sent` is the number of bytes that were written to it.
+    pub fn new(io: I, received: Bytes, sent: usize) -> Self {
+        Self { io, received, sent }
+    }
+}
+
+impl<I: AsyncRead + Unpin> AsyncRead for ProbedWebSocket<I> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.received.has_remaining() {
+            let length = self.received.len().min(buf.remaining());
+            buf.put_slice(&self.received.split_to(length));
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut self.io).poll_read(cx, buf)
+    }
+}
+
+impl<I: AsyncWrite + Unpin> AsyncWrite for ProbedWebSocket<I> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.sent.min(bytes.len()) {
+            0 => Pin::new(&mut self.io).poll_write(cx, bytes),
+            swallowed => {
+                self.sent -= swallowed;
+                Poll::Ready(Ok(swallowed))
+            }
+        }
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

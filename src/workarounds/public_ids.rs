@@ -1,0 +1,84 @@
+//! The public sids of one namespace's sockets. Clients, handlers and other nodes know a socket by its session's sid, while
+//! socketioxide knows it by an id of its own, which changes with every connection.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use socketioxide::{
+    adapter::Adapter,
+    socket::{Sid, Socket},
+};
+
+/// Both directions of the mapping, and a value `T` for each socket.
+pub struct PublicIds<T>(Mutex<IdMaps<T>>);
+
+struct IdMaps<T> {
+    by_socket: HashMap<Sid, (Sid, T)>,
+    by_public: HashMap<Sid, Sid>,
+}
+
+/// A socket's entry in the maps. The socket keeps it in its extensions, so the entry is removed when the socket is dropped.
+struct Registration<T> {
+    socket: Sid,
+    public: Sid,
+    ids: Arc<PublicIds<T>>,
+}
+
+impl<T> Default for PublicIds<T> {
+    fn default() -> Self {
+        Self(Mutex::new(IdMaps { by_socket: HashMap::new(), by_public: HashMap::new() }))
+    }
+}
+
+impl<T: Send + 'static> PublicIds<T> {
+    /// Gives a socket its public sid, and puts it into the room of that name. Two sockets have the same sid if a client returned
+    /// before its old connection was found dead. Then the newer one gets it.
+    pub fn register<A: Adapter>(self: &Arc<Self>, socket: &Socket<A>, public: Sid, value: T) {
+        let mut maps = self.0.lock();
+        maps.by_socket.insert(socket.id, (public, value));
+        maps.by_public.insert(public, socket.id);
+        drop(maps);
+        socket.extensions.insert(Arc::new(Registration { socket: socket.id, public, ids: self.clone() }));
+        socket.join(public);
+    }
+
+    /// The public sid of a registered socket.
+    pub fn of<A: Adapter>(socket: &Socket<A>) -> Option<Sid> {
+        socket.extensions.get::<Arc<Registration<T>>>().map(|registration| registration.public)
+    }
+
+    /// socketioxide's id of the socket with this public sid.
+    pub fn socket_id(&self, public: Sid) -> Option<Sid> {
+        self.0.lock().by_public.get(&public).copied()
+    }
+
+    /// The public sids of those sockets that are registered.
+    pub fn public_sids(&self, sockets: impl IntoIterator<Item = Sid>) -> Vec<Sid> {
+        let maps = self.0.lock();
+        sockets.into_iter().filter_map(|socket| Some(maps.by_socket.get(&socket)?.0)).collect()
+    }
+
+    /// Reads the values of these sockets.
+    pub fn select<U>(&self, sockets: Vec<Sid>, read: impl Fn(&T) -> Option<U>) -> Vec<U> {
+        let maps = self.0.lock();
+        sockets.iter().filter_map(|socket| read(&maps.by_socket.get(socket)?.1)).collect()
+    }
+
+    /// socketioxide's ids of all registered sockets.
+    pub fn socket_ids(&self) -> Vec<Sid> {
+        self.0.lock().by_socket.keys().copied().collect()
+    }
+}
+
+impl<T> Drop for Registration<T> {
+    fn drop(&mut self) {
+        let mut maps = self.ids.0.lock();
+        // A client that leaves a namespace and returns on the same transport has the same socket id there, but another public sid.
+        if maps.by_socket.get(&self.socket).is_some_and(|(public, _)| *public == self.public) {
+            maps.by_socket.remove(&self.socket);
+        }
+        if maps.by_public.get(&self.public) == Some(&self.socket) {
+            maps.by_public.remove(&self.public);
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Frees hyper's read buffer from the request that opens a session.
+
+use http::{HeaderValue, Uri, request::Parts};
+
+/// Copies the headers and the URI of a request into memory of their own. hyper hands them over as slices of the
+/// connection's read buffer of 8 KiB, and socketioxide keeps the request that opened a session for as long as the
+/// session.
+pub fn copy_out_of_buffer(parts: &mut Parts) {
+    for value in parts.headers.values_mut() {
+        // The copy cannot fail, because the bytes come from a valid header value.
+        let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) else { continue };
+        *value = copy;
+    }
+    if let Ok(copy) = Uri::try_from(parts.uri.to_string()) {
+        parts.uri = copy;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use http::Request;
+
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_kept_does_not_hold_the_buffer_that_it_came_in() {
+        let buffer = Bytes::from(b"/socket.io/?EIO=4&transport=websocket user-agent: moim".repeat(100));
+        let (uri, value) = (buffer.slice(..37), buffer.slice(50..54));
+        let mut request = Request::new(());
+        *request.uri_mut() = Uri::from_maybe_shared(uri).unwrap();
+        request.headers_mut().insert("x-name", HeaderValue::from_maybe_shared(value).unwrap());
+        let (mut parts, ()) = request.into_parts();
+        assert!(!buffer.is_unique());
+        copy_out_of_buffer(&mut parts);
+        assert!(buffer.is_unique());
+        assert_eq!(parts.uri, "/socket.io/?EIO=4&transport=websocket");
+        assert_eq!(parts.headers["x-name"], "moim");
+    }
+}

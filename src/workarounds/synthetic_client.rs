@@ -1,0 +1,63 @@
+//! Requests and packets that moim sends to socketioxide in the name of a client.
+//!
+//! socketioxide has no function that ends an Engine.IO session, takes its queued packets, or puts a socket into a namespace. So moim
+//! does what the client would do: it posts a close packet, polls, and sends a CONNECT.
+
+use std::{convert::Infallible, io};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{Method, Request, Response, Uri};
+use http_body_util::{BodyExt, Full};
+use socketioxide::socket::Sid;
+use tower::Service;
+
+use crate::packet::{PATH, body::CLOSE, head::Prefix};
+
+/// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
+pub fn session_uri(transport: &str, sid: Sid) -> Uri {
+    let uri = format!("{PATH}/?EIO=4&transport={transport}&sid={sid}");
+    uri.try_into().expect("letters, digits and what is allowed between them")
+}
+
+/// Builds a poll or a post of a session.
+pub fn polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(body));
+    (*request.method_mut(), *request.uri_mut()) = (method, session_uri("polling", sid));
+    request
+}
+
+/// The packet by which a client connects to a namespace.
+pub fn connect_packet(ns: &str) -> Vec<u8> {
+    format!("40{}", Prefix(ns)).into_bytes()
+}
+
+/// Ends a session by posting its close packet. The call completes at once, because the whole body is there.
+pub fn close_session<S, B>(mut service: S, sid: Sid)
+where
+    S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
+{
+    if service.call(polling_request(Method::POST, sid, Bytes::from_static(CLOSE))).now_or_never().is_none() {
+        tracing::error!("a closed session could not be removed at once. It ends when its next ping times out");
+    }
+}
+
+/// Sends a request to socketioxide, and returns the body of its response.
+///
+/// # Errors
+/// If the session has ended.
+pub async fn send_request<S, B>(service: &mut S, request: Request<Full<Bytes>>) -> io::Result<Bytes>
+where
+    S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
+    B: http_body::Body<Data = Bytes>,
+{
+    let Ok(response) = service.call(request).await;
+    if !response.status().is_success() {
+        return Err(session_ended());
+    }
+    response.into_body().collect().await.map(|body| body.to_bytes()).map_err(|_| session_ended())
+}
+
+pub fn session_ended() -> io::Error {
+    io::Error::other("the session has ended")
+}
