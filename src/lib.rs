@@ -167,6 +167,8 @@ pub mod observe;
 #[doc(hidden)]
 pub mod packet;
 mod peer;
+#[doc(hidden)]
+pub mod protocol;
 pub mod server;
 #[doc(hidden)]
 pub mod socketio;
@@ -177,13 +179,6 @@ pub mod web;
 #[doc(hidden)]
 pub mod workarounds;
 
-/// Paths of earlier versions. Programs that use them still compile.
-#[doc(hidden)]
-pub use self::{
-    chat::{player, seat, seats},
-    node::{drain, handover},
-    observe::{events, health, metrics, report},
-};
 pub use axum;
 pub use bytes::Bytes;
 pub use futures_util::StreamExt;

@@ -19,7 +19,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::yield_now;
 
-use crate::{chat::name::main_namespace, node::Node, socketio::name_rule};
+use crate::{chat::wire::names::main_namespace, node::Node, socketio::name_rule};
 
 /// Rows of a page if the request has no `limit`.
 const PAGE_DEFAULT: usize = 100;

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::answer::AdminFailure;
-use crate::{chat::NotDone, node::Node};
+use crate::{chat::external::change::NotDone, node::Node};
 
 /// Type of a request's body.
 pub trait RequestBody: DeserializeOwned + JsonSchema {

@@ -9,7 +9,7 @@ use super::{
     change::{Body, Done, RequestBody},
 };
 use crate::{
-    chat::emit::{Emit, Emitted},
+    chat::external::emit::{Emit, Emitted},
     node::Node,
 };
 

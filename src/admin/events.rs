@@ -25,9 +25,12 @@ use super::{
     typed::EventStream,
 };
 use crate::{
-    chat::event,
+    chat::wire::server_events,
     node::Node,
-    observe::events::{self, ClusterEvent, Cursor, Happening, Scope},
+    observe::{
+        events,
+        events::{ClusterEvent, Cursor, Happening, Scope},
+    },
 };
 
 /// Number of events that are encoded at once.
@@ -197,9 +200,9 @@ fn data(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
     let in_ns = |ns, body: &str| format!("{{\"ns\":{},{}", json!(ns), body.trim_start_matches('{'));
     match &event.what {
         Happening::Entry { ns, room, entry } if entry.what.message().is_some() => {
-            in_ns(ns, event::message(room, entry).get())
+            in_ns(ns, server_events::message(room, entry).get())
         }
-        Happening::Changed { ns, room, change } => match (&**change, event::change(room, change, false).1) {
+        Happening::Changed { ns, room, change } => match (&**change, server_events::change(room, change, false).1) {
             (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
             (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
         },

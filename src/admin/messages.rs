@@ -18,7 +18,10 @@ use super::{
     users::{room, user},
 };
 use crate::{
-    chat::{Posted, Refused, name::SentName},
+    chat::{
+        external::post::Posted,
+        wire::{names::SentName, refusal::Refused},
+    },
     node::Node,
 };
 

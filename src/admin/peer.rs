@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::act;
 use crate::{
-    chat::emit::Emit,
+    chat::external::emit::Emit,
     node::{Node, handover::Outcome},
     observe::{metrics::PortCertificate, vitals},
-    peer::{self, Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    peer,
+    peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
 };
 
 /// Time limit for the start or end of a drain. The node also asks other nodes and writes to the log in this time.

@@ -14,7 +14,7 @@ use super::{
     inspect::FoundAnswer,
 };
 use crate::{
-    chat::name::SentName,
+    chat::wire::names::SentName,
     config::{Auth, value},
     node::Node,
     socketio::name_rule,

@@ -7,6 +7,8 @@ use moim_raft::command::usual;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::protocol::Right;
+
 /// Patterns for names. `*` stands for any number of characters, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patterns(Vec<String>);
@@ -66,13 +68,12 @@ impl Rights {
         self.may_write(&format!("@{user}"))
     }
 
-    /// True if a client may send this event of the chat for this room.
-    pub fn may_send(&self, event: &str, room: &str) -> bool {
-        match event {
-            // These events concern no room, whatever else is in the payload.
-            "rooms" | "block" | "blocks" | "moim:token" => true,
-            "join" | "leave" | "history" | "users" | "read" => self.may_read(room),
-            _ => self.may_write(room),
+    /// True if the session has this right in the room.
+    pub fn allows(&self, right: Right, room: &str) -> bool {
+        match right {
+            Right::None => true,
+            Right::Read => self.may_read(room),
+            Right::Write => self.may_write(room),
         }
     }
 }
@@ -143,12 +144,14 @@ mod tests {
             rooms: Patterns::new(["team-*"]),
             read: Patterns::new(["news", "team-1"]),
         };
+        let right =
+            |event| crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().right;
         for event in ["join", "leave", "history", "users", "read"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.may_send(event, room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
             assert_eq!(may, [true, true, false], "{event}");
         }
         for event in ["message", "edit", "delete", "react", "typing", "cursor"] {
-            let may = ["team-1", "news", "other"].map(|room| rights.may_send(event, room));
+            let may = ["team-1", "news", "other"].map(|room| rights.allows(right(event), room));
             assert_eq!(may, [true, false, false], "{event}");
         }
     }

@@ -13,10 +13,29 @@
 //!   the CONNECT_ERROR (packet `44`) that socketioxide writes afterwards, and which would end its attempts.
 //! - A seat that gets no socket is given up: a session that was just opened is closed, and a resumed one is reported as
 //!   lost again.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `register` | registers the middleware and the handler in socketioxide's namespaces |
+//! | `identity`, `authenticate` | reads who the client claims to be, and checks that |
+//! | `connect_rate`, `user_limit` | limits on connects per second, and on the connections of one user |
+//! | `admission` | asks the application whether it admits the client |
+//! | `attach` | opens a session, or resumes the client's earlier one |
+//! | `replay`, `transport_loss` | the events that a returning client missed; the time and cause of its absence |
+//! | `inherited` | sessions that come with their connection from the process before this one |
 
+mod admission;
+mod attach;
+mod authenticate;
+pub(super) mod connect_rate;
+pub(super) mod identity;
+pub(crate) mod inherited;
 mod register;
+mod replay;
+mod transport_loss;
+mod user_limit;
 
-use std::{convert::Infallible, fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use moim_raft::{command::Sid, level};
@@ -30,14 +49,16 @@ use tokio::time::timeout;
 
 pub(crate) use self::register::register_with_carried;
 pub use self::register::{register, register_unserved};
+use self::{
+    attach::{Attachment, PassingRefusal},
+    identity::IdentifiedClient,
+};
 use super::{
     Chat,
-    attach::{Attachment, PassingRefusal},
-    event, inbox,
-    refused::{self, Refused},
-    seat::{Gone, Seat},
-    team::{Own, handshake::AdmittedData, own::Connecting},
-    who::{IdentifiedClient, random},
+    app::{Own, handshake::AdmittedData, socket_handlers::Connecting},
+    delivery::seat::{Gone, Seat},
+    request::inbox,
+    wire::{connect_error::Final, random::random, refusal, refusal::Refused, server_events},
 };
 use crate::{
     client::Transport,
@@ -47,33 +68,6 @@ use crate::{
 
 /// Longest time that a refused client gets to receive the reason, before its transport is closed.
 const PARTING: Duration = Duration::from_secs(1);
-
-/// Final refusals of a CONNECT, after which a stock client does not connect again by itself.
-#[derive(Clone, Debug)]
-pub enum Final {
-    /// Holds the reason, for the client's developer.
-    Unauthorized(String),
-    /// Holds the reason, for the user.
-    Banned(String),
-    /// The team's program refuses the client, with this word and this data.
-    NotAdmitted(String, Option<serde_json::Value>),
-    /// The namespace does not exist. The text is the one that Socket.IO's own server sends.
-    InvalidNamespace,
-    /// The transport is cut, so the client never sees this refusal and tries again.
-    Cut,
-}
-
-impl fmt::Display for Final {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Unauthorized(_) => "unauthorized",
-            Self::Banned(_) => "banned",
-            Self::NotAdmitted(word, _) => word,
-            Self::InvalidNamespace => "Invalid namespace",
-            Self::Cut => "unavailable",
-        })
-    }
-}
 
 /// A connected socket, in the form that extractors take.
 struct Connected(Arc<Socket<PeerAdapter>>);
@@ -126,7 +120,7 @@ impl Chat {
                 let sid = Sid::from_random(random());
                 let reply = connect_reply::reply(socket.ns(), sid.as_str(), None);
                 transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-                socket.extensions.insert(WaitingSocket::new(Admission::TurnedAway(refused::TOO_MANY_SESSIONS)));
+                socket.extensions.insert(WaitingSocket::new(Admission::TurnedAway(refusal::TOO_MANY_SESSIONS)));
                 return Ok(());
             }
             Err(PassingRefusal::Banned(reason)) => return Err(self.refuse(&socket, &transport, Final::Banned(reason))),
@@ -165,7 +159,8 @@ impl Chat {
             transport.begins_at(socket.ns(), &self.encoder.offset(attachment.has));
         }
         transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-        inbox::register(self, socket, transport, attachment.seat.clone(), client);
+        attachment.seat.is_proved(client.expires, client.key);
+        inbox::register(self, socket, transport, attachment.seat.clone(), client.rights.clone());
         socket.extensions.insert(WaitingSocket::new(Admission::Seat(attachment)));
         Ok(())
     }
@@ -222,7 +217,7 @@ impl Chat {
             return self.give_up(&seat);
         };
         let outlet = outlet.with_limit(self.settings.queue_bytes_max);
-        let ready = event::ready(&event::Ready {
+        let ready = server_events::ready(&server_events::Ready {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
             rooms: self.without_conversations(&seat.ns, &seat.rooms),
@@ -248,7 +243,7 @@ impl Chat {
         let Some(transport) = service::transport(&socket) else { return };
         if let Some(outlet) = Outlet::new(&self.hub, socket, transport.clone()) {
             // An error means that the transport has ended, so there is nobody to tell.
-            _ = outlet.event(&event::error(None, refused));
+            _ = outlet.event(&server_events::error(None, refused));
             _ = timeout(PARTING, transport.drained(0)).await;
         }
         transport.close_gently().await;

@@ -6,59 +6,41 @@
 //!
 //! The chat translates between Socket.IO events and replicated commands.
 //!
+//! Its folders are layers (`tests/program/layers.rs`). From the top:
+//!
+//! | folder | purpose |
+//! | --- | --- |
+//! | `external` | changes and events of operators and applications |
+//! | `connect` | a CONNECT, until the client has its seat, its replay and its `ready`. A reconnect stays in this folder |
+//! | `request` | a client's events, from its socket to a command or a read, and their acks |
+//! | `app` | the application's handlers, as the chat calls them |
+//! | `delivery` | the way from the log to the sockets: player, seats, and the end of a seat |
+//! | `wire` | payloads, events and refusals as JSON |
+//!
 //! | a client sends | the chat does |
 //! | --- | --- |
-//! | CONNECT | identifies the client (`who`), proposes `Open` or `Resume` (`attach`), gives the new seat its socket ([`connect`]) |
-//! | any event | queues it behind the client's earlier ones (`inbox`) |
-//! | an event that a team handles | calls the team's handler ([`team`]) |
-//! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | reads the payload (`payload`), proposes a command (`command`), answers when it is played (`request`) |
-//! | `read` | answers at once, and proposes the marks of all clients together ([`marks`]) |
-//! | `rooms`, `users`, `history`, `blocks` | reads this node's state when the client's own commands have been played (`view`) |
-//! | `typing`, relayed events | sends them straight to the sockets of all nodes ([`volatile`]) |
+//! | CONNECT | identifies the client, proposes `Open` or `Resume`, and gives the new seat its socket |
+//! | any event | queues it behind the client's earlier ones |
+//! | an event that the application handles | calls the application's handler |
+//! | `join`, `leave`, `message`, `edit`, `delete`, `react`, `block` | proposes a command, and writes the ack when the command is played |
+//! | `read` | writes the ack at once, and proposes the marks of all clients in one batch |
+//! | `rooms`, `users`, `history`, `blocks` | reads this node's state when the client's earlier commands have been played |
+//! | `typing`, relayed events | sends them straight to the sockets of all nodes |
 //! | DISCONNECT | proposes `Close`, after everything that the client sent before |
-//! | nothing, because its transport is gone | proposes `Lost` ([`loss`]) |
+//! | nothing, because its transport is gone | proposes `Lost` |
 
-mod answer;
-mod attach;
-pub(crate) mod carried;
-mod change;
-mod command;
-pub mod connect;
-mod crowd;
-pub mod emit;
-pub mod event;
-mod gap;
-pub mod growth;
-mod identify;
-mod inbox;
-mod kind;
-pub mod loss;
-pub mod marks;
-mod missed;
-pub(crate) mod name;
-pub(crate) mod parting;
-mod payload;
-pub mod player;
-mod posted;
-mod refused;
-mod request;
-pub mod seat;
-pub mod seats;
-pub mod team;
-mod token;
-pub mod trace;
-mod turns;
-mod unseat;
-mod view;
-pub mod volatile;
-mod who;
-
-/// The path of earlier versions.
 #[doc(hidden)]
-pub use crate::socketio::name_rule;
-pub use change::NotDone;
-pub use posted::{Posted, said};
-pub use refused::Refused;
+pub mod app;
+#[doc(hidden)]
+pub mod connect;
+#[doc(hidden)]
+pub mod delivery;
+#[doc(hidden)]
+pub mod external;
+#[doc(hidden)]
+pub mod request;
+#[doc(hidden)]
+pub mod wire;
 
 use std::{sync::Arc, time::Duration};
 
@@ -69,7 +51,13 @@ use moim_raft::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::{seats::Seats, team::Team};
+use self::{
+    app::Team,
+    connect::connect_rate::{Turns, Unserved},
+    delivery::{lost_sessions::Losses, seats::Seats},
+    request::{history_quota::HistoryGrowth, read_marks::Marks},
+    wire::server_events::Encoder,
+};
 use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
 
 /// State that all handlers of the chat share. Cheap to clone.
@@ -80,18 +68,18 @@ pub struct Shared {
     pub auth: Authenticator,
     pub store: Store,
     pub seats: Arc<Seats>,
-    pub growth: growth::HistoryGrowth,
+    pub growth: HistoryGrowth,
     pub transports: Transports,
-    pub losses: loss::Losses,
-    pub marks: marks::Marks,
-    pub encoder: event::Encoder,
+    pub losses: Losses,
+    pub marks: Marks,
+    pub encoder: Encoder,
     pub hub: Hub,
     /// The handlers of a team's program.
     pub team: Team,
     pub metrics: Arc<Metrics>,
     pub settings: ChatSettings,
-    pub turns: turns::Turns,
-    pub unserved: turns::Unserved,
+    pub turns: Turns,
+    pub unserved: Unserved,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
     /// Cancelled when the node is told to stop, before its drain.
@@ -110,6 +98,14 @@ pub struct ChatSettings {
     pub can: Vec<Ability>,
     pub connections_per_user: usize,
     pub handshakes: usize,
+}
+
+impl ChatSettings {
+    /// Names of the abilities that clients can use, for `ready`. An event that is relayed is not the chat's.
+    pub fn abilities(&self) -> Vec<&'static str> {
+        let is_usable = |ability: &Ability| self.can.contains(ability) && ability.has_event(&self.relay);
+        Ability::ALL.into_iter().filter(is_usable).map(Ability::as_str).collect()
+    }
 }
 
 impl Shared {

@@ -1,49 +1,61 @@
-//! Carries out a client's events. Each one becomes a command for the log, an answer from the state, or an event for
-//! other clients.
+//! Carries out a client's events. Each one becomes a command for the log, a read of the state, or an event for other clients.
 //!
-//! A command is answered when this node plays it. So its answer comes after all events that are before the command in
-//! the log.
+//! A command is acknowledged when this node plays it. So its ack comes after all events that are before the command in the log.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `inbox` | queues the events of one socket for its worker |
+//! | `app_event` | gives an event to the application's handler, if there is one |
+//! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
+//! | `dispatch` | the action for each kind of event |
+//! | `view`, `read_marks`, `token`, `profile` | the actions that are more than one command |
+//! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
+//! | `history_quota` | limits the history that one user adds |
+
+mod ack_body;
+mod ack_writer;
+pub mod app_event;
+mod dispatch;
+pub mod history_quota;
+pub(super) mod inbox;
+mod profile;
+pub mod read_marks;
+mod token;
+mod view;
 
 use std::{sync::Arc, time::Instant};
 
 use moim_raft::{
     Ticket,
-    command::{Command, Mark, Room},
-    level,
+    command::{Command, Room},
     state::{Conversation, State},
 };
-use serde_json::{Value, json, value::RawValue};
+use serde_json::value::RawValue;
 
+use self::{
+    ack_body::Subject,
+    ack_writer::AnswerWriter,
+    inbox::{ClientEvent, parts},
+};
 use super::{
     Chat,
-    answer::AnswerWriter,
-    command::Subject,
-    event,
-    inbox::{ClientEvent, parts},
-    kind::Kind,
-    payload::EventPayload,
-    refused::{BLOCKED, FORBIDDEN, NOT_MEMBER, OLDER_NODES, Refused, UNAVAILABLE},
-    seat::Seat,
-    team::Own,
-    trace,
+    app::Own,
+    delivery::{seat::Seat, trace},
+    wire::{
+        payload::EventPayload,
+        refusal::{BLOCKED, FORBIDDEN, NOT_MEMBER, OLDER_NODES, Refused, UNAVAILABLE},
+    },
 };
-use crate::{auth::Rights, json, socketio::Ack};
+use crate::{auth::Rights, json, protocol::EventKind, socketio::Ack};
 
 /// Carries out the events of one socket.
-pub struct Worker {
+pub(super) struct Worker {
     pub chat: Chat,
     pub seat: Arc<Seat>,
-    pub answers: Arc<AnswerWriter>,
+    answers: Arc<AnswerWriter>,
     pub rights: Arc<Rights>,
     /// The team's handlers on this socket.
     pub own: Option<Arc<Own>>,
-}
-
-/// Outcome of an event: a command to propose, or the answer.
-enum Act {
-    /// The answer comes when the command is played.
-    Propose(Command),
-    Done(Value),
 }
 
 impl Worker {
@@ -54,56 +66,35 @@ impl Worker {
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
         let meant = |room| chat.room_meant(&ns, room);
         let payload = EventPayload::new(&name, payload, &meant);
-        let kind = match self.check(&payload, is_binary).await {
-            Ok(kind) => kind,
-            Err(refused) => return self.answer(&name, ack, Err(refused)).await,
-        };
-        let act = match kind {
-            Kind::Rooms | Kind::Users | Kind::History | Kind::DirectHistory | Kind::Blocks => {
-                return self.show(kind, &payload, ack).await;
-            }
-            Kind::Join => self.join(&payload).map(Act::Propose),
-            Kind::Leave => self.leave(&payload).map(Act::Propose),
-            Kind::Message => self.message(&payload).map(Act::Propose),
-            Kind::Direct => self.direct(&payload).map(Act::Propose),
-            Kind::Edit => self.edit(&payload).map(Act::Propose),
-            Kind::Delete => self.delete(&payload).map(Act::Propose),
-            Kind::React => self.react(&payload).map(Act::Propose),
-            Kind::Block => self.block(&payload).map(Act::Propose),
-            Kind::Read => self.mark(&payload).await.map(Act::Done),
-            Kind::Token => self.renew(&payload).await.map(Act::Done),
-            Kind::Typing => self.typing(&payload).await.map(|()| Act::Done(json!({}))),
-            Kind::Relay => self.relay(&payload).await.map(|()| Act::Done(json!({}))),
-        };
-        match act {
-            Ok(Act::Propose(command)) => self.propose(command, name, ack).await,
-            Ok(Act::Done(answer)) => self.answer(&name, ack, Ok(event::ok(&answer))).await,
+        match self.check(&payload, is_binary).await {
+            Ok(kind) => self.dispatch(kind, &payload, ack).await,
             Err(refused) => self.answer(&name, ack, Err(refused)).await,
         }
     }
 
     /// Returns the kind of a request that the server takes from this client.
-    async fn check(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<Kind, Refused> {
-        if !self.has_chat() && payload.event() != "moim:token" {
-            return Err(Refused::no_handler(payload.event()));
+    async fn check(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, Refused> {
+        let (name, settings) = (payload.event(), &self.chat.settings);
+        let kind = EventKind::classify(name, payload.is_direct(), &settings.relay);
+        if !self.has_chat() && kind != Some(EventKind::Token) {
+            return Err(Refused::no_handler(name));
         }
-        match Kind::of(payload, &self.chat.settings)? {
+        let kind = kind.ok_or_else(|| Refused::unknown_event(name))?;
+        match kind.spec().ability {
+            Some(ability) if !settings.can.contains(&ability) => Err(Refused::switched_off(ability)),
             _ if payload.is_too_deep() => Err(payload.wrong(json::TOO_DEEP)),
             _ if is_binary => Err(payload.wrong("binary data is not taken, but any JSON is")),
-            kind if kind.ability().is_some() && !self.chat.store.supports(level::ABILITIES) => Err(OLDER_NODES),
-            kind if self.may_send(kind, payload).await => Ok(kind),
+            _ if !self.chat.store.supports(kind.spec().level) => Err(OLDER_NODES),
+            _ if self.may_send(kind, payload).await => Ok(kind),
             _ => Err(FORBIDDEN),
         }
     }
 
     /// True if the event is allowed: by the session's rights, or because its user needs no right for the room. An event that
     /// names no valid room passes: it needs no right, or is refused later because of its room.
-    async fn may_send(&self, kind: Kind, payload: &EventPayload<'_>) -> bool {
+    async fn may_send(&self, kind: EventKind, payload: &EventPayload<'_>) -> bool {
         let Ok(room) = payload.room() else { return true };
-        let has_right = match kind {
-            Kind::Relay => self.rights.may_write(room.as_str()),
-            _ => self.rights.may_send(payload.event(), room.as_str()),
-        };
+        let has_right = self.rights.allows(kind.spec().right, room.as_str());
         let is_granted = || self.chat.seats.is_granted(&self.seat.holder, &room);
         if has_right || is_granted() {
             return true;
@@ -114,7 +105,8 @@ impl Worker {
         let only_enters = payload.is_for_session() == Ok(true) && !Conversation::may_be(&room);
         let may_rejoin =
             |state: &State| state.session(&self.seat.holder.sid).is_some_and(|it| state.may_rejoin(&it, &room));
-        is_granted() || (kind == Kind::Leave || kind == Kind::Join && !only_enters) && self.chat.store.read(may_rejoin)
+        is_granted()
+            || (kind == EventKind::Leave || kind == EventKind::Join && !only_enters) && self.chat.store.read(may_rejoin)
     }
 
     /// False if the team's program has switched the chat off in this namespace.
@@ -123,10 +115,10 @@ impl Worker {
     }
 
     /// Proposes a command to the log. Its answer follows when the command is played.
-    async fn propose(&self, command: Command, event: String, ack: Ack) {
+    async fn propose(&self, command: Command, subject: Subject, event: String, ack: Ack) {
         let turn = self.seat.begin_command().await;
         let (answers, ns, chat) = (self.answers.clone(), self.seat.ns.clone(), self.chat.clone());
-        let (subject, sid, came) = (Subject::of(&command), self.seat.holder.sid.clone(), Instant::now());
+        let (sid, came) = (self.seat.holder.sid.clone(), Instant::now());
         let ticket = Ticket::new(move |outcome| {
             let answer = match outcome {
                 Ok(applied) => {
@@ -146,29 +138,6 @@ impl Worker {
             let turn = self.seat.begin_command().await;
             self.answers.answer(turn, event, ack, answer);
         }
-    }
-
-    /// Takes a read mark. An id beyond the room's newest message stands for that message, and not for those that follow.
-    async fn mark(&self, payload: &EventPayload<'_>) -> Result<Value, Refused> {
-        let (room, id) = payload.message_in_room()?;
-        let (room, ns, user) = (self.receiving(room).await?, self.seat.ns.clone(), self.seat.user.clone());
-        let answer = json!({ "room": room });
-        if let Some(newest) = self.chat.store.read(|state| state.newest_message(&ns, &room)) {
-            self.chat.marks.add(Mark { ns, user, room, message: id.min(newest) });
-        }
-        Ok(answer)
-    }
-
-    async fn typing(&self, payload: &EventPayload<'_>) -> Result<(), Refused> {
-        let room = self.writing(payload.room()?).await?;
-        self.chat.typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
-    }
-
-    /// Relays an event to its room as the client sent it, but with the user's name as the server knows it.
-    async fn relay(&self, payload: &EventPayload<'_>) -> Result<(), Refused> {
-        let room = self.writing(payload.room()?).await?;
-        let body = event::relayed(&room, &self.seat.user, &payload.others());
-        self.chat.send_volatile(&self.seat.ns, &room, &self.seat.holder.sid, payload.event(), &body)
     }
 
     /// Returns the room if this client receives in it, and no block stops it from writing there.

@@ -5,10 +5,7 @@ use std::path::Path;
 use moim_raft::propose::TEXT_BYTES_MAX;
 
 use super::{Auth, Config, Problem, keys::KEYS, service, value};
-use crate::{
-    client,
-    socketio::{namespaces::ServedNamespaces, reserved},
-};
+use crate::{client, protocol::reserved, socketio::namespaces::ServedNamespaces};
 
 impl Config {
     /// Settings that are allowed, and that few people mean like this.

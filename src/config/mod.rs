@@ -5,7 +5,6 @@
 //! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
-mod ability;
 mod check;
 pub mod keys;
 pub(crate) mod service;
@@ -22,7 +21,7 @@ use crate::{
     tls::{Tls, peer::PeerTls},
 };
 
-pub use ability::Ability;
+pub use crate::protocol::Ability;
 pub use source::{Origin, Origins, Problem, Settings};
 
 /// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.

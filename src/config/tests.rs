@@ -300,7 +300,7 @@ fn a_level_of_another_program_is_one_here() {
     let filter = |text| flags([("log.filter", text)]).map(|config| config.log.filter);
     assert_eq!(filter("Warning").as_deref(), Ok("warn"));
     assert_eq!(filter("moim=verbose, err").as_deref(), Ok("moim=debug,error"));
-    assert_eq!(filter("warn,moim::drain=trace").as_deref(), Ok("warn,moim::drain=trace"));
+    assert_eq!(filter("warn,moim::node::drain=trace").as_deref(), Ok("warn,moim::node::drain=trace"));
     assert!(refused([("log.filter", "moim=loud")]).contains("no filter"));
     for (wrong, level) in [("inof", "info"), ("warn, debugg", "debug"), ("Eror", "error")] {
         assert!(refused([("log.filter", wrong)]).contains(&format!("did you mean {level}?")), "{wrong}");

@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{CallError, Handlers, Namespace, SocketIo, extract::from_socket, server_side::Answers};
 use crate::{
-    chat::{Chat, Shared, team::Own},
+    chat::{Chat, Shared, app::Own},
     socketio::PeerAdapter,
 };
 

@@ -8,7 +8,7 @@ use socketioxide::{
     socket::{DisconnectReason, Socket},
 };
 
-use crate::{chat::team::Run, socketio::PeerAdapter};
+use crate::{chat::app::Run, socketio::PeerAdapter};
 
 /// An asynchronous function that handles a connection. It takes up to 16 of socketioxide's extractors, such as
 /// [`SocketRef`](super::SocketRef), [`State<T>`](super::State) and `Data<T>`, which reads the client's `auth`.

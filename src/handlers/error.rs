@@ -5,7 +5,10 @@ use std::fmt::{self, Display};
 use moim_raft::command::Refusal;
 use serde::{Serialize, Serializer};
 
-use crate::chat::{NotDone, Refused, event};
+use crate::chat::{
+    external::change::NotDone,
+    wire::{refusal::Refused, server_events},
+};
 
 /// Reason why a call did not succeed. A handler can give it to an ack, which is then like that of a refused event of the
 /// chat:
@@ -53,7 +56,7 @@ impl std::error::Error for CallError {}
 
 impl Serialize for CallError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        event::refusal(self.code, &self.message, self.retry).serialize(serializer)
+        server_events::refusal(self.code, &self.message, self.retry).serialize(serializer)
     }
 }
 

@@ -9,7 +9,7 @@ use socketioxide::{
 };
 
 use crate::{
-    chat::team::{Run, own::OnEvent},
+    chat::app::{Run, socket_handlers::OnEvent},
     socketio::PeerAdapter,
 };
 

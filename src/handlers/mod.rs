@@ -81,13 +81,13 @@ pub use self::{
     state::State,
 };
 use self::{event::on_event, state::missing};
-pub use crate::chat::team::{
-    ended::{EndReason, SessionEnd},
+pub use crate::chat::app::{
     handshake::{Handshake, Refusal},
     middleware::Event,
+    session_end::{EndReason, SessionEnd},
 };
 use crate::{
-    chat::team::{Of, Team, middleware::Middleware, states::States},
+    chat::app::{Of, Team, middleware::Middleware, states::States},
     socketio::ServerSide,
 };
 

@@ -14,7 +14,11 @@ use socketioxide_parser_common::CommonParser;
 
 use super::{CallError, Cluster, extract::from_socket};
 use crate::{
-    chat::{Chat, NotDone, Refused, emit::Emit, event, said},
+    chat::{
+        Chat,
+        external::{change::NotDone, emit::Emit, post::said},
+        wire::{refusal::Refused, server_events},
+    },
     socketio::{PeerAdapter, name_rule},
 };
 
@@ -253,7 +257,7 @@ impl Namespace {
             entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
         let messages = self.read(read).unwrap_or_default();
-        let messages = messages.iter().map(|(reactions, entry)| event::message_with(&room, entry, reactions));
+        let messages = messages.iter().map(|(reactions, entry)| server_events::message_with(&room, entry, reactions));
         messages.filter_map(|message| serde_json::from_str(message.get()).ok()).collect()
     }
 

@@ -24,11 +24,9 @@ use socketioxide_core::adapter::{Room, RoomParam};
 use super::{BroadcastOperators, ConfOperators, Namespace, extract::from_socket};
 use crate::{
     auth::Rights,
-    chat::team::{handshake::HandshakeAuth, own::Own},
-    socketio::{
-        self, Hub, PeerAdapter, SavedSocket, public_sid,
-        service::{self, ACK_TIMEOUT},
-    },
+    chat::app::{handshake::HandshakeAuth, socket_handlers::Own},
+    socketio,
+    socketio::{Hub, PeerAdapter, SavedSocket, public_sid, service, service::ACK_TIMEOUT},
 };
 
 /// One client in one namespace. Everything that socketioxide's `Socket` has can be called on it; the functions below

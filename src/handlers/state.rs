@@ -11,7 +11,7 @@ use socketioxide::socket::Socket;
 
 use super::extract::from_socket;
 use crate::{
-    chat::team::{Own, states::States},
+    chat::app::{Own, states::States},
     socketio::PeerAdapter,
 };
 

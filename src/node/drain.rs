@@ -28,7 +28,7 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    chat::{Chat, parting},
+    chat::{Chat, delivery::graceful_close},
     client::{Balancers, Relay, Transport, accept::listener::OwnRoutes},
     config,
     observe::health::Health,
@@ -207,7 +207,7 @@ impl Drainer {
         // Each transport is closed once, so that its client is told only once, however long closing takes.
         let mut begin = |transport: Transport, seats| {
             if begun.insert(transport.id()) {
-                closing.spawn(parting::close_after_work(transport, seats, until));
+                closing.spawn(graceful_close::close_after_work(transport, seats, until));
             }
         };
         let mut transports = self.chat.seats.transports();
@@ -245,7 +245,7 @@ impl Drainer {
     /// Waits until no other node's connections pass through this one. The wait has a limit, because a balancer may notice
     /// the drain late or never, and still send some. A WebSocket may stay up to `for_work`, for the handlers of its node.
     async fn pass_out(&self, for_work: Instant) {
-        let until = Instant::now() + self.settings.delay + parting::REST;
+        let until = Instant::now() + self.settings.delay + graceful_close::REST;
         let may_work = || !self.chat.team.is_empty() && self.relay.websockets() > 0 && Instant::now() < for_work;
         while self.goes_on() && !self.relay.is_empty() && (Instant::now() < until || may_work()) {
             self.relay.leave(std::iter::repeat_with(Instant::now)).await;

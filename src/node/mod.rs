@@ -28,7 +28,7 @@ use self::{agreement::Access, drain::Drainer, handover::Handover};
 pub use crate::server::{Ended, ExitReason, REMOVED, run, run_in_place};
 use crate::{
     auth::operators::Operators,
-    chat::{Chat, player::Records},
+    chat::{Chat, delivery::player::Records},
     client::Relay,
     config::Config,
     handlers::Handlers,

@@ -21,7 +21,12 @@ use super::{
 use crate::{
     auth::{Authenticator, operators::Operators},
     chat,
-    chat::{Chat, event::Encoder, growth::HistoryGrowth, loss::Losses, parting, player::Records, seats::Seats},
+    chat::{
+        Chat,
+        delivery::{graceful_close, lost_sessions::Losses, player::Records, seats::Seats},
+        request::history_quota::HistoryGrowth,
+        wire::server_events::Encoder,
+    },
     client::{Balancers, Gate, Places, Relay, Transports, proxy, rate_limit::Allowed},
     config::Config,
     handlers::Handlers,
@@ -147,7 +152,7 @@ fn others(chat: &Chat, for_work: Duration) -> proxy::Others {
         is_up: Arc::new(move |node| asking.read(|state| state.node(node)).is_some_and(|node| node.live)),
         let_go: Arc::new(move |transport| {
             let seats = leaving.seats.on(&transport);
-            parting::close_after_work(transport, seats, Instant::now() + for_work).boxed()
+            graceful_close::close_after_work(transport, seats, Instant::now() + for_work).boxed()
         }),
     }
 }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     admin, chat,
-    chat::player,
+    chat::delivery::player,
     node::{Node, agreement::Agreement},
     observe::story::Story,
     peer,

@@ -31,16 +31,18 @@ use super::{
 };
 use crate::{
     admin,
-    chat::team::ended::handle_ends,
-    client::{self, Sources},
+    chat::app::session_end::handle_ends,
+    client,
+    client::Sources,
     config::Config,
     handlers::Handlers,
     limits::descriptors,
     node::{
-        Node,
-        handover::{self, Handover, InPlace, Legacy, UpgradeAnswer, program::Program},
+        Node, handover,
+        handover::{Handover, InPlace, Legacy, UpgradeAnswer, program::Program},
         parts::store_config,
-        ports::{self, Ports},
+        ports,
+        ports::Ports,
         prepared::Prepared,
     },
     observe::metrics::PortCertificate,

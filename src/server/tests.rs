@@ -7,7 +7,7 @@ use moim_raft::{
 
 use crate::{
     auth::Authenticator,
-    chat::player,
+    chat::delivery::player,
     config::Config,
     handlers::Handlers,
     node::{Node, handover::Handover, parts, ports},

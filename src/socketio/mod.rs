@@ -19,7 +19,6 @@ pub mod lifetimes;
 pub(crate) mod namespaces;
 pub mod outlet;
 mod queue_limit;
-pub mod reserved;
 mod server_side;
 pub mod service;
 mod socket_state;

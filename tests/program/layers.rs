@@ -1,148 +1,168 @@
-//! The floors of both crates: a module uses only those below it.
+//! The layers of both crates: a module uses only those below it, at the top level and inside the large folders.
 //!
-//! A line that uses a higher floor puts two modules into a circle, and neither can be understood or tested alone any more.
+//! A line that uses a higher layer puts two modules into a cycle, and neither can be understood or tested alone any more.
 //! Move what both need to the lower one.
 
 use std::{fs, path::Path};
 
-/// Top-level modules of `src`, from the ground up. `lib.rs` and the program in `bin/` are above all of them.
-const MOIM: [&str; 16] = [
-    "json",
-    "limits",
-    "tls",
-    "http_client",
-    "client",
-    "peer",
-    "socketio",
-    "config",
-    "auth",
-    "observe",
-    "chat",
-    "handlers",
-    "node",
-    "web",
-    "admin",
-    "server",
+/// Folders, each with its modules from the ground up.
+const LAYERS: [(&str, &str); 6] = [
+    (
+        "src",
+        "json limits tls http_client packet workarounds client peer socketio protocol config auth observe chat handlers \
+         node web admin server aliases",
+    ),
+    ("src/chat", "wire delivery app request connect external"),
+    ("src/client", "work warnings address rate_limit address_limit polling_id request transport proxy engineio accept"),
+    ("src/socketio", "namespaces queue_limit server_side socket_state lifetimes adapter outlet service"),
+    (
+        "raft/src",
+        "user_file error codec level raft command fail wire disk keys net observe state propose machine cluster store \
+         backup golden aliases",
+    ),
+    ("raft/src/net", ""),
 ];
-/// Top-level modules of `raft/src`, from the ground up.
-const RAFT: [&str; 19] = [
-    "user_file",
-    "error",
-    "codec",
-    "level",
-    "raft",
-    "command",
-    "fail",
-    "wire",
-    "disk",
-    "keys",
-    "net",
-    "observe",
-    "state",
-    "propose",
-    "machine",
-    "cluster",
-    "store",
-    "backup",
-    "golden",
-];
+/// Modules that stand above all layers of their folder.
+const ROOTS: [&str; 5] = ["lib", "mod", "bin", "examples", "build"];
+
+/// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
+type ModulePath = Vec<String>;
 
 #[test]
 fn no_module_uses_one_above_it() {
-    for (root, floors) in [("src", &MOIM[..]), ("raft/src", &RAFT[..])] {
-        let mut wrong = Vec::new();
-        each_file(Path::new(root), &mut |path, text| {
-            let inside = path.strip_prefix(root).expect("it is below the root");
-            let module = inside.components().next().expect("it has a name").as_os_str().to_string_lossy().into_owned();
-            let Some(own) = floor(floors, module.trim_end_matches(".rs")) else { return };
-            let above = |name: &&str| floor(floors, name).is_some_and(|floor| floor > own);
-            wrong.extend(used(text).into_iter().filter(above).map(|name| format!("{} uses {name}", path.display())));
+    let mut wrong = Vec::new();
+    for (folder, order) in LAYERS {
+        let layers = Layers::read(folder, order);
+        each_file(Path::new(folder), &mut |file, text| {
+            let module = module_of(file);
+            let Some(own) = layers.layer_of(&module) else { return };
+            let upward = used_paths(text, &module).into_iter().filter(|path| layers.layer_of(path) > Some(own));
+            wrong.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
         });
-        assert_eq!(wrong, [""; 0], "in {root}, from the ground up: {floors:?}");
+    }
+    assert_eq!(wrong, [""; 0], "see LAYERS in tests/program/layers.rs");
+}
+
+#[test]
+fn each_module_has_a_layer() {
+    for (folder, order) in LAYERS {
+        let paths = fs::read_dir(folder).expect(folder).map(|entry| entry.expect(folder).path());
+        let sources = paths.filter(|path| path.extension().is_none_or(|extension| extension == "rs"));
+        let mut found: Vec<_> = sources.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
+        found.retain(|module| !ROOTS.contains(&module.as_str()));
+        found.sort();
+        found.dedup();
+        let mut listed: Vec<_> = order.split_whitespace().collect();
+        listed.sort();
+        assert_eq!(found, listed, "{folder} differs from LAYERS in tests/program/layers.rs");
     }
 }
 
 #[test]
-fn each_top_level_module_has_a_floor() {
-    for (root, floors) in [("src", &MOIM[..]), ("raft/src", &RAFT[..])] {
-        for entry in fs::read_dir(root).expect(root) {
-            let name = entry.expect(root).file_name().to_string_lossy().into_owned();
-            let module = name.trim_end_matches(".rs");
-            let is_above = ["lib", "bin", "examples", "build"].contains(&module);
-            assert!(
-                is_above || floor(floors, module).is_some(),
-                "{root}/{name} is in no list of tests/program/layers.rs"
-            );
-        }
-    }
-}
-
-#[test]
-fn names_are_found_in_every_form_of_use() {
-    let text = "use crate::{\n    admin::{self, Role},\n    node::Node,\n};\n\
+fn paths_are_found_in_every_form_of_use() {
+    let text = "use crate::{\n    admin::{self, Role as Other},\n    node::Node,\n};\n\
+                use super::super::wire::*;\n\
                 // crate::comment::is_left_out\n\
-                let a = crate::web::routes();\n\
-                #[doc(hidden)]\npub use crate::server::{run, Ended};\n\
+                pub(in crate::visibility) fn f() { crate::web::routes(self::inner::X) }\n\
+                #[doc(hidden)]\npub use crate::aliases::chat::*;\n\
                 #[cfg(test)]\nmod tests {\n    use crate::test::Only;\n}\n";
-    assert_eq!(used(text), ["admin", "node", "web"]);
+    let paths = used_paths(text, &module_of(Path::new("src/chat/connect/attach.rs")));
+    assert_eq!(
+        paths.iter().map(|path| path.join("::")).collect::<Vec<_>>(),
+        ["admin", "admin::Role", "node::Node", "chat::wire", "web::routes", "chat::connect::attach::inner::X"]
+    );
 }
 
-fn floor(floors: &[&str], module: &str) -> Option<usize> {
-    floors.iter().position(|name| *name == module)
+#[test]
+fn a_re_export_has_the_layer_of_its_module() {
+    let layers = Layers::read("src/client", "transport accept");
+    let layer_of = |name: &str| layers.layer_of(&["client".to_owned(), name.to_owned()]);
+    assert_eq!(["Transport", "accept", "Gate", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
 }
 
-pub fn each_file(folder: &Path, see: &mut impl FnMut(&Path, &str)) {
+/// The layers of one folder.
+struct Layers {
+    module: ModulePath,
+    order: Vec<&'static str>,
+    /// Paths that the folder's own module imports or re-exports from its layers.
+    re_exports: Vec<ModulePath>,
+}
+
+impl Layers {
+    fn read(folder: &str, order: &'static str) -> Self {
+        let root = ["mod.rs", "lib.rs"].map(|name| Path::new(folder).join(name)).into_iter().find(|file| file.exists());
+        let root = root.expect("a mod.rs or a lib.rs");
+        let (module, order) = (module_of(&root), order.split_whitespace().collect::<Vec<_>>());
+        let text = fs::read_to_string(root).expect("a source file");
+        let text = order
+            .iter()
+            .fold(text, |text, layer| text.replace(&format!("use {layer}::"), &format!("use self::{layer}::")));
+        Self { re_exports: used_paths(&text, &module), module, order }
+    }
+
+    /// Number of the layer that a path leads into. `None` if it leads into none of this folder.
+    fn layer_of(&self, path: &[String]) -> Option<usize> {
+        let name = path.strip_prefix(&self.module[..])?.first()?;
+        let position = |name: &str| self.order.iter().position(|layer| *layer == name);
+        let source =
+            || self.re_exports.iter().find(|path| path.last() == Some(name))?.strip_prefix(&self.module[..])?.first();
+        position(name).or_else(|| position(source()?))
+    }
+}
+
+/// Calls `visit` with the path and the text of each source file below a folder, except the files of tests.
+pub fn each_file(folder: &Path, visit: &mut impl FnMut(&Path, &str)) {
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
         let is_test = path.file_stem().is_some_and(|stem| stem == "tests");
         if path.is_dir() {
-            each_file(&path, see);
+            each_file(&path, visit);
         } else if path.extension().is_some_and(|extension| extension == "rs") && !is_test {
-            see(&path, &fs::read_to_string(&path).expect("a source file"));
+            visit(&path, &fs::read_to_string(&path).expect("a source file"));
         }
     }
 }
 
-/// Names of the top-level modules that a file uses: those after `crate::`, in braces or not. Comments, tests, and the hidden
-/// paths of earlier versions are left out.
-fn used(text: &str) -> Vec<&str> {
+fn module_of(file: &Path) -> ModulePath {
+    let file = file.with_extension("");
+    let names = file.iter().map(|name| name.to_string_lossy().into_owned());
+    names.skip_while(|name| name != "src").skip(1).filter(|name| name != "mod" && name != "lib").collect()
+}
+
+/// The paths into its own crate that the file of `module` uses. Comments, tests and the re-exports of aliases are left out.
+fn used_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let mut names = Vec::new();
-    for (at, _) in text.match_indices("crate::") {
-        let line = text[..at].rfind('\n').map_or(0, |end| end + 1);
-        let is_hidden = text[..line].ends_with("#[doc(hidden)]\n");
-        if is_hidden || text[line..at].contains("//") {
-            continue;
-        }
-        let rest = &text[at + "crate::".len()..];
-        match rest.strip_prefix('{') {
-            Some(list) => names.extend(heads(list)),
-            None => names.push(name(rest)),
-        }
+    let lines = text.lines().filter(|line| !line.contains("pub use crate::aliases::"));
+    let code: Vec<_> = lines.map(|line| line.split("//").next().unwrap_or_default()).collect();
+    let code = code.join("\n").replace("pub(in crate", "pub(in ");
+    let (mut rest, mut paths) = (code.as_str(), Vec::new());
+    while let Some(start) = ["crate::", "super::", "self::"].iter().filter_map(|root| rest.find(root)).min() {
+        rest = read_tree(&rest[start..], module.to_vec(), &mut paths);
     }
-    names
+    paths
 }
 
-/// First names of a list in braces, up to its end.
-fn heads(list: &str) -> Vec<&str> {
-    let (mut depth, mut begins, mut heads) = (0, true, Vec::new());
-    for (at, c) in list.char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => break,
-            '}' => depth -= 1,
-            ',' if depth == 0 => begins = true,
-            c if begins && depth == 0 && !c.is_whitespace() => {
-                heads.push(name(&list[at..]));
-                begins = false;
-            }
-            _ => {}
+/// Reads one path that begins at `path`, or a tree of them in braces. Returns the text after it.
+fn read_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath>) -> &'a str {
+    if let Some(mut rest) = text.strip_prefix('{') {
+        while !rest.trim_start().starts_with('}') {
+            rest = read_tree(rest.trim_start(), path.clone(), paths);
+            rest = rest.trim_start_matches(|c| c != ',' && c != '}').trim_start_matches(',');
+        }
+        return &rest.trim_start()[1..];
+    }
+    let (name, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len()));
+    match name {
+        "crate" => path.clear(),
+        "super" => _ = path.pop(),
+        "self" | "" => {}
+        name => path.push(name.to_owned()),
+    }
+    match rest.strip_prefix("::") {
+        Some(rest) => read_tree(rest, path, paths),
+        None => {
+            paths.push(path);
+            rest
         }
     }
-    heads
-}
-
-/// The name with which a text begins.
-fn name(text: &str) -> &str {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }

@@ -6,9 +6,9 @@ use moim_raft::command::Namespace;
 use serde_json::value::RawValue;
 use socketioxide::{extract::TryData, handler::ConnectHandler};
 
-use super::{Connected, Final};
+use super::{Connected, inherited::Carried};
 use crate::{
-    chat::{Chat, carried::Carried},
+    chat::{Chat, wire::connect_error::Final},
     socketio::{SocketIo, SocketRef, namespaces::is_pattern, service},
     workarounds::dynamic_namespaces::Pattern,
 };

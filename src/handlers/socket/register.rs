@@ -10,7 +10,7 @@ use socketioxide::{
 
 use super::SocketRef;
 use crate::{
-    chat::team::own::{OnDisconnect, OnEvent, Registered},
+    chat::app::socket_handlers::{OnDisconnect, OnEvent, Registered},
     handlers::{
         DisconnectHandler,
         event::{EventHandler, on_event},

@@ -16,11 +16,9 @@ use super::record::{ClientRecord, PollingRecord};
 use crate::{
     auth::Rights,
     chat::{
-        carried::CarriedSeat,
-        parting,
-        seat::Seat,
-        seats::Seats,
-        team::{Own, Team, handshake::HandshakeAuth},
+        app::{Own, Team, handshake::HandshakeAuth},
+        connect::inherited::CarriedSeat,
+        delivery::{graceful_close, seat::Seat, seats::Seats},
     },
     client::{
         Transport,
@@ -166,10 +164,10 @@ fn can_be_kept(team: &Team, seats: &[Arc<Seat>]) -> bool {
 /// Closes the transport of a client that cannot be kept, after its handlers or at `until`. This does not wait for the next poll of a
 /// client that polls: it would only arrive when the next process runs, which answers that the client has to begin a new session.
 pub(super) async fn move_away(transport: Transport, seats: Vec<Arc<Seat>>, step: Duration, until: Instant) {
-    _ = timeout_at(until, parting::finish_work(&transport)).await;
+    _ = timeout_at(until, graceful_close::finish_work(&transport)).await;
     let _quiet = match transport.is_websocket() {
-        true => timeout(MOVED_AWAY, parting::close(transport.clone(), seats)).map(|_| Vec::new()).await,
-        false => parting::part(&transport, &seats, step.min(MOVED_AWAY)).await,
+        true => timeout(MOVED_AWAY, graceful_close::close(transport.clone(), seats)).map(|_| Vec::new()).await,
+        false => graceful_close::part(&transport, &seats, step.min(MOVED_AWAY)).await,
     };
     transport.cut();
 }

@@ -24,7 +24,10 @@ use super::{
     program::Program,
 };
 use crate::{
-    chat::{Chat, parting, seat::Seat},
+    chat::{
+        Chat,
+        delivery::{graceful_close, seat::Seat},
+    },
     client::Transport,
     node::Node,
 };
@@ -122,7 +125,7 @@ impl<'a> Resting<'a> {
         // Clients that poll get their answers only while connections are accepted.
         let mut working = node.chat.transports.all();
         working.retain(|transport| !transport.work().handlers.is_idle());
-        finish(until, join_all(working.iter().map(parting::finish_work))).await?;
+        finish(until, join_all(working.iter().map(graceful_close::finish_work))).await?;
         node.handover.accepts.send_replace(false);
         resting.all_arrived().await;
         finish(until, node.drain.routes.requests.idle()).await?;

@@ -10,7 +10,7 @@ use moim_raft::{
     state::State,
 };
 
-use crate::{chat::seats::Touched, node::Node};
+use crate::{chat::delivery::seats::Touched, node::Node};
 
 /// Users that were online when the process before this one stopped to play.
 pub type Online = BTreeSet<(Namespace, User)>;

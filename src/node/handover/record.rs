@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use socketioxide::socket::Sid;
 
 use super::{presence::Online, relayed::RelayedRecord};
-use crate::{chat::carried::CarriedSeat, config::Config};
+use crate::{chat::connect::inherited::CarriedSeat, config::Config};
 
 /// Version of the format. A process only hands over to a program that knows the same one.
 pub const VERSION: u32 = 1;

@@ -12,7 +12,7 @@ use tokio::{
 
 use super::record::{ClientRecord, PollingRecord};
 use crate::{
-    chat::carried::{Carried, CarriedSeat},
+    chat::connect::inherited::{Carried, CarriedSeat},
     client::{
         accept::listener::Serving,
         address_limit::Place,

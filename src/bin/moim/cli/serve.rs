@@ -6,12 +6,15 @@ use clap::Args;
 use moim::{
     config::LogFormat,
     handlers::Handlers,
-    handover::{
-        InPlace, Legacy,
-        program::{Knows, Program},
-        record::former_settings,
+    node,
+    node::{
+        Ended, ExitReason,
+        handover::{
+            InPlace, Legacy,
+            program::{Knows, Program},
+            record::former_settings,
+        },
     },
-    node::{self, Ended, ExitReason},
     server::Signals,
 };
 use moim_raft::Error;

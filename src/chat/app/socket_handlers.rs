@@ -1,0 +1,272 @@
+//! The handlers that a team has registered on one socket.
+//!
+//! They are kept here because socketioxide runs each event in a task of its own, drops events that come before their
+//! handler is registered, and has room for only one handler of each event and of the disconnect.
+//!
+//! No other handler of the socket begins while a connect handler is between two waits. So an early event finds all handlers that
+//! are registered together, as it does in JavaScript.
+
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    pin::pin,
+    sync::{Arc, OnceLock},
+};
+
+use futures_util::future::{poll_fn, try_join_all};
+use moim_raft::NodeId;
+use parking_lot::Mutex;
+use serde_json::json;
+use socketioxide::{
+    handler::Value,
+    socket::{DisconnectReason, Socket},
+};
+use socketioxide_core::adapter::Room;
+use tokio::sync::Notify;
+
+use super::{Of, Run, begin, handshake::HandshakeAuth, middleware::Event};
+use crate::{
+    chat::{
+        Chat,
+        delivery::seat::Seat,
+        wire::{refusal::Refused, server_events::ERROR},
+    },
+    client::{Transport, work::Job},
+    socketio::{PeerAdapter, SavedSocket, SocketRef, lifetimes, lifetimes::Lifetime},
+};
+
+pub type OnEvent = Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> Result<Run, String> + Send + Sync>;
+
+pub type OnDisconnect = Box<dyn Fn(&Arc<Socket<PeerAdapter>>, DisconnectReason) -> Result<Run, String> + Send + Sync>;
+
+/// A running handler, as the work of its client and of its node.
+pub type HandlerJobs = Arc<[Job; 2]>;
+
+/// One socket's handlers. The socket keeps them in its extensions.
+pub struct Own {
+    pub chat: Chat,
+    pub seat: Arc<Seat>,
+    /// The handlers that all sockets of the namespace have.
+    pub of: Arc<Of>,
+    transport: Transport,
+    registered: Mutex<Registered>,
+    /// Wakes the socket's worker, which may wait for a handler to be registered.
+    changed: Notify,
+    /// The rooms at the socket's end, for its disconnect handlers.
+    left: OnceLock<Vec<Room>>,
+}
+
+#[derive(Default)]
+pub struct Registered {
+    pub by_name: HashMap<Cow<'static, str>, Vec<OnEvent>>,
+    pub fallback: Vec<OnEvent>,
+    pub disconnecting: Vec<OnDisconnect>,
+    pub disconnect: Vec<OnDisconnect>,
+    connect: ConnectProgress,
+    /// The end of the socket, for as long as a connect handler may register a handler for it.
+    end: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
+    /// True once no handler can be called any more.
+    is_over: bool,
+    /// Shared with the disconnect handlers that run.
+    lifetime: Option<Arc<Lifetime>>,
+}
+
+/// Progress of the connect handlers, which register the others.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ConnectProgress {
+    #[default]
+    Due,
+    Runs,
+    Waits,
+    Done,
+}
+
+/// The turn of the connect handlers, which ends when this value is dropped.
+pub struct Connecting {
+    own: Arc<Own>,
+    _jobs: HandlerJobs,
+}
+
+impl Connecting {
+    /// Runs the connect handlers. A client whose `auth` one of them cannot read is told so, and disconnected. `last_node` had
+    /// the session before.
+    pub async fn run(self, socket: &Arc<Socket<PeerAdapter>>, last_node: Option<NodeId>) {
+        let Own { chat, seat, of, .. } = &*self.own;
+        if of.connect.is_empty() {
+            return;
+        }
+        chat.hub.ended_before(&seat.holder, last_node).await;
+        let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
+        let auth = &auth.map(|json| Value::Str(json.get().to_owned().into(), None));
+        let mut all = pin!(try_join_all(of.connect.iter().map(|handler| async move {
+            handler(socket, auth)?.await;
+            Ok::<_, String>(())
+        })));
+        let handled = poll_fn(|cx| {
+            self.own.registered.lock().connect = ConnectProgress::Runs;
+            let polled = all.as_mut().poll(cx);
+            SavedSocket::catch_up_with(socket);
+            self.own.advance(|registered| registered.connect = ConnectProgress::Waits);
+            polled
+        });
+        if let Err(wrong) = handled.await {
+            let Refused { code, message, .. } = Refused::auth(wrong);
+            tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
+            // An error means that the client has gone already.
+            _ = socket.emit(ERROR, &json!({ "code": code, "message": message }));
+            _ = lifetimes::disconnect(socket.clone().into());
+        }
+    }
+}
+
+impl Drop for Connecting {
+    fn drop(&mut self) {
+        self.own.advance(|registered| registered.connect = ConnectProgress::Done);
+    }
+}
+
+impl Own {
+    /// Gives a socket its place for handlers.
+    pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>, transport: &Transport) -> Arc<Self> {
+        let of = chat.team.of(socket.ns());
+        // A generic handler may replace the chat's disconnect handler, and then the end of the socket is not noticed here.
+        let is_watched = of.as_ref().is_some_and(|of| !of.is_generic);
+        let lifetime = is_watched.then(|| Arc::new(chat.hub.lifetimes().begin(seat.holder.clone(), transport.clone())));
+        let own = Arc::new(Self {
+            chat: chat.clone(),
+            seat: seat.clone(),
+            of: of.unwrap_or_default(),
+            transport: transport.clone(),
+            registered: Mutex::new(Registered { lifetime, ..Registered::default() }),
+            changed: Notify::new(),
+            left: OnceLock::new(),
+        });
+        socket.extensions.insert(own.clone());
+        own
+    }
+
+    /// `None` for a socket that has no session, because the team's program serves its namespace with socketioxide
+    /// alone.
+    pub fn of(socket: &Socket<PeerAdapter>) -> Option<Arc<Self>> {
+        socket.extensions.get()
+    }
+
+    /// Begins the turn of the connect handlers. `None` if the socket has ended already.
+    pub fn connecting(self: Arc<Self>) -> Option<Connecting> {
+        let mut registered = self.registered.lock();
+        registered.connect = if registered.is_over { return None } else { ConnectProgress::Waits };
+        drop(registered);
+        Some(Connecting { _jobs: self.begin_job(), own: self })
+    }
+
+    pub fn begin_job(&self) -> HandlerJobs {
+        Arc::new([self.transport.work().handlers.begin(), self.chat.hub.work().begin()])
+    }
+
+    /// Adds a handler, unless it could never be called: it may hold the socket that holds it.
+    pub fn register(&self, add: impl FnOnce(&mut Registered)) {
+        let mut registered = self.registered.lock();
+        if !registered.is_over {
+            add(&mut registered);
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// The handlers of an event; none if the event is the chat's. Waits while a connect handler may still register the first one.
+    pub async fn handlers(&self, event: &str) -> Vec<OnEvent> {
+        loop {
+            // This future is made before the look, so that it notices every later change.
+            let changed = self.changed.notified();
+            let connect = {
+                let Registered { by_name, fallback, connect, .. } = &*self.registered.lock();
+                match (by_name.get(event), connect) {
+                    (Some(handlers), ConnectProgress::Waits | ConnectProgress::Done) => return handlers.clone(),
+                    (None, ConnectProgress::Done) => return self.of.events.get(event).unwrap_or(fallback).clone(),
+                    _ => *connect,
+                }
+            };
+            tokio::select! {
+                () = changed => {}
+                // A connect handler that has not begun by now never runs.
+                () = self.transport.closed(), if connect == ConnectProgress::Due => return Vec::new(),
+            }
+        }
+    }
+
+    /// Asks the team's program whether an event may pass.
+    ///
+    /// # Errors
+    /// The reason why it may not.
+    pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
+        for middleware in &self.of.middleware {
+            middleware.judge(socket.clone(), event.clone()).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the rooms of a socket that is about to leave them.
+    pub fn leave(&self, socket: &Socket<PeerAdapter>) {
+        self.left.get_or_init(|| socket.rooms());
+    }
+
+    /// The rooms that a socket had at its end; `None` before that.
+    pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
+        match self.left.get()? {
+            // A socket may end twice at once: a client that is disconnected closes its connection. socketioxide then takes the
+            // rooms away without waiting for the first end.
+            rooms if rooms.is_empty() => Some(SavedSocket::of(socket)?.rooms()),
+            rooms => Some(rooms.clone()),
+        }
+    }
+
+    /// Calls the disconnect handlers, also those that a connect handler registers later.
+    pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
+        self.advance(|registered| registered.end = Some((socket, reason)));
+    }
+
+    /// Drops all handlers without calling any, because the socket goes on in another process.
+    pub fn hand_over(&self) {
+        let _handlers = self.registered.lock().take_all();
+    }
+
+    /// Makes a change, and calls the disconnect handlers that are due after it.
+    fn advance(&self, change: impl FnOnce(&mut Registered)) {
+        let mut registered = self.registered.lock();
+        change(&mut registered);
+        self.changed.notify_waiters();
+        let Some((socket, reason)) = registered.end.clone().filter(|_| registered.connect != ConnectProgress::Runs)
+        else {
+            return;
+        };
+        let mut due = std::mem::take(&mut registered.disconnecting);
+        due.append(&mut registered.disconnect);
+        let lifetime = registered.lifetime.clone();
+        let _others = (registered.connect != ConnectProgress::Waits).then(|| registered.take_all());
+        drop(registered);
+        SavedSocket::of(&socket).inspect(|saved| saved.freeze());
+        for handler in due {
+            match handler(&socket, reason) {
+                Ok(run) => begin(run, (lifetime.clone(), self.chat.hub.work().begin())),
+                Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler is not called: {wrong}"),
+            }
+        }
+    }
+}
+
+impl Registered {
+    /// Takes all handlers out, so that they can be dropped without the lock.
+    fn take_all(&mut self) -> Self {
+        std::mem::replace(self, Self { connect: ConnectProgress::Done, is_over: true, ..Self::default() })
+    }
+}
+
+impl Chat {
+    /// Saves the rooms that sockets have joined unnoticed: those of generic handlers, or of `all` handlers.
+    pub fn save_sockets(&self, all: bool) {
+        if all || self.team.by_namespace.values().any(|of| of.is_generic) {
+            let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());
+            let is_due = |socket: &SocketRef| all || Own::of(socket).is_some_and(|own| own.of.is_generic);
+            sockets.filter(is_due).for_each(|socket| SavedSocket::catch_up_with(&socket));
+        }
+    }
+}

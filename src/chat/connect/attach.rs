@@ -1,0 +1,243 @@
+//! Attaches a client to a session: to its earlier one, with everything that it missed, or to a new one.
+
+mod resume;
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+use moim_raft::{
+    command::{Command, Holder, NodeId, PidHash, Position, Refusal, Reply, Sid, User},
+    state::{Session, State},
+};
+use sha2::{Digest, Sha256};
+
+use super::{
+    identity::{IdentifiedClient, PID_CHARS},
+    transport_loss::TransportLoss,
+};
+use crate::{
+    chat::{
+        Chat,
+        delivery::seat::Seat,
+        wire::{
+            random::{random, random_text},
+            server_events::Played,
+        },
+    },
+    client::Transport,
+};
+
+/// Largest number of attempts to resume a session. An attempt fails if another connection resumes the session first.
+const RESUME_TRIES: usize = 8;
+
+/// Reason why a client is not let in now. Temporary reasons must not reach the client as a final refusal, because a
+/// stock client would not connect again.
+pub enum PassingRefusal {
+    /// A temporary failure. The caller must cut the transport, so that the client tries again.
+    Cut(&'static str),
+    /// The user has as many connections as one user may have. Some of them may belong to clients that are gone, which
+    /// the server has not noticed yet.
+    TooMany,
+    /// The user is banned, for this reason. Only this refusal is final.
+    Banned(String),
+}
+
+/// A session that is attached to this node and waits for its socket.
+pub struct Attachment {
+    pub seat: Arc<Seat>,
+    pub pid: String,
+    /// Position up to which the client has everything.
+    pub has: Position,
+    /// Entries that the client missed.
+    pub replay: Vec<Played>,
+    /// An event for each room whose member events or changes cannot be replayed.
+    pub gaps: Vec<Played>,
+    /// Time and cause of the loss of its transport. `None` if there was none.
+    pub resumed: Option<TransportLoss>,
+    /// True if the client has kept its connection through an upgrade of the node, and must not notice it.
+    pub is_carried: bool,
+    pub former: FormerSession,
+    /// Node that had the session before.
+    pub last_node: Option<NodeId>,
+}
+
+/// Earlier session that a client's new one replaces. It ends once the new one has its client, see [`Chat::end_former`].
+pub enum FormerSession {
+    None,
+    /// This session was resumed, but its replay would be incomplete.
+    Resumed(Holder),
+    /// The client cannot recover, so nothing says which session it had. One that its user has lost is taken for it.
+    Lost,
+}
+
+/// Outcome of the attempt to resume a client's earlier session.
+pub(super) enum Resumed {
+    Whole(Box<Attachment>),
+    /// The session was resumed, but its replay would be incomplete. The caller has to end this session and open a new
+    /// one.
+    NotWhole(Holder),
+    /// There is no such session, or this client may not resume it.
+    No,
+}
+
+impl Chat {
+    /// Resumes the client's earlier session if that is possible, and opens a new one otherwise.
+    pub(super) async fn attach(
+        &self,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<Attachment, PassingRefusal> {
+        let resumed = match &client.pid {
+            Some(pid) => self.resume(client, pid, transport).await?,
+            None => Resumed::No,
+        };
+        match resumed {
+            Resumed::Whole(attachment) => {
+                let seat = &attachment.seat;
+                self.complete(&seat.holder, &seat.user, client).await.inspect_err(|_| self.give_up(seat))?;
+                Ok(*attachment)
+            }
+            Resumed::No => {
+                let former = if client.recovery { FormerSession::None } else { FormerSession::Lost };
+                Ok(Attachment { former, ..self.open(client, transport).await? })
+            }
+            Resumed::NotWhole(holder) => {
+                let opened = self.open(client, transport).await;
+                if let Err(PassingRefusal::TooMany) = opened {
+                    // The old session counts as one of the user's connections. So it has to end before the new one can
+                    // open.
+                    self.store.call(Command::Close(holder)).await.map_err(|_| PassingRefusal::Cut("no quorum"))?;
+                    return self.open(client, transport).await;
+                }
+                Ok(Attachment { former: FormerSession::Resumed(holder), ..opened? })
+            }
+        }
+    }
+
+    async fn open(&self, client: &IdentifiedClient, transport: &Transport) -> Result<Attachment, PassingRefusal> {
+        if self.is_crowded(&client.ns, &client.user) {
+            return Err(PassingRefusal::TooMany);
+        }
+        let sid = Sid::from_random(random());
+        let pid = random_text::<PID_CHARS>();
+        let command = Command::Open {
+            sid: sid.clone(),
+            ns: client.ns.clone(),
+            user: client.user.clone(),
+            guest: client.guest,
+            pid: if client.recovery { pid_hash(&pid) } else { no_pid(&sid) },
+        };
+        let _expected = self.seats.expect(&sid, &client.rights);
+        // A new session has generation 1, so the commands that complete it can follow in the same batch. The log refuses them
+        // if it refuses the session.
+        let holder = Holder { sid: sid.clone(), generation: 1 };
+        let (opened, completed) = join(self.store.call(command), self.complete(&holder, &client.user, client)).await;
+        let applied = opened.map_err(|_| PassingRefusal::Cut("no quorum"))?;
+        match applied.reply {
+            Reply::Seated { generation, .. } => {
+                let seat = self.seat(Holder { sid, generation }, client, transport)?;
+                completed.inspect_err(|_| self.give_up(&seat))?;
+                // The profile may have ended with the user's last session, after it was compared.
+                if self.auth.info.is_some() {
+                    self.describe(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
+                }
+                let (has, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
+                Ok(Attachment {
+                    seat,
+                    pid,
+                    has,
+                    resumed: None,
+                    replay,
+                    gaps,
+                    is_carried: false,
+                    former,
+                    last_node: None,
+                })
+            }
+            Reply::Refused(Refusal::TooManySessions) => Err(PassingRefusal::TooMany),
+            Reply::Refused(Refusal::Banned) => Err(PassingRefusal::Banned(self.reason_of_ban(&client.user))),
+            other => {
+                tracing::error!("the log gave an unexpected answer to a new session: {other:?}");
+                Err(PassingRefusal::Cut("an unexpected answer"))
+            }
+        }
+    }
+
+    /// Stores what belongs to a session beside its seat: the wait for its end, the backend's note, and its user's profile. All
+    /// commands are proposed before the first one is awaited, so that they share a commit.
+    async fn complete(&self, holder: &Holder, user: &User, client: &IdentifiedClient) -> Result<(), PassingRefusal> {
+        self.note(holder, client.note.as_ref());
+        let described = self.describe(holder, &client.ns, user, client.info.as_deref(), client.guest);
+        let (awaited, ()) = join(self.await_end(client.ns.as_str(), holder), described).await;
+        awaited.map_err(|_| PassingRefusal::Cut("no quorum"))
+    }
+
+    /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is
+    /// closed at once, and without the former one its user would be offline, although the client is about to return.
+    pub(super) async fn end_former(&self, seat: &Seat, former: FormerSession) {
+        match former {
+            FormerSession::None => {}
+            FormerSession::Resumed(holder) => self.end_session(holder),
+            FormerSession::Lost => self.end_lost(seat).await,
+        }
+    }
+
+    /// Ends the oldest session that this user has lost with a client that cannot recover: this client is taken for the one
+    /// that returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
+    async fn end_lost(&self, seat: &Seat) {
+        let lost = |state: &State| {
+            let mut sessions = state.sessions_of(&seat.ns, &seat.user);
+            sessions.retain(|session| session.pid == no_pid(&session.sid) && !state.is_attached(session));
+            sessions.into_iter().min_by_key(|session| session.first)
+        };
+        for _ in 0..RESUME_TRIES {
+            let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(lost) else { return };
+            let read = Holder { sid: sid.clone(), generation };
+            match self.store.call(Command::Resume { read, ns, user, pid }).await.map(|applied| applied.reply) {
+                Ok(Reply::Seated { generation, .. }) => return self.end_session(Holder { sid, generation }),
+                // Another client of this user has ended it first.
+                Ok(Reply::Refused(Refusal::Moved | Refusal::UnknownSession)) => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn reason_of_ban(&self, user: &User) -> String {
+        let ban = self.store.read(|state| state.ban_of(user));
+        let reason = ban.map(|ban| ban.reason).filter(|reason| !reason.is_empty());
+        reason.unwrap_or_else(|| "an operator has banned this user".to_owned())
+    }
+
+    /// Returns the seat that the player made, and binds it to the client's transport.
+    fn seat(
+        &self,
+        holder: Holder,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<Arc<Seat>, PassingRefusal> {
+        let seat = self.seats.get(&holder).ok_or(PassingRefusal::Cut("its seat is gone"))?;
+        // Two connections of one session may arrive at the same time with different tokens. The seat may then have the
+        // rights of the other one.
+        let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
+        if !seat.is_disconnected() && has_other_rights() {
+            self.give_up(&seat);
+            return Err(PassingRefusal::Cut("it has the rights of another connection"));
+        }
+        seat.reserve(transport, client.recovery);
+        if transport.is_closed() {
+            self.give_up(&seat);
+            return Err(PassingRefusal::Cut("it has gone"));
+        }
+        Ok(seat)
+    }
+}
+
+pub(super) fn pid_hash(pid: &str) -> PidHash {
+    Sha256::digest(pid.as_bytes()).into()
+}
+
+/// Stands for the pid of a session whose client gets none. No client can send what it is made of, because that is not as
+/// long as a pid.
+fn no_pid(sid: &Sid) -> PidHash {
+    pid_hash(&format!("no pid: {sid}"))
+}

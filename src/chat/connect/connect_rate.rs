@@ -1,0 +1,111 @@
+//! Limit on how many clients connect per second (`limits.handshakes`).
+//!
+//! Each client that is let in costs a log entry. When a node dies, all of its clients connect to the other nodes at once.
+//! They wait here for some seconds instead of being refused. Clients that return to
+//! a session go first: they wait only for each other, while new clients wait for all that came before them.
+
+use std::{
+    net::IpAddr,
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::PidHash;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    chat::{Chat, wire::connect_error::Final},
+    limits::{
+        rate::{Meter, Rate},
+        reached::Limit,
+        shares::{Share, Shares},
+    },
+};
+
+/// Longest time that a client waits for its turn. If it would have to wait longer, its connection is closed, and it
+/// tries again, perhaps on another node.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Meters for the clients that have connected to this node lately: those that return to a session, and all.
+#[derive(Default)]
+pub struct Turns {
+    returning: Meter,
+    all: Meter,
+}
+
+impl Turns {
+    /// Time that a client has to wait. `None` if it is longer than `WAIT_MAX`.
+    fn next(&self, returns: bool, per_second: usize, now: Instant) -> Option<Duration> {
+        let rate = Rate { per_second: per_second as u64, burst: per_second as u64 };
+        let behind_all = self.all.spend(1, rate, WAIT_MAX, now);
+        if returns { self.returning.spend(1, rate, WAIT_MAX, now) } else { behind_all }
+    }
+}
+
+/// Largest number of clients whose CONNECTs to unserved namespaces have their turn or wait for it.
+const ASKING_MAX: usize = 64;
+
+/// Turns of clients that ask for namespaces which this node does not serve. Other nodes are asked about each.
+pub struct Unserved {
+    turns: Turns,
+    /// Only who has a place here takes a turn, so no address takes all of them.
+    places: Shares,
+}
+
+impl Default for Unserved {
+    fn default() -> Self {
+        Self { turns: Turns::default(), places: Shares::new(ASKING_MAX) }
+    }
+}
+
+impl Chat {
+    /// Waits until the other nodes may be asked about one more namespace for a client at this address. The caller holds the result
+    /// until they have answered.
+    ///
+    /// # Errors
+    /// If too many clients are waiting.
+    pub(super) async fn wait_to_ask(&self, address: IpAddr) -> Result<Share, Final> {
+        let place = timeout(WAIT_MAX, self.unserved.places.wait(address)).await.map_err(|_| Final::Cut)?;
+        self.wait_for_turn(&self.unserved.turns, None).await?;
+        Ok(place)
+    }
+
+    /// Waits until one more client may connect.
+    ///
+    /// # Errors
+    /// If too many clients are waiting.
+    pub(super) async fn wait_for_turn(&self, turns: &Turns, pid: Option<PidHash>) -> Result<(), Final> {
+        let returns = pid.is_some_and(|pid| self.store.read(|state| state.session_of_pid(&pid).is_some()));
+        let per_second = self.settings.handshakes;
+        let wait = turns.next(returns, per_second, Instant::now());
+        if wait == Some(Duration::ZERO) {
+            return Ok(());
+        }
+        if let Some(waited) = self.metrics.reached.count(Limit::Handshakes) {
+            tracing::warn!(
+                per_second,
+                waited,
+                "many clients connect at once, and wait for their turn; limits.handshakes sets how many may connect a second"
+            );
+        }
+        // Boxed, because otherwise every task would reserve memory for this future.
+        Box::pin(sleep(wait.ok_or(Final::Cut)?)).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_that_return_go_first() {
+        let (turns, now) = (Turns::default(), Instant::now());
+        let next = |returns| turns.next(returns, 100, now).map(|wait| wait.as_millis());
+        assert!((0..100).all(|_| next(false) == Some(0)), "a second's worth at once");
+        assert_eq!([next(false), next(true), next(false)], [Some(10), Some(0), Some(30)]);
+        assert!((0..99).all(|_| next(true) == Some(0)));
+        assert_eq!([next(true), next(false)], [Some(10), Some(1040)]);
+        (0..1000).for_each(|_| _ = next(false));
+        assert_eq!([next(false), next(true)], [None, Some(20)]);
+    }
+}

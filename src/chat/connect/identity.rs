@@ -1,0 +1,258 @@
+//! Reads a client's identity from the `auth` of its CONNECT and from the first request of its transport.
+
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use http::{Uri, request::Parts};
+use moim_raft::command::{Namespace, User};
+use serde_json::value::RawValue;
+
+use crate::{
+    auth,
+    auth::{Authenticator, Identity, KeyPrint, Rights, TokenRefusal, Tokens, hook::HookQuestion},
+    chat::wire::{connect_error::Final, random::random_text},
+    client::request,
+    json,
+    json::Object,
+    limits::seldom::Seldom,
+    socketio::name_rule,
+};
+
+/// Number of characters in each `pid` that this server gives out.
+pub const PID_CHARS: usize = 32;
+/// Members of a client's `auth` that concern only its session. The team's backend does not get them.
+const OWN_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
+/// Members of `auth` in which clients often send their identity. They are not read if the server believes every client.
+const UNREAD_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
+/// Log lines about clients whose identity is in such a member.
+static GUESTS: Seldom = Seldom::new(Duration::from_secs(3600));
+/// Number of random characters in the name of a guest.
+const GUEST_CHARS: usize = 12;
+
+/// An identified client that wants to be let in, with what it remembers of an earlier session.
+pub struct IdentifiedClient {
+    pub ns: Namespace,
+    pub user: User,
+    pub guest: bool,
+    pub rights: Arc<Rights>,
+    /// Time at which its token, or the backend's answer about it, expires, since the beginning of 1970. `None` if there
+    /// is no such time.
+    pub expires: Option<Duration>,
+    /// The key that has signed its token, if it stands in a file.
+    pub key: Option<KeyPrint>,
+    /// JSON that other users may see.
+    pub info: Option<String>,
+    /// Note of the team's backend that has to be stored with the session.
+    pub note: Option<Vec<u8>>,
+    /// The secret of the earlier session.
+    pub pid: Option<String>,
+    /// The offset of the last event that it received.
+    pub offset: Option<String>,
+    /// True if it gets a `pid` and offsets: see [`can_recover`].
+    pub recovery: bool,
+    pub came: Instant,
+}
+
+/// A CONNECT as the client sent it.
+pub struct ConnectRequest<'a> {
+    pub ns: Namespace,
+    auth: Option<Object<'a>>,
+    first_request: &'a Parts,
+}
+
+impl<'a> ConnectRequest<'a> {
+    /// # Errors
+    /// If the namespace's name is invalid.
+    pub fn read(ns: &str, auth: Option<&'a RawValue>, first_request: &'a Parts) -> Result<Self, Final> {
+        let ns = Namespace::new(ns).ok_or_else(|| Final::Unauthorized(name_rule("a namespace's name", ns)))?;
+        Ok(Self { ns, auth: auth.and_then(|auth| Object::read(auth.get())), first_request })
+    }
+
+    fn given(&self, name: &str) -> Option<&'a str> {
+        self.auth.as_ref()?.given(name)
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        self.given(name).and_then(|json| serde_json::from_str(json).ok())
+    }
+
+    /// Identity of the user that the client claims to be, which is believed without proof. `is_checked` says that a team's
+    /// program may still name the user.
+    pub fn believed(&self, by: &Authenticator, is_checked: bool) -> Result<Option<Identity>, Final> {
+        let user = self.given("user").map(believed).transpose()?;
+        if user.is_none()
+            && !is_checked
+            && let Some(name) = UNREAD_FIELDS.into_iter().find(|name| self.given(name).is_some())
+            && GUESTS.is_due(name)
+        {
+            tracing::info!(
+                "a client is a guest because its auth has `{name}` and no `user`. Others are not logged for an hour"
+            );
+        }
+        let info = self.auth.as_ref().and_then(|auth| auth::info(auth, by.info.as_deref()));
+        Ok(user.map(|user| Identity { info, ..by.without_token(user) }))
+    }
+
+    /// Identity of the user that the client's token names at this time. The token is in its `auth`, or else in a header.
+    pub async fn by_token(&self, tokens: &Tokens, time: Duration) -> Result<Option<Identity>, Final> {
+        // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
+        // string counts as a wrong token.
+        let given = self.given("token").filter(|token| *token != r#""""#);
+        let given = given.map(|json| self.text("token").unwrap_or_else(|| json.to_owned()));
+        let token = given.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
+        tokens.admit(token, time).await.map_err(|why| match why {
+            why if why.is_passing() => Final::Cut,
+            why => Final::Unauthorized(why.to_string()),
+        })
+    }
+
+    /// Question to the team's backend about the client.
+    ///
+    /// # Errors
+    /// If `auth` is nested too deep to be passed on.
+    pub fn question(&self, address: IpAddr) -> Result<HookQuestion<'_>, Final> {
+        let members = self.auth.iter().flat_map(Object::members).filter(|(name, _)| !OWN_FIELDS.contains(name));
+        let auth = members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",");
+        if json::is_too_deep(&auth) {
+            return Err(Final::Unauthorized(format!("auth: {}", json::TOO_DEEP)));
+        }
+        Ok(HookQuestion {
+            namespace: self.ns.as_str(),
+            auth: json::readable(&format!("{{{auth}}}")),
+            address,
+            headers: &self.first_request.headers,
+        })
+    }
+
+    /// The secret of the client's earlier session.
+    pub fn pid(&self) -> Option<String> {
+        self.text("pid").filter(|pid| self.can_recover() && pid.len() == PID_CHARS)
+    }
+
+    fn can_recover(&self) -> bool {
+        can_recover(self.given("csr"), &self.first_request.uri)
+    }
+
+    /// Builds the client. A client without an identity is a guest.
+    ///
+    /// # Errors
+    /// If the client has no right to be in this namespace.
+    pub fn client(self, by: &Authenticator, identity: Option<Identity>) -> Result<IdentifiedClient, Final> {
+        let guest = identity.is_none();
+        let Identity { user, expires, rights, key, info } = match identity {
+            Some(identity) => identity,
+            None => by.without_token(named(&format!("guest-{}", random_text::<GUEST_CHARS>()))?),
+        };
+        if !rights.namespaces.cover(self.ns.as_str()) {
+            return Err(Final::Unauthorized(TokenRefusal::Namespace.to_string()));
+        }
+        // A client that has received nothing yet leaves the offset out. A value that is not a string cannot be from
+        // this server: it becomes an empty offset, which no cluster knows.
+        let offset = self.given("offset").map(|_| self.text("offset").unwrap_or_default());
+        let (pid, recovery) = (self.pid(), self.can_recover());
+        Ok(IdentifiedClient {
+            ns: self.ns,
+            user,
+            guest,
+            rights,
+            expires,
+            key,
+            info,
+            note: None,
+            pid,
+            offset,
+            recovery,
+            came: Instant::now(),
+        })
+    }
+}
+
+/// Reads the name of the user that a client claims to be. `user` is JSON.
+fn believed(user: &str) -> Result<User, Final> {
+    let name = json::text(user);
+    named(&name.map_err(|other| Final::Unauthorized(format!("auth.user is {other} instead of text")))?)
+}
+
+pub fn named(name: &str) -> Result<User, Final> {
+    User::new(name).ok_or_else(|| Final::Unauthorized(name_rule("a user's name", name)))
+}
+
+/// True if a client gets a `pid` with its CONNECT reply, and an offset with each event that is stored. Every client
+/// gets both or neither. `csr` in its `auth` decides. If `csr` is missing, a client whose first request names
+/// `transport` before `EIO` gets neither. python-socketio is such a client: it cannot recover, and would call a handler
+/// that takes one argument with two.
+fn can_recover(csr: Option<&str>, first_request: &Uri) -> bool {
+    match csr {
+        Some("true") => true,
+        Some("false") => false,
+        _ => !request::names_transport_first(first_request),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+    use crate::{
+        auth::Mode,
+        config::{Auth, Config, Jwt},
+    };
+
+    /// First requests of stock clients, as their source code builds them, and whether the client gets offsets.
+    const CLIENTS: [(&str, &str, bool); 11] = [
+        ("socket.io-client 4.8.4", "EIO=4&transport=polling&t=q5v2m1x8", true),
+        ("socket.io-client 4.8.4, WebSocket", "EIO=4&transport=websocket", true),
+        ("socket.io-client 4.8.4 with a query", "room=transport&EIO=4&transport=websocket", true),
+        ("socket_io_client 3.1 (Dart, Flutter)", "EIO=4&transport=websocket", true),
+        ("engine.io-client-java 2.1", "t=PqYzVdC&EIO=4&transport=polling", true),
+        ("rust_socketio 0.6", "EIO=4&transport=polling", true),
+        ("karagenc/socket.io-go 0.1", "EIO=4&transport=polling", true),
+        ("SocketIOClient 4.0 (C#)", "EIO=4&transport=polling", true),
+        ("python-socketio 5", "transport=polling&EIO=4&t=1753000000.123456", false),
+        ("python-socketio 5 with a query", "token=EIO&transport=websocket&EIO=4&t=1753000000.123456", false),
+        ("socket.io-client-swift 16.1", "transport=polling&b64=1&EIO=4", false),
+    ];
+
+    #[tokio::test]
+    async fn a_guest_is_who_has_no_token_and_not_who_has_a_wrong_one() {
+        let reads = async |guests: bool, auth: &str| {
+            let jwt = Jwt { guests, ..Config::default().jwt };
+            let config = Config { auth: Some(Auth::Jwt), jwt, ..Config::default() };
+            let by = Authenticator::open(&config).unwrap();
+            let auth = RawValue::from_string(auth.to_owned()).unwrap();
+            let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
+            let connect = ConnectRequest::read("/", Some(&auth), &request)?;
+            let Mode::Tokens(tokens) = &by.mode else { panic!("it asks for tokens") };
+            let identity = connect.by_token(tokens, auth::now()).await?;
+            let client = connect.client(&by, identity)?;
+            Ok(client.guest && client.user.as_str().starts_with("guest-"))
+        };
+        for none in ["{}", r#"{"token":null}"#, r#"{"token":""}"#, r#"{"user":"ada"}"#] {
+            assert!(matches!(reads(true, none).await, Ok(true)), "{none}");
+            assert!(matches!(reads(false, none).await, Err(Final::Unauthorized(why)) if why == "no token"), "{none}");
+        }
+        // A page that could not get a token may pass the error on instead.
+        assert!(matches!(reads(true, r#"{"token":{"error":"login"}}"#).await, Err(Final::Cut)));
+        for wrong in [r#"{"token":"ada"}"#, r#"{"token":7}"#] {
+            assert!(
+                matches!(reads(true, wrong).await, Err(Final::Unauthorized(why)) if why == "malformed token"),
+                "{wrong}"
+            );
+        }
+    }
+
+    #[test]
+    fn who_cannot_use_an_offset_gets_none() {
+        for (client, query, expected) in CLIENTS {
+            let uri: Uri = format!("/socket.io/?{query}").parse().unwrap();
+            assert_eq!(can_recover(None, &uri), expected, "{client}");
+            assert_eq!(can_recover(Some("null"), &uri), expected, "{client}");
+            assert!(can_recover(Some("true"), &uri), "{client}, which says that it can");
+            assert!(!can_recover(Some("false"), &uri), "{client}, which does not want to");
+        }
+    }
+}

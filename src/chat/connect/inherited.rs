@@ -1,0 +1,147 @@
+//! Seats that come with their WebSocket from the process before this one, after an upgrade in place.
+//!
+//! The session is resumed through the log like any other, but its client does not notice it: it gets no `ready`, only
+//! the events after the last one that the other process has played. If some of them are missing, the connection is cut.
+//! The client then reconnects in the ordinary way, which can open a new session.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::{Command, Holder, Namespace, Position, Reply};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::{
+    attach::{Attachment, PassingRefusal, Resumed},
+    identity::IdentifiedClient,
+};
+use crate::{
+    auth::{KeyPrint, Rights},
+    chat::{Chat, wire::connect_error::Final},
+    client::Transport,
+    socketio::{PeerAdapter, SocketRef, service},
+    workarounds::dynamic_namespaces::Pattern,
+};
+
+/// One namespace that a client is in, as the record of an upgrade has it ([`handover`](crate::node::handover)).
+#[derive(Serialize, Deserialize)]
+pub struct CarriedSeat {
+    pub holder: Holder,
+    pub ns: Namespace,
+    /// True if the client gets offsets.
+    pub recovery: bool,
+    pub rights: Rights,
+    /// Time at which the client's token expires, since the beginning of 1970.
+    pub expires: Option<Duration>,
+    /// The key that has signed the token, if it stands in a file.
+    #[serde(default)]
+    pub key: Option<KeyPrint>,
+    /// The `auth` of the client's handshake, for a team's handlers.
+    #[serde(default)]
+    pub auth: Option<Box<RawValue>>,
+}
+
+/// The seats of one client, in the request that opens its session for socketioxide. Each is taken by the first CONNECT
+/// to its namespace. Any later CONNECT comes from the client itself.
+#[derive(Clone)]
+pub struct Carried(Arc<Mutex<Vec<CarriedSeat>>>, Position);
+
+impl Carried {
+    /// The seats, and the position up to which everything has been written to them.
+    pub fn new(seats: Vec<CarriedSeat>, played: Position) -> Self {
+        Self(Arc::new(Mutex::new(seats)), played)
+    }
+
+    /// Takes the seat that this socket continues, if there is one.
+    pub fn take(socket: &SocketRef) -> Option<(CarriedSeat, Position)> {
+        let Self(seats, played) = socket.req_parts().extensions.get()?;
+        let mut seats = seats.lock();
+        let nth = seats.iter().position(|seat| seat.ns.as_str() == socket.ns())?;
+        Some((seats.swap_remove(nth), *played))
+    }
+}
+
+impl Chat {
+    /// The middleware for a socket that continues a seat. `pattern` is that of its namespace, if there is one.
+    pub(super) async fn carry_on(
+        &self,
+        socket: SocketRef,
+        seat: CarriedSeat,
+        played: Position,
+        pattern: Option<&Pattern<PeerAdapter>>,
+    ) -> Result<(), Final> {
+        let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
+        // The pattern hears of this client, because it removes a namespace without clients when it refuses another one.
+        let is_kept = pattern.is_none_or(|pattern| pattern.admit(socket.ns()));
+        let attached = match is_kept {
+            true => self.reattach(&socket, seat, played, &transport).await,
+            false => Err("its namespace cannot be kept"),
+        };
+        match attached {
+            Ok((client, attachment)) => self.seat_socket(&socket, &transport, &client, attachment, Vec::new()),
+            Err(why) => {
+                tracing::info!(
+                    peer = %transport.peer(),
+                    "the connection of a client is closed, and the client reconnects, because it could not be kept in the upgrade: {why}"
+                );
+                transport.cut();
+                Err(Final::Cut)
+            }
+        }
+    }
+
+    async fn reattach(
+        &self,
+        socket: &SocketRef,
+        seat: CarriedSeat,
+        played: Position,
+        transport: &Transport,
+    ) -> Result<(IdentifiedClient, Attachment), &'static str> {
+        let CarriedSeat { holder, ns, recovery, rights, expires, key, auth } = seat;
+        if key.is_some_and(|key| !self.auth.has_key(key)) {
+            return Err("the key of its token is not in jwt.keys any more");
+        }
+        let before = self.store.read(|state| state.session(&holder.sid)).filter(|session| session.holder() == holder);
+        let before = before.ok_or("another node has its session, or it has ended")?;
+        let client = IdentifiedClient {
+            ns: ns.clone(),
+            user: before.user.clone(),
+            guest: before.guest,
+            rights: Arc::new(rights),
+            expires,
+            key,
+            info: None,
+            note: None,
+            pid: None,
+            offset: Some(self.encoder.offset(played)),
+            recovery,
+            came: Instant::now(),
+        };
+        let admitted = self.admit(socket, client, auth).await.ok().filter(|client| client.user == before.user);
+        let client = admitted.ok_or("the new program does not admit it as the same user")?;
+        let _expected = self.seats.expect(&before.sid, &client.rights);
+        let keep = Command::Keep(holder.clone());
+        let command = match self.store.supports(keep.level()) {
+            true => keep,
+            // `Resume` is enough below that level: no deploy is recorded there, in which the session would count as moved.
+            false => Command::Resume { read: holder, ns, user: before.user.clone(), pid: before.pid },
+        };
+        let applied = self.store.call(command).await.map_err(|_| "no quorum")?;
+        let Reply::Seated { generation, .. } = applied.reply else { return Err("its session cannot be resumed") };
+        let holder = Holder { sid: before.sid.clone(), generation };
+        match self.recover(&client, "", transport, holder, &before, &applied) {
+            Ok(Resumed::Whole(attachment)) => {
+                Ok((client, Attachment { is_carried: true, resumed: None, ..*attachment }))
+            }
+            Ok(Resumed::NotWhole(holder)) => {
+                self.losses.report(holder);
+                Err("the messages that it missed cannot be replayed")
+            }
+            Err(PassingRefusal::Cut(why)) => Err(why),
+            Ok(Resumed::No) | Err(_) => Err("its session cannot be resumed"),
+        }
+    }
+}

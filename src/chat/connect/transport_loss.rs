@@ -1,0 +1,58 @@
+//! Determines the time and the cause of the loss of a resumed session's transport.
+//!
+//! If the loss was recorded, the log has its time. A node that dies cannot record any loss, and is declared down only
+//! seconds later. Its sessions count as lost since the last sign of life that this node had from it. A node that has
+//! just started may have had none: it counts such a session as taken over.
+
+use std::time::Instant;
+
+use moim_raft::{limits::DEAD_AFTER, state::Session};
+
+use crate::{
+    chat::{Chat, delivery::seat::Seat},
+    observe::metrics::Cause,
+};
+
+/// Time and cause of the loss of a session's transport.
+#[derive(Clone, Copy, Debug)]
+pub struct TransportLoss {
+    pub since: Instant,
+    pub cause: Cause,
+}
+
+impl Chat {
+    /// Finds out when and why a session lost its transport. `before` is the session before it was resumed, and `came`
+    /// is the time at which the client connected.
+    pub(super) fn away(&self, seat: &Seat, before: &Session, came: Instant) -> TransportLoss {
+        let (over, draining) = self.store.read(|state| {
+            let draining = state.drain().is_some_and(|held| held.node == before.node);
+            (!state.is_live(before.node, before.incarnation), draining)
+        });
+        let recorded = seat.gap.map(|gap| seat.made - gap);
+        let died = self.last_sign(before, over);
+        match (recorded, died) {
+            // The node recorded the loss, or its process has not ended. So it was alive when the transport was lost.
+            (Some(since), _) if before.lost_at.is_some() || !over => {
+                TransportLoss { since, cause: if draining { Cause::Drain } else { Cause::Lost } }
+            }
+            (Some(since), died) => {
+                TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: Cause::Killed }
+            }
+            (None, Some(since)) => TransportLoss { since, cause: Cause::Killed },
+            (None, None) => TransportLoss { since: came, cause: Cause::Takeover },
+        }
+    }
+
+    /// Time of the last sign of life from a session's node, if that is another node and seems to be dead.
+    fn last_sign(&self, session: &Session, over: bool) -> Option<Instant> {
+        let signs = self.store.signs(session.node);
+        let ago = match (signs.heard, signs.gone) {
+            // The node is back: the connection that ended belonged to its old process.
+            (Some(heard), Some(gone)) if over && heard < gone => gone,
+            (Some(_), Some(gone)) if signs.is_gone() => gone,
+            (Some(heard), _) if over || heard >= DEAD_AFTER => heard,
+            _ => return None,
+        };
+        Instant::now().checked_sub(ago).filter(|_| session.node != self.store.node())
+    }
+}

@@ -1,0 +1,35 @@
+//! Limit on the connections of one user (`limits.connections-per-user`).
+//!
+//! A node checks its own state, before it proposes anything. A refused client tries again about every second, and must
+//! not cost a log entry each time. If many clients connect at once, a few more than the limit may get in.
+
+use moim_raft::command::{Namespace, User};
+
+use crate::{chat::Chat, limits::reached::Limit};
+
+impl Chat {
+    /// True if the user has as many connections to the namespace as one user may have.
+    pub(super) fn is_crowded(&self, ns: &Namespace, user: &User) -> bool {
+        let max = self.settings.connections_per_user;
+        self.store.read(|state| {
+            // The number of sessions is checked first. Most users are far below the limit, so their sessions need not
+            // be read.
+            state.sids_of_user(ns, user).len() >= max
+                && state.sessions_of(ns, user).iter().filter(|session| state.is_attached(session)).count() >= max
+        })
+    }
+
+    /// Counts a client that is refused because its user has too many connections. Logs this for the operator, at most
+    /// once a minute.
+    pub(super) fn note_crowd(&self, ns: &Namespace, user: &User) {
+        self.metrics.connection_refused("too_many_sessions");
+        if let Some(refused) = self.metrics.reached.count(Limit::ConnectionsPerUser) {
+            let connections = self.store.read(|state| state.sids_of_user(ns, user).len());
+            let max = self.settings.connections_per_user;
+            tracing::warn!(
+                %ns, %user, connections, max, refused,
+                "a user has too many connections: further ones are refused; limits.connections-per-user sets how many may be"
+            );
+        }
+    }
+}

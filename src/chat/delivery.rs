@@ -1,0 +1,20 @@
+//! The way from the log to the sockets of this node, and the end of that way when a client is gone.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `player` | plays the applied commands, in order |
+//! | `seats` | the seats of this node by session, user and room, and the effects that are played to them |
+//! | `seat` | the queue between the player and one socket |
+//! | `volatile` | events that bypass the log |
+//! | `graceful_close` | the planned end of a transport, which loses no ack |
+//! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
+//! | `trace` | log lines by which one message can be followed |
+
+pub(crate) mod graceful_close;
+pub mod lost_sessions;
+pub mod player;
+pub mod seat;
+mod seat_cleanup;
+pub mod seats;
+pub mod trace;
+mod volatile;

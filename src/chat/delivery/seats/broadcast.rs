@@ -1,0 +1,70 @@
+//! Kept events of a team's handlers, played to the seats that the log has in their rooms.
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
+
+use moim_raft::command::{Broadcast, Namespace, Position, Sid};
+
+use super::{Seats, Touched};
+use crate::chat::delivery::seat::Seat;
+
+/// The socket rooms of this node's seats at the played position, in both directions.
+#[derive(Default)]
+pub struct SocketRooms {
+    by_room: HashMap<(Namespace, String), HashSet<Sid>>,
+    by_sid: HashMap<Sid, HashSet<String>>,
+}
+
+impl SocketRooms {
+    fn join(&mut self, sid: &Sid, ns: &Namespace, room: String) {
+        self.by_sid.entry(sid.clone()).or_default().insert(room.clone());
+        self.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone());
+    }
+
+    fn leave(&mut self, sid: &Sid, ns: &Namespace, room: String) {
+        self.by_sid.get_mut(sid).map(|rooms| rooms.remove(&room));
+        let key = (ns.clone(), room);
+        if self.by_room.get_mut(&key).is_some_and(|sids| sids.remove(sid) && sids.is_empty()) {
+            self.by_room.remove(&key);
+        }
+    }
+
+    pub fn leave_all(&mut self, sid: &Sid, ns: &Namespace) {
+        for room in self.by_sid.remove(sid).into_iter().flatten() {
+            self.leave(sid, ns, room);
+        }
+    }
+
+    /// The sessions in these rooms. A sid stands for its own session too.
+    fn sids(&self, ns: &Namespace, rooms: &[String]) -> BTreeSet<Sid> {
+        let joined = rooms.iter().filter_map(|room| self.by_room.get(&(ns.clone(), room.clone()))).flatten();
+        joined.cloned().chain(rooms.iter().filter_map(|room| Sid::parse(room))).collect()
+    }
+}
+
+impl Seats {
+    pub(super) fn socket_rooms(&self, sid: &Sid, rooms: Vec<String>, joined: bool) {
+        let mut tables = self.tables.lock();
+        let Some(ns) = tables.seats.get(sid).map(|place| place.seat.ns.clone()) else { return };
+        let change = if joined { SocketRooms::join } else { SocketRooms::leave };
+        rooms.into_iter().for_each(|room| change(&mut tables.socket_rooms, sid, &ns, room));
+    }
+
+    pub(super) fn broadcast(&self, position: Position, ns: &Namespace, broadcast: &Broadcast, touched: &mut Touched) {
+        let tables = self.tables.lock();
+        let [named, except] = [&broadcast.rooms, &broadcast.except].map(|rooms| tables.socket_rooms.sids(ns, rooms));
+        let all = broadcast.rooms.is_empty().then(|| tables.seats.values()).into_iter().flatten();
+        let places = named.iter().filter_map(|sid| tables.seats.get(sid)).chain(all);
+        let seats = places.map(|place| &place.seat).filter(|seat| seat.ns == *ns).cloned();
+        let (mut skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
+        drop(tables);
+        if !receivers.is_empty() {
+            let event = self.encoder.broadcast(position, broadcast);
+            touched.write(receivers, |seat| seat.event(&event));
+        }
+        skipped.retain(|seat| seat.wants_offsets());
+        touched.write(skipped, |seat| seat.event(&self.encoder.skipped(position)));
+    }
+}

@@ -1,0 +1,87 @@
+//! Writes an event to many seats, and remembers those that need something more from the player.
+//!
+//! The seats of a crowded room get their events in bursts. Messages are *gathered* only while further ones wait to be
+//! played, so a message is never late because of that. Other events are held until the player flushes them.
+
+use std::sync::Arc;
+
+use crate::{
+    chat::{
+        delivery::seat::{Fill, Gone, Seat},
+        wire::server_events::Played,
+    },
+    socketio::Encoded,
+    workarounds::burst::LastBurst,
+};
+
+/// Smallest number of this node's seats in a room with which they get events in bursts.
+const CROWD: usize = 32;
+/// Largest size of the gathered messages, in bytes.
+const GATHERED_MAX: usize = 32 << 10;
+
+/// Seats that the player has written to and that need something more from it.
+#[derive(Default)]
+pub struct Touched {
+    /// Seats whose queue became half full.
+    pub half_full: Vec<Arc<Seat>>,
+    /// Seats that hold events, which have to be flushed soon.
+    pub holding: Vec<Arc<Seat>>,
+    /// True while the next message may be gathered, because another command waits behind it.
+    pub may_gather: bool,
+    /// Size of the messages that seats hold, in bytes.
+    gathered: usize,
+}
+
+impl Touched {
+    /// Writes one packet to each seat. A seat that cannot take it ends itself, and its loss is reported later
+    /// ([`Seats::abandoned`](super::Seats::abandoned)).
+    pub(super) fn write(&mut self, seats: Vec<Arc<Seat>>, mut write: impl FnMut(&Seat) -> Result<Fill, Gone>) {
+        for seat in seats {
+            match write(&seat) {
+                Ok(Fill::HalfFull) => self.half_full.push(seat),
+                Ok(Fill::Held) => self.holding.push(seat),
+                Ok(Fill::Unchanged) | Err(Gone) => {}
+            }
+        }
+    }
+
+    /// Writes a message of this size, or gathers it. A burst takes only a small part of a seat's `queue`, so that the player can
+    /// wait for slow writers in between.
+    pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &Played, bytes: usize, queue: usize) {
+        let bytes_max = GATHERED_MAX.min(queue / 8);
+        if self.gathered + bytes > bytes_max {
+            self.flush_messages();
+        }
+        if seats.len() < CROWD || bytes > bytes_max || !(self.may_gather || self.gathered > 0) {
+            return self.write(seats, |seat| seat.event(event));
+        }
+        self.gathered += bytes;
+        self.write(seats, |seat| seat.event_soon(event));
+    }
+
+    /// Writes an event of the log that is no message.
+    pub(super) fn write_minor(&mut self, seats: Vec<Arc<Seat>>, event: &Played) {
+        let write = if seats.len() >= CROWD { Seat::event_soon } else { Seat::event };
+        self.write(seats, |seat| write(seat, event));
+    }
+
+    /// Writes an event that is not in the log.
+    pub(super) fn write_live(&mut self, seats: Vec<Arc<Seat>>, event: &Encoded) {
+        let write = if seats.len() >= CROWD { Seat::live_soon } else { Seat::live };
+        self.write(seats, |seat| write(seat, event));
+    }
+
+    /// Writes the events that the seats hold, if there are messages among them.
+    pub fn flush_messages(&mut self) {
+        if self.gathered > 0 {
+            self.flush();
+        }
+    }
+
+    /// Writes the events that the seats hold.
+    pub fn flush(&mut self) {
+        let (holding, mut last) = (std::mem::take(&mut self.holding), LastBurst::default());
+        self.gathered = 0;
+        self.write(holding, |seat| seat.flush_like(&mut last));
+    }
+}

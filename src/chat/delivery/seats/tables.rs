@@ -1,0 +1,98 @@
+//! Tables of the seats: by session, by user and by room.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+
+use moim_raft::command::{Namespace, Room, Sid, User};
+
+use super::broadcast::SocketRooms;
+use crate::{auth::Rights, chat::delivery::seat::Seat};
+
+/// `by_room` has each seat in exactly the rooms in which it receives.
+#[derive(Default)]
+pub struct SeatTables {
+    /// Sessions that are being attached to this node.
+    pub expected: HashMap<Sid, Expectation>,
+    pub seats: HashMap<Sid, SeatRooms>,
+    pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
+    pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,
+    pub socket_rooms: SocketRooms,
+}
+
+/// A session that is being attached to this node.
+pub struct Expectation {
+    pub rights: Arc<Rights>,
+    /// Number of connections that wait for the session.
+    pub waiting: usize,
+    /// Its seat, if an operator has disconnected the user before the client had one. The client has to be told.
+    pub disconnected: Option<Arc<Seat>>,
+}
+
+/// A seat and its rooms: those of its user, and those that it entered for itself.
+pub struct SeatRooms {
+    pub seat: Arc<Seat>,
+    pub member_of: HashSet<Room>,
+    pub entered: HashSet<Room>,
+    /// Rooms of its user that the session has left for itself.
+    pub silenced: HashSet<Room>,
+    /// Rooms that need no right: those of which an operator made its user a member, and direct conversations.
+    pub granted: HashSet<Room>,
+    pub rights: Arc<Rights>,
+}
+
+impl SeatRooms {
+    pub fn receives_in(&self, room: &Room) -> bool {
+        let is_in = self.entered.contains(room) || self.member_of.contains(room) && !self.silenced.contains(room);
+        is_in && self.may_read(room)
+    }
+
+    pub fn may_read(&self, room: &Room) -> bool {
+        self.granted.contains(room) || self.rights.may_read(room.as_str())
+    }
+
+    pub fn rooms(&self) -> impl Iterator<Item = &Room> {
+        self.member_of.union(&self.entered).filter(|room| self.receives_in(room))
+    }
+}
+
+impl SeatTables {
+    pub fn remove(&mut self, sid: &Sid) -> Option<SeatRooms> {
+        let place = self.seats.remove(sid)?;
+        let Seat { ns, user, .. } = &*place.seat;
+        for room in place.rooms() {
+            self.take_out(sid, ns, room);
+        }
+        self.socket_rooms.leave_all(sid, ns);
+        let key = (ns.clone(), user.clone());
+        if let Some(sids) = self.by_user.get_mut(&key) {
+            sids.remove(sid);
+            if sids.is_empty() {
+                self.by_user.remove(&key);
+            }
+        }
+        Some(place)
+    }
+
+    /// Updates `by_room` after a seat's rooms or rights have changed.
+    pub fn settle(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
+        let Some(place) = self.seats.get(sid) else { return };
+        if place.receives_in(room) {
+            let seat = place.seat.clone();
+            self.by_room.entry((ns.clone(), room.clone())).or_default().insert(sid.clone(), seat);
+        } else {
+            self.take_out(sid, ns, room);
+        }
+    }
+
+    fn take_out(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
+        let key = (ns.clone(), room.clone());
+        if let Some(seats) = self.by_room.get_mut(&key) {
+            seats.remove(sid);
+            if seats.is_empty() {
+                self.by_room.remove(&key);
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Events that may be lost. They go directly to the sockets of this node, and over the peer links to those of the other
+//! nodes.
+
+use moim_raft::command::{Namespace, Room, Sid, User};
+use serde_json::value::RawValue;
+
+use crate::{
+    chat::{
+        Chat,
+        wire::{
+            refusal::{RELAYED_TOO_LARGE, Refused},
+            server_events,
+        },
+    },
+    peer::{PeerNotice, RoomEvent},
+    socketio::{Encoded, Reach},
+};
+
+impl Chat {
+    /// # Errors
+    /// The same as for [`Chat::send_volatile`].
+    pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), Refused> {
+        self.send_volatile(ns, room, from, "typing", &server_events::typing_body(room, user))
+    }
+
+    /// Sends an event to the room's sockets on all nodes, except the socket that it came from.
+    ///
+    /// # Errors
+    /// If the event is too large for the links to the other nodes. Then nobody gets it, not even members on this node.
+    pub fn send_volatile(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        from: &Sid,
+        name: &str,
+        body: &RawValue,
+    ) -> Result<(), Refused> {
+        let event =
+            RoomEvent { ns: ns.clone(), room: room.clone(), name: name.to_owned(), body: body.get().to_owned() };
+        self.hub.tell(Reach::Everywhere, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
+        self.seats.volatile(ns, room, Some(from), &Encoded::new(name, &[body]));
+        Ok(())
+    }
+
+    /// Sends an event from another node to the room's sockets on this node.
+    pub fn receive_volatile(&self, event: RoomEvent) {
+        if let Ok(encoded) = Encoded::from_json(&event.name, event.body) {
+            self.seats.volatile(&event.ns, &event.room, None, &encoded);
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Changes and events that no client sends: those of an operator, and those of an application.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `change` | writes a command to the log, and waits until it is played |
+//! | `post` | checks a message, and makes its command |
+//! | `emit` | sends an event to sockets on all nodes, without the log |
+
+pub mod change;
+pub mod emit;
+pub mod post;

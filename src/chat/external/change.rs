@@ -1,0 +1,101 @@
+//! Changes that come from outside of Socket.IO: an operator's over admin HTTP, and those of a team's program.
+
+use std::{
+    fmt,
+    time::{Duration, Instant},
+};
+
+use moim_raft::{
+    command::{Command, Position, Refusal, Reply, Stamp},
+    level::Level,
+    state::Applied,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::chat::{Chat, delivery::trace};
+
+/// Longest wait for the log to take a change.
+const LOG: Duration = Duration::from_secs(5);
+/// Longest wait until all nodes are known to understand a command. The leader of a new cluster needs a moment to find
+/// out.
+const KNOWN_TO_ALL: Duration = Duration::from_secs(3);
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Reason why a change was not made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotDone {
+    /// The log has refused it, and nothing was changed.
+    Refused(Refusal),
+    /// These nodes run a version that does not know the command, so it was not proposed. The list is empty if the
+    /// cluster has not found out yet whether all nodes know it.
+    NotKnown(Vec<String>),
+    /// There was no answer in time. The change may have been made, or may be made later.
+    Unavailable(String),
+}
+
+impl fmt::Display for NotDone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Refused(Refusal::NotFound) => "there is no such room, or it holds nothing of that kind",
+            Self::Refused(Refusal::NotMember) => "this user is not in that room",
+            Self::Refused(Refusal::TooManyRooms) => "this user is in as many rooms as limits.rooms-per-user allows",
+            Self::Refused(Refusal::MidReused) => {
+                "this mid was used for another message; make a new one for each message"
+            }
+            Self::Refused(Refusal::Forbidden) => "this room is a direct conversation of other users",
+            Self::Refused(Refusal::Blocked) => "one user of this direct conversation has blocked the other",
+            Self::Refused(_) => "the state has changed meanwhile; try again",
+            Self::NotKnown(nodes) if nodes.is_empty() => {
+                "the cluster does not know yet whether all of its nodes support this; try again"
+            }
+            Self::NotKnown(nodes) => {
+                let nodes = nodes.join(", ");
+                return write!(f, "this needs a newer version of moim on {nodes}; nothing was changed");
+            }
+            Self::Unavailable(why) => why,
+        })
+    }
+}
+
+impl Chat {
+    /// Writes a command to the log and waits until this node has played it.
+    pub async fn change(&self, command: Command) -> Result<Applied, NotDone> {
+        let level = command.level();
+        let known_to_all = async {
+            while !self.store.supports(level) {
+                sleep(LOOK).await;
+            }
+        };
+        if timeout(KNOWN_TO_ALL, known_to_all).await.is_err() {
+            return Err(NotDone::NotKnown(self.nodes_without(level)));
+        }
+        let late = "the log accepts nothing now; it is done as soon as there is a quorum";
+        let applied = timeout(LOG, self.store.call(command)).await;
+        let applied = applied.map_err(|_| NotDone::Unavailable(late.to_owned()))?;
+        let applied = applied.map_err(|e| NotDone::Unavailable(e.why().to_owned()))?;
+        match &applied.reply {
+            Reply::Refused(refusal) => Err(NotDone::Refused(*refusal)),
+            _ => Ok(applied),
+        }
+    }
+
+    /// Names of the nodes whose version does not know a level yet.
+    fn nodes_without(&self, level: Level) -> Vec<String> {
+        let mut nodes = self.store.read(|state| state.nodes());
+        nodes.retain(|node| !node.info.levels.contains(level));
+        nodes.into_iter().map(|node| node.info.name).collect()
+    }
+
+    /// Posts a message that no client sends. `command` is that of [`Posted`](super::post::Posted), and `by` names the sender's
+    /// way in the log of this node. Returns the id and the time of the message.
+    pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), NotDone> {
+        let came = Instant::now();
+        let applied = self.change(command).await?;
+        self.metrics.applied(&applied);
+        trace::acknowledged(&applied, by, came);
+        match applied.reply {
+            Reply::Published { position, at } => Ok((position, at)),
+            other => Err(NotDone::Unavailable(format!("the log gave an unexpected answer: {other:?}"))),
+        }
+    }
+}

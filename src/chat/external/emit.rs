@@ -1,0 +1,167 @@
+//! Events that an operator or a team's program sends to sockets on all nodes.
+//!
+//! Guarantees: the event is never in the log, so a client that is away misses it. A socket gets it once, however often
+//! the request names it. A client that can recover never gets a string as the last argument, because it would take that
+//! for its offset: a `null` follows it there.
+
+use futures_util::future::join_all;
+use moim_raft::{
+    NodeId,
+    command::{Namespace, Room, Sid, User},
+    level,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::{
+    chat::{
+        Chat,
+        wire::{
+            names,
+            names::{SentName, main_namespace},
+            refusal::Refused,
+            server_events,
+            server_events::Played,
+        },
+    },
+    peer,
+    peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    protocol::reserved,
+    socketio::Encoded,
+};
+
+/// Largest number of rooms, users and sids together in one request.
+const TARGETS_MAX: usize = 1000;
+
+/// Body of the request. Nodes send the same to each other.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Emit {
+    #[serde(default = "main_namespace")]
+    ns: Namespace,
+    /// Chat rooms. Every socket that receives messages in them gets the event.
+    #[serde(default, deserialize_with = "names::rooms")]
+    #[schemars(with = "Vec<SentName>")]
+    rooms: Vec<Room>,
+    #[serde(default, deserialize_with = "names::users")]
+    #[schemars(with = "Vec<SentName>")]
+    users: Vec<User>,
+    #[serde(default)]
+    sids: Vec<Sid>,
+    /// Every socket of the namespace. Left out if false, so that a node of an earlier version reads the other requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    all: bool,
+    event: String,
+    /// Arguments: any JSON, sent on unchanged.
+    #[serde(default)]
+    args: Vec<Box<RawValue>>,
+    /// If true, a busy socket may miss the event. Otherwise the event waits in the socket's queue.
+    #[serde(default)]
+    volatile: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Emitted {
+    /// Number of sockets that the event was sent to.
+    pub sockets: usize,
+    /// Nodes that did not answer.
+    pub unreachable: Vec<String>,
+}
+
+impl Emit {
+    /// An event for all sockets of a user. The arguments are JSON.
+    pub fn to_user(ns: Namespace, user: User, event: String, args: Vec<Box<RawValue>>) -> Self {
+        let (rooms, sids) = (Vec::new(), Vec::new());
+        Self { ns, rooms, users: vec![user], sids, all: false, event, args, volatile: false }
+    }
+
+    /// An event for all sockets that receive in a room.
+    pub fn to_room(ns: Namespace, room: Room, event: String, args: Vec<Box<RawValue>>) -> Self {
+        let (users, sids) = (Vec::new(), Vec::new());
+        Self { ns, rooms: vec![room], users, sids, all: false, event, args, volatile: false }
+    }
+
+    pub fn ns(&self) -> &Namespace {
+        &self.ns
+    }
+
+    /// # Errors
+    /// Names what the request lacks, or has too much of.
+    pub fn check(&self) -> Result<(), Refused> {
+        match self.rooms.len() + self.users.len() + self.sids.len() {
+            0 if self.all => {}
+            0 => return Err(Refused::wrong("name rooms, users or sids to send it to, or say \"all\": true")),
+            _ if self.all => return Err(Refused::wrong("say either \"all\": true, or rooms, users and sids")),
+            1..=TARGETS_MAX => {}
+            _ => return Err(Refused::wrong(format!("at most {TARGETS_MAX} rooms, users and sids in one request"))),
+        }
+        match &*self.event {
+            "" => Err(Refused::wrong("event is empty: give the name that clients listen to")),
+            taken if reserved::is_sent(taken) => {
+                Err(Refused::wrong(format!("the event {taken:?} is not free to be used")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends the event to the named sockets of all nodes.
+    pub async fn send(mut self, chat: &Chat) -> Result<Emitted, Refused> {
+        self.check()?;
+        self.rooms = self.rooms.into_iter().map(|room| chat.room_meant(&self.ns, room)).collect();
+        self.users = self.users.into_iter().map(|user| chat.user_meant(user)).collect();
+        // A node of an earlier version forwards the arguments as they are.
+        if !chat.store.supports(level::OFFSET_RESTORE) && self.encoded().with_null().is_some() {
+            self.args.push(server_events::raw(&()));
+        }
+        let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
+        let told = live.map(|node| {
+            let emit = self.clone();
+            async move {
+                let sockets = match node.id == chat.store.node() {
+                    true => Some(emit.here(chat)),
+                    false => emit.there(chat, node.id).await,
+                };
+                sockets.ok_or(node.info.name)
+            }
+        });
+        let (mut sockets, mut unreachable) = (0, Vec::new());
+        for told in join_all(told).await {
+            match told {
+                Ok(there) => sockets += there,
+                Err(name) => unreachable.push(name),
+            }
+        }
+        Ok(Emitted { sockets, unreachable })
+    }
+
+    /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not answer.
+    async fn there(self, chat: &Chat, node: NodeId) -> Option<usize> {
+        let response = peer::request(&chat.store, node, &PeerRequest::Emit(Json::of(&self)), QUERY_TIMEOUT).await?;
+        if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
+    }
+
+    /// Sends the event to the named sockets of this node, and returns their number.
+    pub fn here(self, chat: &Chat) -> usize {
+        let seats: Vec<_> = match self.all {
+            true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
+            false => chat.seats.named(&self.ns, &self.rooms, &self.users, &self.sids),
+        };
+        let plain = self.encoded();
+        let event = Played { with_offset: plain.with_null().unwrap_or_else(|| plain.clone()), plain };
+        for seat in &seats {
+            let event = seat.form_of(&event);
+            match self.volatile {
+                true => seat.volatile(event),
+                // A seat that cannot take the event closes itself. Its client reconnects and recovers, but misses this
+                // event.
+                false => _ = seat.live(event),
+            }
+        }
+        seats.len()
+    }
+
+    fn encoded(&self) -> Encoded {
+        Encoded::new(&self.event, &self.args.iter().map(|arg| &**arg).collect::<Vec<_>>())
+    }
+}

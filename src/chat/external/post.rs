@@ -1,0 +1,123 @@
+//! Messages that come from outside of Socket.IO: over admin HTTP, or from a team's program.
+
+use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
+
+use crate::{
+    chat::wire::{payload, payload::SentMessage, refusal::Refused},
+    json::{Object, TOO_DEEP, is_too_deep},
+};
+
+/// A message to be posted.
+pub struct Posted<'a> {
+    pub ns: Namespace,
+    pub room: Room,
+    /// Sender: a user, or [`User::SERVER`].
+    pub user: User,
+    /// Any JSON.
+    pub text: &'a str,
+    /// Object with the other members of the message, as JSON.
+    pub fields: Option<&'a str>,
+    pub mid: Option<String>,
+}
+
+impl Posted<'_> {
+    /// Checks the message by the rules for those of clients, and makes the command that posts it.
+    pub fn command(self, bytes_max: usize) -> Result<Command, Refused> {
+        let Self { ns, room, user, text, fields, mid } = self;
+        if mid.as_ref().is_some_and(|mid| !(1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
+            return Err(Refused::wrong(format!("mid has 1 to {MID_CHARS_MAX} characters")));
+        }
+        let fields = fields.map_or(Ok(String::new()), members)?;
+        post(ns, room, user, SentMessage { text: text.to_owned(), fields, mid }, bytes_max)
+    }
+}
+
+/// Makes the command that posts what a team's program says. `json` is the text, or an object like the one that a client
+/// sends with `message`; its `room` does not count.
+pub fn said(ns: Namespace, room: Room, user: User, json: &str, bytes_max: usize) -> Result<Command, Refused> {
+    let Some(object) = Object::read(json) else {
+        let (text, fields) = (json.to_owned(), String::new());
+        return post(ns, room, user, SentMessage { text, fields, mid: None }, bytes_max);
+    };
+    let text = object.get("text").ok_or_else(|| {
+        Refused::wrong(
+            "text is missing: a message is a text, or an object such as { \"text\": \"hello\", \"type\": \"note\" }",
+        )
+    })?;
+    let mid = payload::mid(&object).map_err(Refused::wrong)?;
+    let fields = payload::fields(object.members()).map_err(Refused::wrong)?;
+    post(ns, room, user, SentMessage { text: text.to_owned(), fields, mid }, bytes_max)
+}
+
+fn post(ns: Namespace, room: Room, user: User, message: SentMessage, bytes_max: usize) -> Result<Command, Refused> {
+    let SentMessage { text, fields, mid } = message.within(bytes_max)?;
+    if [&text, &fields].into_iter().any(|json| is_too_deep(json)) {
+        return Err(Refused::wrong(TOO_DEEP));
+    }
+    Ok(Command::Post { ns, room, user, text, fields, mid })
+}
+
+/// The members of an object, as JSON without its braces.
+fn members(json: &str) -> Result<String, Refused> {
+    let object =
+        Object::read(json).ok_or_else(|| Refused::wrong("fields is an object, such as { \"type\": \"note\" }"))?;
+    match object.members().find(|(name, _)| payload::is_servers(name)) {
+        Some((name, _)) => Err(Refused::wrong(format!("fields cannot have {name:?}: the server writes it"))),
+        None => Ok(payload::joined(object.members())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, Refused> {
+        let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
+        let mid = mid.map(str::to_owned);
+        Posted { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.command(bytes_max)
+    }
+
+    #[test]
+    fn other_members_are_an_object_without_names_of_the_server() {
+        let Ok(Command::Post { text, fields, .. }) = command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
+        else {
+            panic!("it is a message")
+        };
+        assert_eq!((&*text, &*fields), ("\"hello\"", r#""type":"note","n":[1.0]"#));
+        let refused = |fields: &str| command(Some(fields), None, 100).unwrap_err().message.into_owned();
+        assert!(refused("[1]").starts_with("fields is an object"));
+        for name in ["text", "user", "moim:x", "\\u0069d"] {
+            assert!(refused(&format!("{{\"{name}\":1}}")).contains("the server writes it"), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_program_says_a_text_or_the_object_of_a_client() {
+        let say = |json: &str| {
+            let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
+            match said(ns, room, User::SERVER, json, 100)? {
+                Command::Post { text, fields, mid, .. } => Ok((text, fields, mid)),
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(say(r#""hello""#), Ok((r#""hello""#.into(), String::new(), None)));
+        assert_eq!(say("[1,2]"), Ok(("[1,2]".into(), String::new(), None)));
+        let object = r#"{"room":"other","text":{"a":1},"type":"note","mid":"m","id":"x"}"#;
+        assert_eq!(say(object), Ok((r#"{"a":1}"#.into(), r#""type":"note""#.into(), Some("m".into()))));
+        for (json, wrong) in [(r#"{"type":"note"}"#, "text is missing"), (r#"{"text":1,"mid":7}"#, "mid is not")] {
+            let refused: Refused = say(json).unwrap_err();
+            assert!(refused.code == "bad_request" && refused.message.starts_with(wrong), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn size_and_mid_have_the_bounds_of_clients() {
+        assert_eq!(command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
+        assert!(command(Some(r#"{"a":1}"#), None, 12).is_ok());
+        let long = "x".repeat(65);
+        assert!(command(None, Some(&long[1..]), 100).is_ok());
+        for mid in ["", &long] {
+            assert_eq!(command(None, Some(mid), 100).unwrap_err().code, "bad_request");
+        }
+    }
+}

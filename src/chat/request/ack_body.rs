@@ -1,0 +1,60 @@
+//! Translates the log's reply to a client's command into the body of its ack.
+
+use moim_raft::{
+    Store,
+    command::{Namespace, Position, Refusal, Reply, Room, User},
+};
+use serde_json::{json, value::RawValue};
+
+use crate::chat::wire::{
+    refusal::{Refused, SESSION_MOVED},
+    server_events::{self, Counts},
+};
+
+/// Largest number of members that the ack of a `join` names.
+const MEMBERS_IN_ACK: usize = 100;
+
+/// The part of a command that its answer repeats.
+pub enum Subject {
+    Room(Room),
+    Message(Position),
+    User(User),
+    /// The reply of the log has everything that the ack needs.
+    None,
+}
+
+impl Subject {
+    /// Translates the reply to the command into the answer for the client.
+    pub fn answer(&self, store: &Store, ns: &Namespace, reply: &Reply) -> Result<Box<RawValue>, Refused> {
+        Ok(match (reply, self) {
+            // Only a `leave` names a room and is refused for this reason. The client is where it wants to be: it may have sent
+            // the event again, because it got no answer to the first one.
+            (Reply::Done | Reply::Refused(Refusal::NotMember), Self::Room(room)) => {
+                server_events::ok(&json!({ "room": room }))
+            }
+            (Reply::Done, Self::Message(id)) => server_events::ok(&json!({ "id": id.to_string() })),
+            (Reply::Done, Self::User(user)) => server_events::ok(&json!({ "user": user })),
+            (Reply::Joined { count }, Self::Room(room)) => {
+                // The members are read from the current state, which may be newer than this join. Later changes to the room
+                // are played after this answer. So the client may be told that a user joined whom it knows already, or that
+                // a user left whom it does not know.
+                let users = store.read(|state| state.members(ns, room, None, MEMBERS_IN_ACK));
+                server_events::ok(&json!({ "room": room, "count": count, "users": users }))
+            }
+            (Reply::Published { position: id, at } | Reply::Edited { message: id, at }, _) => {
+                server_events::ok(&json!({ "id": id.to_string(), "at": at }))
+            }
+            (Reply::Direct { room, position, at }, _) => {
+                server_events::ok(&json!({ "id": position.to_string(), "at": at, "room": room }))
+            }
+            (Reply::Reacted(counts), Self::Message(id)) => {
+                server_events::ok(&server_events::ReactionCounts { id: id.to_string(), reactions: Counts(counts) })
+            }
+            (Reply::Refused(refusal), _) => return Err((*refusal).into()),
+            // These replies do not fit the command.
+            (Reply::Done | Reply::Joined { .. } | Reply::Reacted(_) | Reply::Seated { .. } | Reply::Unfinished, _) => {
+                return Err(SESSION_MOVED);
+            }
+        })
+    }
+}

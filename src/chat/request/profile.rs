@@ -1,0 +1,25 @@
+//! Stores a user's profile, when the client connects or renews its token.
+
+use moim_raft::command::{Command, Holder, Namespace, User};
+
+use crate::chat::Chat;
+
+impl Chat {
+    /// Stores the data that others may see of a session's user, if the state has something else. A failure is ignored: the user's
+    /// next connection tries again.
+    pub(in crate::chat) async fn describe(
+        &self,
+        by: &Holder,
+        ns: &Namespace,
+        user: &User,
+        info: Option<&str>,
+        is_guest: bool,
+    ) {
+        let info = self.auth.info.as_ref().filter(|_| !is_guest).map(|_| info.unwrap_or("null").to_owned());
+        let stored = self.store.read(|state| state.profile(ns, user)).map(|profile| profile.info);
+        if stored != info {
+            // Boxed, because otherwise every task would reserve memory for this future.
+            _ = Box::pin(self.store.call(Command::Describe { by: by.clone(), info })).await;
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Handles the token of a connected client. The client can renew it. When the token expires, the connection is closed.
+//! A stock client then connects again with the result of its `auth` function, and continues its session.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::Worker;
+use crate::{
+    auth::{Mode, TokenRefusal},
+    chat::{
+        Chat,
+        delivery::{graceful_close, seat::Seat},
+        wire::{
+            payload::EventPayload,
+            refusal::{Refused, UNREADABLE_KEYS},
+        },
+    },
+};
+
+impl Chat {
+    /// Closes the connections of clients whose token was signed with a key that was taken out of its file. Never ends.
+    pub async fn watch_keys(&self) {
+        loop {
+            self.auth.lost_key().await;
+            let is_void = |seat: &Arc<Seat>| seat.key().is_some_and(|key| !self.auth.has_key(key));
+            let void = self.seats.transports().into_iter().filter(|(_, seats)| seats.iter().any(is_void));
+            let closing: Vec<_> = void.map(|(transport, seats)| graceful_close::close(transport, seats)).collect();
+            tracing::info!(
+                clients = closing.len(),
+                "a key was taken out of jwt.keys: its clients have to connect again"
+            );
+            join_all(closing).await;
+        }
+    }
+}
+
+impl Worker {
+    /// Takes a new token of the same user.
+    pub(super) async fn renew(&mut self, payload: &EventPayload<'_>) -> Result<Value, Refused> {
+        let token = payload.token()?;
+        let Mode::Tokens(tokens) = &self.chat.auth.mode else {
+            return Err(payload.wrong("this server asks for no tokens (its setting auth is not jwt)"));
+        };
+        let identity = tokens.check(&token, self.chat.time()).await.map_err(|why| match why {
+            TokenRefusal::NoKeys => UNREADABLE_KEYS,
+            why => Refused::token(why),
+        })?;
+        if self.chat.user_meant(identity.user) != self.seat.user {
+            return Err(Refused::token("it belongs to another user, who needs a separate connection"));
+        }
+        if !identity.rights.namespaces.cover(self.seat.ns.as_str()) {
+            return Err(Refused::token(TokenRefusal::Namespace));
+        }
+        self.chat.seats.limit(&self.seat.holder, identity.rights.clone());
+        self.rights = identity.rights;
+        self.seat.is_proved(identity.expires, identity.key);
+        self.chat.describe(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false).await;
+        Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
+    }
+
+    /// Waits until the client's token has expired, so that a new connection with it would be refused.
+    pub(super) async fn token_expired(&self) {
+        let Some(expires) = self.seat.expires() else { return std::future::pending().await };
+        loop {
+            // The time left is calculated again after the wait, because the time of day may have been shifted.
+            match self.chat.auth.time_left(expires, self.chat.time()) {
+                Duration::ZERO => return,
+                left => sleep(left).await,
+            }
+        }
+    }
+
+    /// Closes the client's connection, with all its namespaces, as a planned stop of the node does.
+    pub(super) async fn let_go(&self) {
+        if let Some(transport) = self.seat.transport() {
+            tracing::debug!(peer = %transport.peer(), "a client's token has expired: it has to connect again");
+            let seats = self.chat.seats.on(&transport);
+            graceful_close::close(transport, seats).await;
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The answers to `history`.
+
+use moim_raft::{
+    command::{Namespace, Position, Room, RoomEntry},
+    state::{State, read::EntryKind},
+};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use crate::chat::{
+    request::Worker,
+    wire::{payload::EventPayload, refusal::Refused, server_events},
+};
+
+/// The part of a history that a client asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Between { after: Option<Position>, before: Option<Position> },
+    One(Position),
+    Around(Position),
+    Since(Position),
+}
+
+impl Part {
+    fn read(payload: &EventPayload) -> Result<Self, Refused> {
+        let (after, before) = (payload.id("after")?, payload.id("before")?);
+        // A cache that is still empty has no id, and sends `null`.
+        let since = payload.has("since").then(|| payload.id("since")).transpose()?;
+        let parts = [
+            after.or(before).map(|_| Self::Between { after, before }),
+            payload.id("id")?.map(Self::One),
+            payload.id("around")?.map(Self::Around),
+            since.map(|since| Self::Since(since.unwrap_or_default())),
+        ];
+        let mut parts = parts.into_iter().flatten();
+        match (parts.next(), parts.next()) {
+            (None, _) => Ok(Self::Between { after, before }),
+            (Some(part), None) => Ok(part),
+            _ => Err(payload.wrong("id, around and since cannot be used with each other, or with before and after")),
+        }
+    }
+}
+
+#[derive(Default, Serialize)]
+struct HistoryPage {
+    /// The room of a direct conversation, which is `null` before its first message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    room: Option<Option<Room>>,
+    messages: Vec<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    more: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newer: Option<bool>,
+    /// True if something after `after` or `since` is not stored any more. Left out if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    trimmed: bool,
+}
+
+impl Worker {
+    pub(in crate::chat::request) async fn history(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, Refused> {
+        let room = self.room(payload)?;
+        Ok(server_events::ok(&self.page(&room, Part::read(payload)?, payload.limit()?).await))
+    }
+
+    /// The history of the conversation with another user. Both of its users may read it, also after they have left.
+    pub(in crate::chat::request) async fn direct_history(
+        &self,
+        payload: &EventPayload<'_>,
+    ) -> Result<Box<RawValue>, Refused> {
+        let (to, part, limit) = (self.other_user(payload, "to")?, Part::read(payload)?, payload.limit()?);
+        let (room, now) = self
+            .chat
+            .store
+            .read(|state| (state.conversation_of(&self.seat.ns, &self.seat.user, &to), state.position()));
+        let page = match (&room, part) {
+            (Some(room), _) => self.page(room, part, limit).await,
+            (None, Part::Since(_)) => HistoryPage {
+                deleted: Some(Vec::new()),
+                next: Some(now.to_string()),
+                trimmed: true,
+                ..HistoryPage::default()
+            },
+            (None, _) => HistoryPage::default(),
+        };
+        Ok(server_events::ok(&HistoryPage { room: Some(room), ..page }))
+    }
+
+    async fn page(&self, room: &Room, part: Part, limit: usize) -> HistoryPage {
+        let (store, ns) = (&self.chat.store, &self.seat.ns);
+        // Another tab may have got the id from a node that is ahead. An id that is still unknown after this is of another cluster.
+        if matches!(part, Part::Since(since) if since > store.read(State::position)) {
+            _ = store.linearizable().await;
+        }
+        let (messages, page) = store.read(|state| {
+            let (entries, page) = find(state, ns, room, part, limit);
+            let with_reactions = |entry| (state.reactions(ns, room, &entry, Some(&self.seat.user)), entry);
+            (entries.into_iter().map(with_reactions).collect::<Vec<_>>(), page)
+        });
+        let messages =
+            messages.iter().map(|(reactions, entry)| server_events::message_with(room, entry, reactions)).collect();
+        HistoryPage { messages, ..page }
+    }
+}
+
+/// The messages of a page, and its other fields.
+fn find(state: &State, ns: &Namespace, room: &Room, part: Part, limit: usize) -> (Vec<RoomEntry>, HistoryPage) {
+    let between = |after, before| state.history(ns, room, after, before, limit, EntryKind::Message);
+    let page = HistoryPage::default();
+    match part {
+        Part::Between { after, before } => {
+            let (entries, more) = between(after, before);
+            let floor = state.room(ns, room).map(|record| record.floor);
+            // Clients may have ids of messages that are missing from a restored backup.
+            let trimmed = |after| floor.is_some_and(|floor| floor > after) || state.is_left_out(after);
+            (entries, HistoryPage { more, trimmed: after.is_some_and(trimmed), ..page })
+        }
+        Part::One(id) => (state.message(ns, room, id).into_iter().collect(), page),
+        Part::Around(id) => {
+            let (mut older, has_older) = between(None, Some(id));
+            let (mut rest, has_newer) = between(Some(Position(id.0.saturating_sub(1))), None);
+            // One side fills the page if the other is short.
+            let taken = older.len().min((limit / 2).max(limit - rest.len()));
+            let (more, newer) = (has_older || taken < older.len(), has_newer || limit - taken < rest.len());
+            older.drain(..older.len() - taken);
+            rest.truncate(limit - taken);
+            older.append(&mut rest);
+            (older, HistoryPage { more, newer: Some(newer), ..page })
+        }
+        Part::Since(since) => {
+            let found = state.since(ns, room, since, limit);
+            let deleted = Some(found.deleted.iter().map(Position::to_string).collect());
+            let next = Some(found.next.to_string());
+            (found.messages, HistoryPage { deleted, next, more: found.more, trimmed: found.trimmed, ..page })
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The answers to `users` and `blocks`.
+
+use std::collections::BTreeSet;
+
+use moim_raft::{
+    command::{Namespace, NodeId, Stamp, User},
+    state::State,
+};
+use serde::Serialize;
+use serde_json::{json, value::RawValue};
+
+use crate::chat::{
+    request::Worker,
+    wire::{payload::EventPayload, refusal::Refused, server_events},
+};
+
+#[derive(Serialize)]
+struct UsersPage {
+    users: Vec<PresentUser>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<User>,
+}
+
+#[derive(Serialize)]
+struct PresentUser {
+    user: User,
+    online: bool,
+    /// Names of the nodes that the user is connected to, when they were asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<Vec<String>>,
+    #[serde(flatten)]
+    profile: ShownProfile,
+}
+
+/// The part of a user's profile that clients get.
+#[derive(Default, Serialize)]
+pub struct ShownProfile {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    info: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seen: Option<Stamp>,
+}
+
+impl Worker {
+    pub(in crate::chat::request) fn users(&self, payload: &EventPayload) -> Result<Box<RawValue>, Refused> {
+        let (room, after, limit) = (self.room(payload)?, payload.user("after")?, payload.limit()?);
+        let (ns, wants_nodes, named) = (&self.seat.ns, payload.asks_for("nodes"), payload.names()?);
+        let named =
+            named.map(|names| names.into_iter().map(|name| self.chat.user_meant(name)).collect::<BTreeSet<_>>());
+        let page = self.chat.store.read(|state| {
+            let mut names = match named {
+                Some(named) => named
+                    .into_iter()
+                    .filter(|user| Some(user) > after.as_ref() && state.is_member(ns, user, &room))
+                    .collect(),
+                None => state.members(ns, &room, after.as_ref(), limit + 1),
+            };
+            let more = names.len() > limit;
+            names.truncate(limit);
+            let next = names.last().filter(|_| more).cloned();
+            let present = |user: User| PresentUser {
+                online: state.is_online(ns, &user),
+                nodes: wants_nodes.then(|| nodes_of(state, ns, &user)),
+                profile: self.profile(state, &user),
+                user,
+            };
+            UsersPage { users: names.into_iter().map(present).collect(), next }
+        });
+        Ok(server_events::ok(&page))
+    }
+
+    /// A user's profile; empty unless the setting `user-info` publishes profiles.
+    pub(super) fn profile(&self, state: &State, user: &User) -> ShownProfile {
+        let profile = self.chat.auth.info.as_ref().and_then(|_| state.profile(&self.seat.ns, user));
+        profile.map_or_else(ShownProfile::default, |profile| ShownProfile {
+            info: RawValue::from_string(profile.info).ok().filter(|info| info.get() != "null"),
+            seen: profile.seen.filter(|_| !state.is_online(&self.seat.ns, user)),
+        })
+    }
+
+    pub(in crate::chat::request) fn blocks(&self) -> Box<RawValue> {
+        let blocked = self.chat.store.read(|state| state.blocks_of(&self.seat.ns, &self.seat.user));
+        server_events::ok(&json!({ "users": blocked.names().collect::<Vec<_>>() }))
+    }
+}
+
+/// Names of the nodes that a user is connected to.
+fn nodes_of(state: &State, ns: &Namespace, user: &User) -> Vec<String> {
+    let sessions = state.sessions_of(ns, user);
+    let ids: BTreeSet<NodeId> = sessions.iter().filter(|each| state.is_attached(each)).map(|each| each.node).collect();
+    ids.into_iter().filter_map(|id| state.node(id)).map(|node| node.info.name).collect()
+}

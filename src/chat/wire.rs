@@ -1,0 +1,15 @@
+//! The wire format of the chat. This layer reads and encodes, and holds no state of a client.
+//!
+//! | file | purpose |
+//! | --- | --- |
+//! | `payload`, `names` | reads the payload of a client's event; names of rooms and users in an operator's request |
+//! | `server_events` | encodes the events and acks that clients get |
+//! | `refusal`, `connect_error` | the refusals of an event, and those of a CONNECT |
+//! | `random` | random ids and secrets |
+
+pub mod connect_error;
+pub(crate) mod names;
+pub(super) mod payload;
+pub(super) mod random;
+pub mod refusal;
+pub mod server_events;

@@ -1,0 +1,30 @@
+//! Refusals of a CONNECT.
+
+use std::fmt;
+
+/// Final refusals of a CONNECT, after which a stock client does not connect again by itself.
+#[derive(Clone, Debug)]
+pub enum Final {
+    /// Holds the reason, for the client's developer.
+    Unauthorized(String),
+    /// Holds the reason, for the user.
+    Banned(String),
+    /// The team's program refuses the client, with this word and this data.
+    NotAdmitted(String, Option<serde_json::Value>),
+    /// The namespace does not exist. The text is the one that Socket.IO's own server sends.
+    InvalidNamespace,
+    /// The transport is cut, so the client never sees this refusal and tries again.
+    Cut,
+}
+
+impl fmt::Display for Final {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unauthorized(_) => "unauthorized",
+            Self::Banned(_) => "banned",
+            Self::NotAdmitted(word, _) => word,
+            Self::InvalidNamespace => "Invalid namespace",
+            Self::Cut => "unavailable",
+        })
+    }
+}

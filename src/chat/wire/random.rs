@@ -1,0 +1,15 @@
+//! Random bytes and texts, for ids and secrets.
+
+use moim_raft::command::url_safe;
+
+/// Returns `N` random characters that are allowed in a URL.
+pub fn random_text<const N: usize>() -> String {
+    url_safe(&random::<N>())
+}
+
+pub fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    // The server stops if there is no random generator: ids that can be guessed would be worse than no server.
+    getrandom::fill(&mut bytes).expect("the operating system has a random generator");
+    bytes
+}

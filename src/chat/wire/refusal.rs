@@ -1,0 +1,193 @@
+//! Refusals: each has a stable code for programs, and a sentence that tells their developers what to do.
+
+use std::{borrow::Cow, fmt::Display};
+
+use moim_raft::command::Refusal;
+
+use crate::{
+    config::Ability,
+    protocol::{EventKind, reserved},
+    socketio::name_rule,
+};
+
+/// Largest number of characters that a refusal repeats of a text from the client.
+const QUOTED_MAX: usize = 64;
+
+/// A refusal, as the answer to a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refused {
+    /// Stable identifier of the reason, for programs.
+    pub code: &'static str,
+    pub message: Cow<'static, str>,
+    /// True if the same request can succeed later.
+    pub retry: bool,
+}
+
+pub const NOT_MEMBER: Refused = fixed("not_member", "join the room first", false);
+pub const FORBIDDEN: Refused = fixed("forbidden", "this client has no right to do this in this room", false);
+pub const NOT_OF_THIS_USER: Refused =
+    fixed("forbidden", "this client has no right to write to this user, or to join this room", false);
+pub const NOT_AUTHOR: Refused = fixed("forbidden", "only its author can edit or delete a message", false);
+pub const BLOCKED: Refused = fixed("blocked", "one of the two users has blocked the other", false);
+pub const NOT_FOUND: Refused =
+    fixed("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
+pub const EDIT_TOO_LARGE: Refused = fixed(
+    "too_large",
+    "edits have made this room's history twice as large as history.bytes; send a new message instead",
+    false,
+);
+pub const TOO_MANY_REACTIONS: Refused = fixed(
+    "too_many_reactions",
+    "this message has as many emojis or reactions as it can take, or is too old for them",
+    false,
+);
+pub const TOO_MANY_BLOCKS: Refused =
+    fixed("too_many_blocks", "this user has blocked 1000 others; remove a block first", false);
+pub const OLDER_NODES: Refused =
+    fixed("unavailable", "this can be used when all nodes of the cluster run a version that knows it", true);
+pub const TOO_MANY_ROOMS: Refused = fixed("too_many_rooms", "leave a room first", false);
+pub const MID_REUSED: Refused =
+    fixed("mid_reused", "this mid was used for another message; make a new one for each message", false);
+pub const SESSION_MOVED: Refused = fixed("unavailable", "another connection has taken over this session", true);
+pub const UNAVAILABLE: Refused = fixed("unavailable", "no quorum answered in time; the outcome is not known", true);
+pub const SESSION_ONLY: Refused = fixed(
+    "unavailable",
+    "only: \"session\" can be used when all nodes of the cluster run a version that knows it",
+    true,
+);
+pub const TOO_MANY_SESSIONS: Refused = fixed(
+    "too_many_sessions",
+    "this user has as many connections as one user may have (limits.connections-per-user); close some of them",
+    true,
+);
+pub const RATE_LIMITED: Refused = fixed(
+    "rate_limited",
+    "this client sends more events than can be carried out; send the next ones when some of them have been answered",
+    true,
+);
+pub const HISTORY_FULL: Refused = fixed(
+    "rate_limited",
+    "this user has filled as much history as one user may in an hour (limits.history-per-user); send this message again later",
+    true,
+);
+pub const UNREADABLE_KEYS: Refused = fixed(
+    "unavailable",
+    "the keys that tokens are signed with cannot be read now; the token before it stays in use",
+    true,
+);
+pub const RELAYED_TOO_LARGE: Refused =
+    fixed("too_large", "an event that is passed on without being kept must be smaller than 64 KiB", false);
+
+const fn fixed(code: &'static str, message: &'static str, retry: bool) -> Refused {
+    Refused { code, message: Cow::Borrowed(message), retry }
+}
+
+impl Refused {
+    /// Refuses a payload that is wrong for `event`. The message shows a valid example.
+    pub fn bad_request(event: &str, wrong: impl Display) -> Self {
+        let payload = EventKind::named(event).unwrap_or(EventKind::Relayed).spec().example;
+        let example = format!("socket.emit({}{}{payload})", quoted(event), if payload.is_empty() { "" } else { ", " });
+        Self::new("bad_request", format!("{wrong}; this event is sent like this: {example}"))
+    }
+
+    /// Refuses a request that did not come as an event.
+    pub fn wrong(wrong: impl Into<String>) -> Self {
+        Self::new("bad_request", wrong.into())
+    }
+
+    /// Refuses an event whose arguments the team's handler cannot read.
+    pub fn arguments(event: &str, wrong: impl Display) -> Self {
+        Self::new("bad_request", format!("the server's handler of {} takes other arguments: {wrong}", quoted(event)))
+    }
+
+    /// Refuses an event because the team's program does not let it pass.
+    pub fn by_program(why: String) -> Self {
+        Self::new("refused", why)
+    }
+
+    /// Refuses a client whose `auth` the team's handler cannot read.
+    pub fn auth(wrong: impl Display) -> Self {
+        Self::new("bad_request", format!("the server's handler of connections takes another auth: {wrong}"))
+    }
+
+    /// Refuses an event in a namespace without the chat.
+    pub fn no_handler(event: &str) -> Self {
+        Self::new("unknown_event", format!("this server has no handler for the event {}", quoted(event)))
+    }
+
+    /// Refuses a new token, with the reason. The token before it stays in use.
+    pub fn token(why: impl Display) -> Self {
+        Self::new("unauthorized", format!("this token is refused, and the one before it stays in use: {why}"))
+    }
+
+    pub fn room_name(name: &str) -> Self {
+        Self::new("room_name", name_rule("a room's name", name))
+    }
+
+    /// Refuses a message of `bytes` bytes, where only `max` are allowed.
+    pub fn too_large(bytes: usize, max: usize) -> Self {
+        let message = format!("this message has {bytes} bytes as JSON, and the server takes {max} (limits.text)");
+        Self::new("too_large", message)
+    }
+
+    /// Refuses an event that the setting `can` does not allow.
+    pub fn switched_off(ability: Ability) -> Self {
+        Self::new(
+            "unknown_event",
+            format!("this is switched off; the server's operator can add {ability} to the setting \"can\""),
+        )
+    }
+
+    pub fn unknown_event(event: &str) -> Self {
+        let message = match reserved::is_ours(event) {
+            true => format!("only the server sends an event with the name {}; choose another name", quoted(event)),
+            false => format!(
+                "this server does not know the event {}; its operator can list it in the setting \"relay\"",
+                quoted(event)
+            ),
+        };
+        Self::new("unknown_event", message)
+    }
+
+    fn new(code: &'static str, message: String) -> Self {
+        Self { code, message: message.into(), retry: false }
+    }
+}
+
+impl From<Refusal> for Refused {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::NotMember => NOT_MEMBER,
+            Refusal::TooManyRooms => TOO_MANY_ROOMS,
+            Refusal::MidReused => MID_REUSED,
+            Refusal::NotFound => NOT_FOUND,
+            Refusal::Forbidden => NOT_OF_THIS_USER,
+            Refusal::NotAuthor => NOT_AUTHOR,
+            Refusal::Blocked => BLOCKED,
+            Refusal::TooLarge => EDIT_TOO_LARGE,
+            Refusal::TooManyReactions => TOO_MANY_REACTIONS,
+            Refusal::TooManyBlocks => TOO_MANY_BLOCKS,
+            Refusal::Moved
+            | Refusal::UnknownSession
+            | Refusal::OtherUser
+            | Refusal::TooManySessions
+            | Refusal::Contested
+            | Refusal::Banned
+            | Refusal::DrainHeld(_) => SESSION_MOVED,
+        }
+    }
+}
+
+/// Text from a client as a JSON string, shortened if it is long.
+pub fn quoted(word: &str) -> String {
+    serde_json::json!(cut(word)).to_string()
+}
+
+/// Text from a client, shortened if it is long.
+pub fn cut(word: &str) -> String {
+    let mut short: String = word.chars().take(QUOTED_MAX).collect();
+    if short.len() < word.len() {
+        short.push('…');
+    }
+    short
+}

@@ -1,0 +1,220 @@
+//! The table of the events that clients send. The lookup by name, the checks of rights, abilities and levels, the names that
+//! cannot be relayed, and the examples in refusals all follow from it.
+
+use std::{fmt, str::FromStr};
+
+use moim_raft::level::{self, Level};
+
+/// Makes [`EventKind`] from the rows of the table, so that there is no kind without a row.
+macro_rules! client_events {
+    ($($(#[$doc:meta])* $kind:ident => $spec:expr,)*) => {
+        /// Kind of a client's event.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum EventKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl EventKind {
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            /// The row of this kind.
+            pub const fn spec(self) -> EventSpec {
+                match self {
+                    $(Self::$kind => $spec,)*
+                }
+            }
+        }
+    };
+}
+
+client_events! {
+    Join => original("join", Right::Read, r#""lobby""#),
+    Leave => original("leave", Right::Read, r#""lobby""#),
+    Message => original("message", Right::Write, r#"{ room: "lobby", text: "hello" }"#),
+    Typing => original("typing", Right::Write, r#"{ room: "lobby" }"#),
+    Rooms => original("rooms", Right::None, ""),
+    Users => original("users", Right::Read, r#""lobby""#),
+    History => original("history", Right::Read, r#"{ room: "lobby", limit: 50 }"#),
+    Token => original("moim:token", Right::None, r#"{ token: "…" }"#),
+
+    Edit => optional("edit", Right::Write, Ability::Edit, level::EDITS,
+        r#"{ room: "lobby", id: "000000000mk", text: "hello" }"#),
+    Delete => optional("delete", Right::Write, Ability::Delete, level::DELETIONS,
+        r#"{ room: "lobby", id: "000000000mk" }"#),
+    React => optional("react", Right::Write, Ability::React, level::REACTIONS,
+        r#"{ room: "lobby", id: "000000000mk", emoji: "👍" }"#),
+    Read => optional("read", Right::Read, Ability::Read, level::READ_MARKS,
+        r#"{ room: "lobby", id: "000000000mk" }"#),
+    Block => optional("block", Right::None, Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
+    Blocks => optional("blocks", Right::None, Ability::Direct, level::DIRECT_MESSAGES, ""),
+
+    DirectMessage => direct("message", r#"{ to: "bob", text: "hello" }"#),
+    DirectHistory => direct("history", r#"{ to: "bob", limit: 50 }"#),
+
+    /// Any event that the setting `relay` lists. The operator chooses the names, so the row has none.
+    Relayed => original("", Right::Write, r#"{ room: "lobby" }"#),
+}
+
+/// One row of the table.
+#[derive(Clone, Copy, Debug)]
+pub struct EventSpec {
+    pub name: &'static str,
+    /// True if the row applies to a payload with `to` and without `room`.
+    pub is_direct: bool,
+    /// Right that the session needs in the payload's room.
+    pub right: Right,
+    /// Ability that the operator has to switch on.
+    pub ability: Option<Ability>,
+    /// Level that the cluster needs.
+    pub level: Level,
+    /// True if the setting `relay` may list this name, and then takes precedence. So a cluster that has relayed the name continues
+    /// to do so after an upgrade that gives the name a meaning.
+    pub yields_to_relay: bool,
+    /// A valid payload, as JavaScript. Empty if the event needs none.
+    pub example: &'static str,
+}
+
+/// The right that an event needs in its room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// The event concerns no room, whatever its payload contains.
+    None,
+    Read,
+    Write,
+}
+
+/// An event of the first release. A new event is never one, because some cluster may relay its name.
+const fn original(name: &'static str, right: Right, example: &'static str) -> EventSpec {
+    EventSpec { name, is_direct: false, right, ability: None, level: level::BASE, yields_to_relay: false, example }
+}
+
+/// An event that an operator switches on.
+const fn optional(
+    name: &'static str,
+    right: Right,
+    ability: Ability,
+    level: Level,
+    example: &'static str,
+) -> EventSpec {
+    EventSpec { name, is_direct: false, right, ability: Some(ability), level, yields_to_relay: true, example }
+}
+
+/// The form of an original event that names a user instead of a room.
+const fn direct(name: &'static str, example: &'static str) -> EventSpec {
+    let row = optional(name, Right::None, Ability::Direct, level::DIRECT_MESSAGES, example);
+    EventSpec { is_direct: true, yields_to_relay: false, ..row }
+}
+
+impl EventKind {
+    /// The kind with this name that has no `to`. `None` if the chat has no such event.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::row(name, false)
+    }
+
+    /// The kind of a client's event. `is_direct` says that its payload has `to` and no `room`, and `relay` is that setting.
+    pub fn classify(name: &str, is_direct: bool, relay: &[String]) -> Option<Self> {
+        let kind = Self::row(name, is_direct).or_else(|| Self::named(name));
+        let is_relayed = kind.is_none_or(|kind| kind.spec().yields_to_relay) && relay.iter().any(|it| it == name);
+        if is_relayed { Some(Self::Relayed) } else { kind }
+    }
+
+    fn row(name: &str, is_direct: bool) -> Option<Self> {
+        let matches = |spec: EventSpec| spec.name == name && spec.is_direct == is_direct;
+        Self::ALL.iter().copied().find(|kind| *kind != Self::Relayed && matches(kind.spec()))
+    }
+}
+
+/// A part of the chat that clients may use if [`Config::can`](crate::config::Config::can) lists it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Ability {
+    /// Authors edit their messages.
+    Edit,
+    /// Authors delete their messages.
+    Delete,
+    /// Members react to messages.
+    React,
+    /// Members mark messages as read.
+    Read,
+    /// Users write to each other, and block each other.
+    Direct,
+}
+
+impl Ability {
+    pub const ALL: [Self; 5] = [Self::Edit, Self::Delete, Self::React, Self::Read, Self::Direct];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Edit => "edit",
+            Self::Delete => "delete",
+            Self::React => "react",
+            Self::Read => "read",
+            Self::Direct => "direct",
+        }
+    }
+
+    /// True if the setting `relay` leaves an event of this ability to the chat.
+    pub(crate) fn has_event(self, relay: &[String]) -> bool {
+        let is_kept =
+            |kind: EventKind| EventKind::classify(kind.spec().name, kind.spec().is_direct, relay) == Some(kind);
+        EventKind::ALL.iter().any(|kind| kind.spec().ability == Some(self) && is_kept(*kind))
+    }
+}
+
+impl fmt::Display for Ability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for Ability {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|ability| ability.as_str().eq_ignore_ascii_case(text));
+        found.ok_or_else(|| {
+            let all = Self::ALL.map(Self::as_str).join(", ");
+            format!("\"{text}\" is nothing that clients can do; choose some of {all}, or write none")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_row_is_found_by_its_name() {
+        for &kind in EventKind::ALL.iter().filter(|kind| **kind != EventKind::Relayed) {
+            assert_eq!(EventKind::classify(kind.spec().name, kind.spec().is_direct, &[]), Some(kind));
+        }
+        assert_eq!(EventKind::classify("join", true, &[]), Some(EventKind::Join), "a `to` means nothing here");
+        assert_eq!(["", "cursor"].map(|name| EventKind::classify(name, false, &[])), [None, None]);
+    }
+
+    #[test]
+    fn only_later_events_yield_to_the_setting_relay() {
+        let relay = ["cursor", "edit", "block", "moim:token"].map(str::to_owned);
+        let kinds = relay.each_ref().map(|name| EventKind::classify(name, false, &relay).unwrap());
+        assert_eq!(kinds, [EventKind::Relayed, EventKind::Relayed, EventKind::Relayed, EventKind::Token]);
+        let left: Vec<_> = Ability::ALL.into_iter().filter(|ability| !ability.has_event(&relay)).collect();
+        assert_eq!(left, [Ability::Edit]);
+    }
+
+    #[test]
+    fn each_ability_of_the_table_can_be_switched_on() {
+        for ability in EventKind::ALL.iter().filter_map(|kind| kind.spec().ability) {
+            assert_eq!(ability.as_str().parse(), Ok(ability), "add it to Ability::ALL");
+        }
+    }
+
+    #[test]
+    fn each_event_is_in_the_manual_and_in_the_types() {
+        let (manual, types) = (include_str!("../chat/README.md"), include_str!("../chat/moim.d.ts"));
+        for name in EventKind::ALL.iter().map(|kind| kind.spec().name).filter(|name| !name.is_empty()) {
+            assert!(manual.contains(&format!("`{name}`")), "{name} is not in src/chat/README.md");
+            let forms = [format!("\n  {name}:"), format!("\n  {name}("), format!("\n  \"{name}\"")];
+            assert!(forms.iter().any(|form| types.contains(form)), "{name} is not in src/chat/moim.d.ts");
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Names of events that have a meaning for Socket.IO or for the chat.
+
+use super::EventKind;
+
+/// Names that Socket.IO reserves, and names of the events that the chat sends. Nobody else may send them: a forged
+/// `message`, for example, would be in no room's history.
+const SENT: [&str; 15] = [
+    "connect",
+    "connect_error",
+    "disconnect",
+    "disconnecting",
+    "newListener",
+    "removeListener",
+    "error",
+    "ready",
+    "message",
+    "joined",
+    "left",
+    "online",
+    "offline",
+    "typing",
+    "moim:drain",
+];
+
+/// True if only Socket.IO or the chat may send an event of this name to clients.
+pub fn is_sent(name: &str) -> bool {
+    SENT.contains(&name)
+}
+
+/// True if an event of this name may not be relayed (setting `relay`). Names that begin with `moim:` may be relayed,
+/// except `moim:drain`, which was always reserved. So a cluster that relays such a name still starts after an upgrade
+/// that gives the name a meaning.
+pub fn is_ours(name: &str) -> bool {
+    let is_request = EventKind::named(name).is_some_and(|kind| !kind.spec().yields_to_relay);
+    is_sent(name) || is_request && !name.starts_with("moim:")
+}
