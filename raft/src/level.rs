@@ -18,7 +18,7 @@
 //! Each feature has a constant here, whose value is the level that introduced it. Code asks `supports(level::FEATURE)`: on
 //! [`State`](crate::state::State::supports) in `apply` and in reads, and on [`Store`](crate::Store::supports) everywhere else.
 //!
-//! The version of the peer protocol ([`crate::net::handshake::VERSIONS`]) is independent of this. Two nodes agree on it
+//! The version of the peer protocol ([`crate::net::protocol::preamble::VERSIONS`]) is independent of this. Two nodes agree on it
 //! for each connection.
 
 use serde::{Deserialize, Serialize};

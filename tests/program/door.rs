@@ -27,8 +27,8 @@ const OWN_POOLS: [(&str, &str); 6] = [
     ("src/observe/events", "only operators read events"),
     ("src/chat/seat.rs", "each seat has its own"),
     ("raft/src/disk/wal.rs", "the node alone writes its log"),
-    ("raft/src/net/link.rs", "a link belongs to a node of the cluster"),
-    ("raft/src/net/serve.rs", "a silent connection to the peer port gives way after seconds"),
+    ("raft/src/net/rpc/link.rs", "a link belongs to a node of the cluster"),
+    ("raft/src/net/listener.rs", "a silent connection to the peer port gives way after seconds"),
 ];
 
 /// Files that read the wall clock, with the reason. A wall clock may be wrong for a moment, so nothing else depends on it.

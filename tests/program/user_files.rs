@@ -11,7 +11,7 @@ use super::layers::each_file;
 const OWN: [&str; 11] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
-    "raft/src/net/snapshot.rs",
+    "raft/src/net/replication/snapshot_transfer.rs",
     "raft/src/backup/",
     "raft/src/golden/",
     "src/node/handover/record.rs",

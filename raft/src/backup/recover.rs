@@ -43,7 +43,7 @@ use crate::{
     keys,
     level::KNOWN,
     machine::Machine,
-    net::handshake::{Greeted, greet},
+    net::connect::handshake::{Greeted, greet},
     observe::Observed,
     propose::Proposals,
     raft::{LogId, NodeId, Payload, Peer, StoredMembership},

@@ -23,7 +23,7 @@ use crate::{
     error::{Error, Result},
     net::{
         Remote,
-        handshake::{Greeted, greet},
+        connect::handshake::{Greeted, greet},
     },
     raft::Peer,
     state::Predecessor,

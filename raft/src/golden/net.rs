@@ -12,10 +12,12 @@ use crate::{
     level::Levels,
     net::{
         CallRequest, CallResponse, Change, Forwarded, Lane, Leadership, Member, Probed,
-        frame::{Frame, FrameBody},
-        handshake::{HandshakeStep, Hello},
-        message::{RaftReply, RaftRequest, WireAppended, WireTransferred, WireVoteRequest},
-        snapshot::TransferPart,
+        protocol::{
+            frame::{Frame, FrameBody},
+            hello::{HandshakeStep, Hello},
+            raft_rpc::{RaftReply, RaftRequest, WireAppended, WireTransferred, WireVoteRequest},
+        },
+        replication::snapshot_transfer::TransferPart,
     },
 };
 

@@ -1,7 +1,7 @@
 //! The network between nodes.
 //!
-//! Every node listens on one peer port. A connection begins with a [`handshake`] and then carries one [`Lane`] of
-//! traffic as [`frame`]s. So entries do not wait behind snapshots, heartbeats do not wait behind entries, and Raft does
+//! Every node listens on one peer port. A connection begins with a [handshake](connect::handshake) and then carries one [`Lane`] of
+//! traffic as [frames](protocol::frame). So entries do not wait behind snapshots, heartbeats do not wait behind entries, and Raft does
 //! not wait for the layers above.
 //!
 //! Invariants:
@@ -20,90 +20,60 @@
 //!   [level](crate::level) says that all nodes know TLS.
 //!
 //! Anybody who has the secret can join the cluster, and read and change everything. Operators who have an authority of their
-//! own can demand a certificate as well ([`certificates`]). A connection that is open stays open when the secret or a
+//! own can demand a certificate as well ([`transport::certificates`]). A connection that is open stays open when the secret or a
 //! certificate is changed; a restart of the node ends it.
 //!
 //! # Modules
 //!
-//! | module | |
-//! |---|---|
-//! | [`local`] | this node, as it presents itself to the others |
-//! | [`secret`] | the cluster's secret, and how it is changed |
-//! | [`certificates`] | certificates of an operator's own authority, beside the secret |
-//! | [`reach`] | connects to a node, in the form that it understands |
-//! | [`handshake`], `prelude` | both sides say who they are, and prove it |
-//! | `tls`, `stream` | an encrypted or plain connection |
-//! | `dial` | the place of one connection, which is made when it is needed |
-//! | [`link`] | requests and answers, many at a time, over one connection |
-//! | [`message`], `member` | requests and answers between nodes; the cluster's nodes in them |
-//! | [`network`] | openraft's side: sends |
-//! | [`consensus`] | openraft's side: receives |
-//! | [`serve()`] | the listener |
-//! | `acked` | whether a follower still has what it acknowledged |
-//! | `runtimes` | the runtime on which each task of the network runs |
-//! | `signs` | when another node was last alive |
-//! | `heir` | connections between a recovered cluster and nodes of the old one |
-//! | `refusals` | how often a node that refused this one is tried again |
-//! | `originals` | which process is the node, if two claim the same id |
-//! | [`peers`], [`bus`], `tunnel` | requests of the layers above, their frames without an answer, and connections that they use as they like |
-//! | [`snapshot`], `incoming` | snapshots over the bulk lane, and the file that is being received |
-//! | [`transfers`] | speed limit of snapshots, and the part of the log that is kept for them |
+//! The modules are layers, listed from the ground up: each uses only those listed before it.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | [`transport`] | byte streams: TLS, the secret and certificates, tunnels |
+//! | [`protocol`] | the wire format: frames and the messages in them |
+//! | [`local`] | this node as its peers see it, and the state that its connections share |
+//! | [`connect`] | opening a connection: dialing, accepting, the handshake |
+//! | [`rpc`] | sending requests and one-way frames |
+//! | [`replication`] | openraft over the network: entries, votes, snapshots |
+//! | [`listener`] | the server on the peer port, which dispatches each lane to Raft or to the layers above |
 
-mod acked;
-mod arrival;
-pub mod bus;
-pub mod certificates;
-pub mod consensus;
-mod dial;
-pub mod frame;
-pub mod handshake;
-mod heir;
-mod incoming;
-pub mod link;
+pub mod connect;
+pub mod listener;
 pub mod local;
-mod member;
-pub mod message;
-mod moved;
-pub mod network;
-mod originals;
-pub mod peers;
-mod prelude;
-pub mod reach;
-mod refusals;
-mod runtimes;
-pub mod secret;
-pub mod serve;
-mod signs;
-pub mod snapshot;
-mod stream;
-mod tls;
-pub mod transfers;
-mod tunnel;
+pub mod protocol;
+pub mod replication;
+pub mod rpc;
+pub mod transport;
 
-pub(crate) use acked::Acked;
-pub use certificates::Certificates;
-pub use consensus::{Consensus, Heard, RaftConsensus};
-pub use handshake::{Lane, Remote};
-pub(crate) use heir::HAS_MAJORITY;
-pub(crate) use incoming::clean;
-pub use local::{ClusterView, Local};
-pub(crate) use member::REMOVED;
-pub use member::{Change, Member};
+pub(crate) use connect::successor_cluster::HAS_MAJORITY;
+pub use connect::{dial::dial, handshake::Remote};
+pub use listener::{App, serve};
+pub(crate) use local::runtimes::Runtimes;
+pub use local::{ClusterView, Local, liveness::Signs};
 #[doc(hidden)] // Its former name.
-pub use message::FromLeader as Leadership;
-pub use message::{Ask, CallRequest, CallResponse, Forwarded, FromLeader, Probed};
-pub use network::Network;
-pub use peers::Peers;
-pub use reach::dial;
-pub(crate) use runtimes::Runtimes;
-pub use secret::Secret;
-pub use serve::{App, serve};
-pub use signs::Signs;
-pub use snapshot::SnapshotFile;
-pub use stream::Stream;
-pub use transfers::Transfers;
-pub use tunnel::{
-    Pumped,
-    parking::{ParkedTunnel, RESUMED_WITHIN, TunnelEnd, TunnelId},
-    pump,
+pub use protocol::call::FromLeader as Leadership;
+pub(crate) use protocol::membership::REMOVED;
+pub use protocol::{
+    call::{Ask, CallRequest, CallResponse, Forwarded, FromLeader, Probed},
+    hello::Lane,
+    membership::{Change, Member},
+};
+pub use replication::{
+    consensus::{Consensus, RaftConsensus},
+    leader_contact::Heard,
+    outgoing_snapshots::Transfers,
+    raft_client::Network,
+    snapshot_file::SnapshotFile,
+};
+pub(crate) use replication::{follower_acks::Acked, snapshot_file::clean};
+pub use rpc::peers::Peers;
+pub use transport::{
+    certificates::Certificates,
+    secret::Secret,
+    stream::Stream,
+    tunnel::{
+        Pumped,
+        parking::{ParkedTunnel, RESUMED_WITHIN, TunnelEnd, TunnelId},
+        pump,
+    },
 };

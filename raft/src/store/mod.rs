@@ -288,7 +288,7 @@ impl Store {
         self.0.peers.bus_send(Some(node), bytes)
     }
 
-    /// Sends a frame of up to [`BROADCAST_BYTES_MAX`](crate::net::bus::BROADCAST_BYTES_MAX) to one node, or to all others.
+    /// Sends a frame of up to [`BROADCAST_BYTES_MAX`](crate::net::rpc::bus::BROADCAST_BYTES_MAX) to one node, or to all others.
     ///
     /// # Errors
     /// If it is too large, or a node is too far behind. No node gets it then.

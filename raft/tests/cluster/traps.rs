@@ -171,7 +171,7 @@ const TRAPS: &[Trap] = &[
         trap: "a snapshot is installed by half",
         design: "a file is taken whole or not at all; a new directory counts once CURRENT names it",
         shown_by: &[
-            ("src/net/snapshot.rs", "only_a_whole_and_right_file_is_taken"),
+            ("src/net/replication/snapshot_transfer.rs", "only_a_whole_and_right_file_is_taken"),
             ("tests/net/lanes.rs", "a_cancelled_snapshot_is_not_installed_and_the_next_one_takes_its_place"),
             ("src/disk/snapshot.rs", "a_damaged_or_cut_snapshot_is_refused"),
             ("tests/state/scripts.rs", "what_a_snapshot_is_made_of_is_what_the_scripts_say"),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use moim_raft::{
     error::Error,
-    net::{CallRequest, CallResponse, Lane, Network, SnapshotFile, Stream, dial, handshake},
+    net::{CallRequest, CallResponse, Lane, Network, SnapshotFile, Stream, connect::accept::accept, dial},
     raft::{LogId, Payload, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::{
@@ -549,7 +549,7 @@ async fn a_full_bus_drops_counts_and_does_not_block() {
         let local = Arc::clone(&b.local);
         async move {
             let (stream, _) = listener.accept().await.unwrap();
-            let _open = handshake::accept(&local, stream).await.unwrap();
+            let _open = accept(&local, stream).await.unwrap();
             std::future::pending::<()>().await;
         }
     });

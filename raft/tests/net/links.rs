@@ -16,7 +16,7 @@ use hmac::{Hmac, Mac};
 use moim_raft::{
     Error, NodeId, Result,
     level::{KNOWN, Level, Levels},
-    net::{CallResponse, ClusterView, Lane, Secret, Stream, dial, frame},
+    net::{CallResponse, ClusterView, Lane, Secret, Stream, dial, protocol::frame},
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,

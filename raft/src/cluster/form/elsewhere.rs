@@ -21,7 +21,7 @@ use crate::{
     error::Error,
     net::{
         CallRequest, HAS_MAJORITY, Peers,
-        handshake::{Greeted, greet},
+        connect::handshake::{Greeted, greet},
     },
 };
 

@@ -1,0 +1,314 @@
+//! The handshake: both sides say who they are, check that they wanted each other, and prove that they know the
+//! cluster's secret.
+//!
+//! ```text
+//! dialer                                   listener
+//!   magic, versions, Hello          ──▶
+//!                                   ◀──    magic, versions, Hello   (or Refuse)
+//!   Proof                           ──▶
+//!                                   ◀──    Proof                    (or Refuse, or Removed)
+//! ```
+//!
+//! Nodes with a secret make the handshake inside TLS. The first byte of a connection tells TLS from a plain connection.
+//! A proof is an HMAC-SHA256, keyed with the cluster's secret, over the side's role, both hellos, and the binding of
+//! the TLS connection. So a proof covers both nonces, both ids, the lane and the cluster, and cannot be misused:
+//! * A replayed proof fails, because the nonces are fresh.
+//! * A reflected proof fails, because the roles differ.
+//! * A proof that somebody in between passes on fails, because the two connections of that attacker have two bindings.
+//!
+//! The dialer's proof inside TLS leaves out the listener's hello, and is sent together with the dialer's own hello.
+//! This saves the round trip that TLS costs. The proof is fresh all the same, because the binding is.
+//!
+//! Nodes without a secret, which are allowed on loopback only ([`crate::net::Secret::check`]), use an empty key and a plain
+//! connection. An attacker in between would not be noticed, but nobody can stand in between on loopback.
+//!
+//! Programs that do not know TLS (below level 3) prove the same without a binding on a plain connection, so that a
+//! cluster can be upgraded node by node. The proved hellos say what both sides know. Therefore nobody in between can
+//! make two nodes that know TLS do without it: both refuse the connection.
+
+use std::{io::ErrorKind, time::Duration};
+
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+
+use super::successor_cluster;
+use crate::{
+    disk::identity::{ClusterId, Process},
+    error::{Error, Result},
+    level,
+    net::{
+        local::Local,
+        protocol::{
+            frame,
+            hello::{HandshakeStep, Hello, Lane},
+            membership::REMOVED,
+            preamble::Prelude,
+        },
+        transport::{secret, stream::Stream, tls},
+    },
+    raft::NodeId,
+};
+
+/// Time limit of the handshake.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Largest frame that is accepted from a peer that has not proved itself yet.
+const HELLO_BYTES_MAX: usize = 4096;
+
+/// The node at the other end. Its claims are proved as far as knowing the secret proves them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remote {
+    pub node: NodeId,
+    pub name: String,
+    pub cluster: Option<ClusterId>,
+    pub lane: Lane,
+    /// The process of that node; `None` for versions that do not tell it.
+    pub process: Option<Process>,
+}
+
+/// The introductions of both sides, as the dialer has them before either side has proved anything.
+pub(super) struct Hellos {
+    mine: Hello,
+    theirs: Hello,
+}
+
+impl Hellos {
+    /// The dialer's first step.
+    pub async fn exchange(local: &Local, stream: &mut Stream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
+        let mine = hello(local, lane, wanted)?;
+        Prelude::send(stream).await?;
+        send(stream, &HandshakeStep::Hello(mine.clone())).await?;
+        if stream.is_encrypted() {
+            let proof = Proofs::new(local, stream, &mine)?.make(b"dialer", None)?;
+            send(stream, &HandshakeStep::Proof(proof)).await?;
+        }
+        Prelude::read(stream).await?.check()?;
+        let theirs = receive_hello(stream).await?;
+        Ok(Self { mine, theirs })
+    }
+
+    /// True if this connection is plain although the other side knows TLS.
+    pub fn need_tls(&self, local: &Local, stream: &Stream) -> bool {
+        check_encryption(local, stream, &self.mine, &self.theirs).is_err()
+    }
+
+    /// The dialer's second step. Returns who answered.
+    pub async fn prove(self, local: &Local, stream: &mut Stream) -> Result<Remote> {
+        let Self { mine, theirs } = self;
+        let proofs = Proofs::new(local, stream, &mine)?;
+        check_encryption(local, stream, &mine, &theirs)?;
+        if !stream.is_encrypted() {
+            send(stream, &HandshakeStep::Proof(proofs.make(b"dialer", Some(&theirs))?)).await?;
+        }
+        let proof = match receive(stream).await? {
+            HandshakeStep::Proof(proof) => proof,
+            HandshakeStep::Removed(proof) if in_one_cluster(&mine, &theirs) => {
+                proofs.check(b"removed", Some(&theirs), &proof)?;
+                local.expel();
+                return Err(Error::refused(REMOVED));
+            }
+            HandshakeStep::Heir { proof, is_alone } => {
+                proofs.check(successor_cluster::role(is_alone), Some(&theirs), &proof)?;
+                return Err(successor_cluster::give_way(local, &theirs, is_alone));
+            }
+            _ => return Err(unexpected()),
+        };
+        proofs.check(b"listener", Some(&theirs), &proof)?;
+        agree(&mine, &theirs, &mine.wanted, theirs.node)?;
+        let lane = mine.lane;
+        Ok(remote(theirs, lane))
+    }
+}
+
+/// Result of [`greet`].
+#[derive(Debug)]
+pub(crate) enum Greeted {
+    Node(Remote),
+    /// Something takes connections and says nothing, such as a node on a disk that hangs. It may go on later.
+    Silent,
+    /// No moim node is there.
+    Nobody,
+    /// No answer at all: the machine is off or cut off, or the network is slow.
+    Unreachable,
+}
+
+/// Asks who listens at an address, and leaves. Nothing is proved, and the cluster's secret is not needed.
+pub(crate) async fn greet(addr: &str) -> Greeted {
+    let stream = match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Greeted::Nobody,
+        Ok(Err(_)) | Err(_) => return Greeted::Unreachable,
+    };
+    let asked = timeout(HANDSHAKE_TIMEOUT, async {
+        let mut stream = Stream::Plain(stream);
+        let mut nonce = [0; 32];
+        getrandom::fill(&mut nonce).map_err(Error::fatal)?;
+        let (lane, name, levels) = (Lane::Call, "a command".to_owned(), level::KNOWN);
+        let (cluster, wanted, level) = (None, None, None);
+        let mine = Hello { lane, cluster, settled: false, node: 0, name, wanted, levels, level, nonce };
+        Prelude::send(&mut stream).await?;
+        send(&mut stream, &HandshakeStep::Hello(mine)).await?;
+        Prelude::read(&mut stream).await?.check()?;
+        receive_hello(&mut stream).await.map(|theirs| remote(theirs, lane))
+    });
+    match asked.await {
+        Ok(Ok(node)) => Greeted::Node(node),
+        Ok(Err(_)) => Greeted::Nobody,
+        Err(_) => Greeted::Silent,
+    }
+}
+
+/// Refuses a plain connection between two nodes that know TLS, and every plain one once the whole cluster knows it. Counts
+/// only when the hellos are proved: somebody in between could have changed them.
+pub(super) fn check_encryption(local: &Local, stream: &Stream, mine: &Hello, theirs: &Hello) -> Result<()> {
+    let both = tls::is_known_to(mine.levels) && tls::is_known_to(theirs.levels);
+    if stream.is_encrypted() || !local.encrypts() || !(both || local.demands_tls()) {
+        return Ok(());
+    }
+    Err(Error::refused(format!(
+        "{} takes encrypted connections only: {} needs a newer version of moim, or something between them does not let TLS \
+         through",
+        mine.name, theirs.name
+    )))
+}
+
+/// The rules for a connection, checked at both ends. `wanted` is the node that the dialer wants, `reached` the one that
+/// answered.
+pub(super) fn agree(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>, reached: NodeId) -> Result<()> {
+    if let Some(wanted) = wanted
+        && *wanted != reached
+    {
+        return Err(Error::refused(format!("node {wanted:016x} is wanted, but node {reached:016x} is here")));
+    }
+    if mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none() {
+        understands(theirs, mine)?;
+        understands(mine, theirs)?;
+    }
+    let name = |cluster: &Option<ClusterId>| cluster.clone().unwrap_or_else(|| "none".to_owned());
+    let foreign = || {
+        Err(Error::refused(format!(
+            "different clusters: {} is in {}, {} is in {}",
+            mine.name,
+            name(&mine.cluster),
+            theirs.name,
+            name(&theirs.cluster)
+        )))
+    };
+    if mine.lane == Lane::Call {
+        // Nodes that have not settled in a cluster must talk to find one.
+        if mine.settled && theirs.settled && mine.cluster != theirs.cluster {
+            return foreign();
+        }
+        return Ok(());
+    }
+    if mine.node == theirs.node {
+        return Err(Error::refused(format!("node {:016x} is at both ends", mine.node)));
+    }
+    if mine.cluster.is_none() || mine.cluster != theirs.cluster {
+        return foreign();
+    }
+    Ok(())
+}
+
+/// Checks that `who` knows the level at which `other` sees the cluster. A node that lags behind may see an old level,
+/// so the lower end of the range counts only for a node that has not applied any level yet.
+fn understands(who: &Hello, other: &Hello) -> Result<()> {
+    match other.level {
+        Some(level) if level > who.levels.max || who.level.is_none() => who.levels.check(level, &who.name),
+        _ => Ok(()),
+    }
+}
+
+/// True if both sides have settled in the same cluster.
+pub(super) fn in_one_cluster(mine: &Hello, theirs: &Hello) -> bool {
+    mine.settled && theirs.settled && mine.cluster == theirs.cluster
+}
+
+pub(super) fn hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
+    let identity = local.identity();
+    let mut nonce = [0; 32];
+    let (process, fresh) = nonce.split_at_mut(size_of::<Process>());
+    process.copy_from_slice(&identity.process());
+    getrandom::fill(fresh).map_err(Error::fatal)?;
+    Ok(Hello {
+        lane,
+        cluster: identity.cluster().cloned(),
+        settled: identity.is_settled(),
+        node: identity.node(),
+        name: local.peer.name.clone(),
+        wanted,
+        levels: local.levels,
+        level: local.level(),
+        nonce,
+    })
+}
+
+pub(super) fn remote(theirs: Hello, lane: Lane) -> Remote {
+    let named = theirs.levels.supports(level::PROCESS_IDS).then_some(theirs.nonce);
+    let process = named.and_then(|nonce| nonce.first_chunk().copied());
+    Remote { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
+}
+
+/// Inputs of the proofs of one handshake.
+pub(super) struct Proofs<'a> {
+    /// All accepted secrets. The first one is proved.
+    secrets: Vec<Vec<u8>>,
+    /// See [`Stream::binding`].
+    binding: Vec<u8>,
+    dialer: &'a Hello,
+}
+
+impl<'a> Proofs<'a> {
+    pub fn new(local: &Local, stream: &Stream, dialer: &'a Hello) -> Result<Self> {
+        Ok(Self { secrets: local.secret.all(), binding: stream.binding()?, dialer })
+    }
+
+    fn mac(&self, secret: &[u8], role: &[u8], listener: Option<&Hello>) -> Result<Hmac<Sha256>> {
+        let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
+        mac.update(role);
+        mac.update(&frame::encode(self.dialer)?);
+        if let Some(listener) = listener {
+            mac.update(&frame::encode(listener)?);
+        }
+        mac.update(&self.binding);
+        Ok(mac)
+    }
+
+    pub fn make(&self, role: &[u8], listener: Option<&Hello>) -> Result<[u8; 32]> {
+        Ok(self.mac(&self.secrets[0], role, listener)?.finalize().into_bytes().into())
+    }
+
+    /// Checks a proof of the other side, in constant time.
+    pub fn check(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
+        for known in self.secrets.iter().flat_map(|secret| secret::forms(secret)) {
+            if self.mac(&known, role, listener)?.verify_slice(proof).is_ok() {
+                return Ok(());
+            }
+        }
+        Err(Error::refused("the cluster secrets differ"))
+    }
+}
+
+pub(super) async fn send(stream: &mut Stream, step: &HandshakeStep) -> Result<()> {
+    stream.write_all(&frame::encode(step)?).await.map_err(Error::unavailable)?;
+    stream.flush().await.map_err(Error::unavailable)
+}
+
+pub(super) async fn receive(stream: &mut Stream) -> Result<HandshakeStep> {
+    match frame::read(stream, HELLO_BYTES_MAX).await? {
+        Some(HandshakeStep::Refuse(why)) => Err(Error::refused(why)),
+        Some(step) => Ok(step),
+        None => Err(Error::unavailable("closed during the handshake")),
+    }
+}
+
+pub(super) async fn receive_hello(stream: &mut Stream) -> Result<Hello> {
+    match receive(stream).await? {
+        HandshakeStep::Hello(hello) => Ok(hello),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(super) fn unexpected() -> Error {
+    Error::refused("an unexpected step of the handshake")
+}

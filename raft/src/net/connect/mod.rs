@@ -1,0 +1,15 @@
+//! Opening a connection: dialing, accepting, and mutual authentication.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `successor_cluster` | the outcome when a node of an abandoned cluster reaches the cluster that was recovered from it |
+//! | [`handshake`] | the proofs and checks of both sides, and the dialer's steps |
+//! | [`dial`] | choice of the address and of TLS, and backoff after a refusal |
+//! | `duplicate_id` | refusal of a second process that claims a node's id |
+//! | [`accept`] | the listener's steps |
+
+pub mod accept;
+pub mod dial;
+pub(super) mod duplicate_id;
+pub mod handshake;
+pub(super) mod successor_cluster;

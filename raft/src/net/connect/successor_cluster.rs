@@ -1,0 +1,76 @@
+//! Connections between a recovered cluster and nodes of the old one that it continues, which an operator has given up.
+//!
+//! Such a node was thought to be lost, and comes back. It proves that it belongs to the old cluster, and is told which
+//! cluster is the successor. Invariants: the two clusters are never both ready.
+//!
+//! | the old node | is told by a new cluster of one node | of several |
+//! | --- | --- | --- |
+//! | has never been let into the old cluster | forgets it, and joins the new one | the same |
+//! | hears no quorum | stops | stops |
+//! | has a quorum: the old cluster was not lost | goes on; the new node is not ready (`form::elsewhere`) | stops |
+
+use crate::{
+    error::{Error, Result},
+    level,
+    net::{local::Local, protocol::hello::Hello},
+};
+
+/// Role of the proof with which a node says that its cluster is the successor of the dialer's.
+pub(super) fn role(is_alone: bool) -> &'static [u8] {
+    if is_alone { b"heir, alone" } else { b"heir" }
+}
+
+/// `Some` if this node's cluster is the successor of a dialer's: true if this node is alone in it.
+pub(super) fn goes_on_for(local: &Local, theirs: &Hello) -> Option<bool> {
+    let cluster =
+        theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
+    let view = local.view()?;
+    (view.succeeds(cluster) == Some(true)).then(|| view.members() == 1)
+}
+
+/// End of the refusal by a node whose cluster of several has its majority.
+pub(crate) const HAS_MAJORITY: &str = "; that one has its majority";
+
+/// Completes the reason `why` this node refuses one of another cluster.
+pub(super) fn explain(local: &Local, theirs: &Hello, why: &str) -> String {
+    let (here, there) = (local.cluster().unwrap_or_default(), theirs.cluster.clone().unwrap_or_default());
+    let Some(view) = local.view().filter(|_| here != there) else { return why.to_owned() };
+    if view.succeeds(&there).is_some() {
+        return format!(
+            "cluster {there} was restored from a backup as cluster {here}, to which {} belongs: move this node's data folder \
+             away and start it again, then it joins that one",
+            local.peer.name
+        );
+    }
+    let has_majority = view.members() > 1 && view.has_quorum();
+    format!("{why}{}", if has_majority { HAS_MAJORITY } else { "" })
+}
+
+/// Carries out the table above on a node of the old cluster. Returns the reason for which the connection ends.
+pub(super) fn give_way(local: &Local, heir: &Hello, is_alone: bool) -> Error {
+    let old = local.cluster().unwrap_or_default();
+    let new = heir.cluster.clone().unwrap_or_default();
+    let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", heir.name);
+    let (members, has_quorum) = local.view().map_or((0, false), |view| (view.members(), view.has_quorum()));
+    if members == 0 {
+        return forget(local).err().unwrap_or_else(|| Error::refused(recovered));
+    }
+    if is_alone && has_quorum {
+        return Error::refused(format!(
+            "{recovered}, though it has its majority: there would be two chats. Stop {}, move its data folder away and start \
+             it again",
+            heir.name
+        ));
+    }
+    let why = format!(
+        "{recovered}, while this node was away. Move its data folder away and start it again: then it joins cluster {new}"
+    );
+    local.supersede(&why);
+    Error::refused(why)
+}
+
+/// Leaves a cluster that this node was told to join, and of which it holds nothing.
+fn forget(local: &Local) -> Result<()> {
+    let mut identity = local.identity();
+    if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }
+}

@@ -1,0 +1,38 @@
+//! New addresses of nodes that have moved, as long as the cluster still knows the old ones.
+//!
+//! Only a leader can record a new address, and nodes must reach each other to elect one. So a majority that moved at
+//! once could never have a leader again. Therefore a node that hears a new address from its owner tries that one first.
+//!
+//! The address is only a hint. Every connection proves which node it has reached, and an address at which the node was
+//! not reached is forgotten. The node repeats its address until the cluster knows it.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+
+use crate::raft::NodeId;
+
+#[derive(Default)]
+pub(in crate::net) struct MovedNodes(Mutex<HashMap<NodeId, String>>);
+
+impl MovedNodes {
+    /// Notes that a member has said it is at `addr`.
+    pub fn is_at(&self, node: NodeId, addr: &str) {
+        if self.0.lock().insert(node, addr.to_owned()).is_none_or(|before| before != addr) {
+            tracing::info!("node {node:016x} has the new address {addr}");
+        }
+    }
+
+    /// The newer address of a node, if it differs from `addr`.
+    pub fn instead_of(&self, node: NodeId, addr: &str) -> Option<String> {
+        self.0.lock().get(&node).filter(|at| *at != addr).cloned()
+    }
+
+    /// Forgets an address at which the node was not reached.
+    pub fn is_not_at(&self, node: NodeId, addr: &str) {
+        let mut moved = self.0.lock();
+        if moved.get(&node).is_some_and(|at| at == addr) {
+            moved.remove(&node);
+        }
+    }
+}

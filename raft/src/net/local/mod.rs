@@ -1,0 +1,278 @@
+//! This node as its peers see it ([`Local`]), and the state that all of its connections share.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `liveness` | when each peer last sent a frame, and when one of its connections last ended |
+//! | `refusals` | backoff for addresses that refused this node; throttling of log lines about refusals |
+//! | `address_hints` | new addresses of peers that the cluster has not recorded yet |
+//! | `known_processes` | the process that was verified for each node id |
+//! | `snapshot_progress` | progress of the snapshot that this node is receiving |
+//! | `runtimes` | the runtime on which each task of the network runs |
+
+mod address_hints;
+mod known_processes;
+pub(super) mod liveness;
+mod refusals;
+pub(super) mod runtimes;
+pub(super) mod snapshot_progress;
+
+use std::{
+    collections::HashMap,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+
+use self::{
+    address_hints::MovedNodes,
+    known_processes::Originals,
+    liveness::{AllSigns, Signs},
+    refusals::Refusals,
+    runtimes::Runtimes,
+    snapshot_progress::Arrival,
+};
+use super::transport::{
+    certificates::Certificates,
+    secret::Secret,
+    stream::Stream,
+    tls::{self, PeerTlsConfig},
+    tunnel::parking::Tunnels,
+};
+use crate::{
+    disk::identity::{ClusterId, Identity},
+    error::Result,
+    level::{self, Level, Levels},
+    raft::{NodeId, Peer},
+};
+
+/// The applied state of the cluster, as far as this node's connections need it.
+pub trait ClusterView: Send + Sync + 'static {
+    fn level(&self) -> Option<Level>;
+    /// Address at which the cluster knows a node.
+    fn addr_of(&self, node: NodeId) -> Option<String>;
+    /// Levels that a node has announced.
+    fn levels_of(&self, node: NodeId) -> Option<Levels>;
+    /// True if a node was removed and Raft does not need its vote any more.
+    fn is_removed(&self, node: NodeId) -> bool;
+    /// `Some` if this cluster began with the data of that one: true if an operator has given that one up.
+    fn succeeds(&self, _cluster: &str) -> Option<bool> {
+        None
+    }
+    /// Number of the cluster's nodes; 0 for a node that was not let in yet.
+    fn members(&self) -> usize;
+    /// True if a quorum was heard lately (see [`crate::cluster::limits::LOST_AFTER`]).
+    fn has_quorum(&self) -> bool;
+}
+
+/// This node, as it presents itself on each connection.
+///
+/// A removed node is shut out, and the handshake tells it so. The node can believe that, because the other side proves
+/// the cluster's secret. One member's word is enough, because ids are never used again.
+pub struct Local {
+    node: NodeId,
+    dir: PathBuf,
+    /// Name that the operator gave this node, and the address that other nodes are told.
+    pub peer: Peer,
+    pub secret: Secret,
+    /// Certificates beside the secret, if an operator gave any.
+    pub certificates: Certificates,
+    /// Levels that this program knows.
+    pub levels: Levels,
+    /// View of the cluster. Not set before there is a state.
+    view: OnceLock<Box<dyn ClusterView>>,
+    identity: Arc<Mutex<Identity>>,
+    /// Set to true when another node tells this one that it was removed.
+    expelled: watch::Sender<bool>,
+    /// Reason why this node must end: its cluster was given up, and has a successor.
+    superseded: watch::Sender<Option<String>>,
+    signs: AllSigns,
+    tls: OnceLock<PeerTlsConfig>,
+    /// Form of the last connection to each node: true if it was encrypted. Bounded by the ids that this process ever
+    /// reached.
+    reached: Mutex<HashMap<NodeId, bool>>,
+    /// Progress of a snapshot that this node receives.
+    pub(crate) arrival: Arc<Arrival>,
+    pub(super) refusals: Refusals,
+    pub(super) moved: MovedNodes,
+    pub(super) originals: Originals,
+    pub(crate) tunnels: Tunnels,
+    pub(crate) runtimes: Runtimes,
+}
+
+impl Local {
+    pub fn new(identity: Identity, peer: Peer, secret: Secret) -> Self {
+        Self::of(Arc::new(Mutex::new(identity)), peer, secret)
+    }
+
+    fn of(identity: Arc<Mutex<Identity>>, peer: Peer, secret: Secret) -> Self {
+        let (node, dir) = {
+            let identity = identity.lock();
+            (identity.node(), identity.dir().to_owned())
+        };
+        Self {
+            node,
+            dir,
+            peer,
+            secret,
+            certificates: Certificates::default(),
+            levels: level::KNOWN,
+            view: OnceLock::new(),
+            identity,
+            expelled: watch::Sender::new(false),
+            superseded: watch::Sender::default(),
+            signs: AllSigns::default(),
+            tls: OnceLock::new(),
+            reached: Mutex::default(),
+            arrival: Arc::default(),
+            refusals: Refusals::default(),
+            moved: MovedNodes::default(),
+            originals: Originals::default(),
+            tunnels: Tunnels::default(),
+            runtimes: Runtimes::default(),
+        }
+    }
+
+    /// This node as it would present itself with another secret.
+    pub(crate) fn with_secret(&self, secret: Secret) -> Self {
+        let Self { certificates, levels, .. } = self;
+        let local = Self::of(self.identity.clone(), self.peer.clone(), secret);
+        Self { certificates: certificates.clone(), levels: *levels, ..local }
+    }
+
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// Time since another node last gave signs of life to this one.
+    pub fn signs(&self, of: NodeId) -> Signs {
+        self.signs.of(of)
+    }
+
+    /// Waits until a connection of another node has ended since the last call. Only one task may wait.
+    pub(crate) async fn connection_ended(&self) {
+        self.signs.ended.notified().await;
+    }
+
+    /// Reason why another node refused this one a moment ago, if one did.
+    pub fn refused(&self) -> Option<String> {
+        self.refusals.newest()
+    }
+
+    pub(super) fn heard(&self, from: NodeId) {
+        self.signs.heard(from);
+    }
+
+    pub(super) fn gone(&self, node: NodeId) {
+        self.signs.gone(node);
+    }
+
+    pub fn dir(&self) -> &std::path::Path {
+        &self.dir
+    }
+
+    /// Cluster that this node is in, or has agreed to join.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.identity().cluster().cloned()
+    }
+
+    /// Sets the view of the cluster; may be called once. Each handshake asks the view again: a copy would still let in
+    /// a node that was shut out since.
+    pub fn see(&self, view: impl ClusterView) {
+        if self.view.set(Box::new(view)).is_err() {
+            tracing::error!("a second view of the cluster was ignored (a bug)");
+        }
+    }
+
+    /// Level of the cluster, as far as this node has applied it.
+    pub fn level(&self) -> Option<Level> {
+        self.view.get()?.level()
+    }
+
+    /// True if the cluster's level includes this feature, as far as this node has applied it.
+    fn supports(&self, feature: Level) -> bool {
+        self.level().unwrap_or(level::BASE) >= feature
+    }
+
+    /// True if this node encrypts its connections to all nodes that know how.
+    pub(super) fn encrypts(&self) -> bool {
+        !self.secret.is_empty() && tls::is_known_to(self.levels)
+    }
+
+    /// True if no node may do without TLS: either all of the cluster know it, or they have to show certificates.
+    pub(super) fn demands_tls(&self) -> bool {
+        self.encrypts() && (self.certificates.are_demanded() || self.supports(level::PEER_TLS))
+    }
+
+    /// True if a node seems to run a version that does not know TLS: by the last connection to it, or else by what it
+    /// announced at its last start.
+    pub(super) fn seems_plain(&self, node: NodeId) -> bool {
+        if let Some(encrypted) = self.reached.lock().get(&node) {
+            return !encrypted;
+        }
+        let levels = self.view.get().and_then(|view| view.levels_of(node));
+        levels.is_some_and(|levels| !tls::is_known_to(levels))
+    }
+
+    /// Notes in which form a node was reached.
+    pub(super) fn was_reached(&self, node: NodeId, encrypted: bool) {
+        self.reached.lock().insert(node, encrypted);
+    }
+
+    /// This process in TLS. Its certificate is made when it is first needed.
+    pub(super) fn tls(&self) -> Result<&PeerTlsConfig> {
+        if let Some(made) = self.tls.get() {
+            return Ok(made);
+        }
+        let made = PeerTlsConfig::new(self.certificates.clone())?;
+        Ok(self.tls.get_or_init(|| made))
+    }
+
+    /// Checks the certificate that the node `other` has shown. Whether the connection may be plain is not decided here.
+    pub(super) fn check_certificate(&self, stream: &Stream, other: &str) -> Result<()> {
+        match stream {
+            Stream::Plain(_) => Ok(()),
+            Stream::Tls(stream) => self.certificates.check(&self.peer.name, other, tls::shown(stream)),
+        }
+    }
+
+    /// Address at which the cluster knows a node.
+    pub(super) fn addr_of(&self, node: NodeId) -> Option<String> {
+        self.view.get()?.addr_of(node)
+    }
+
+    /// True if a node was removed from the cluster and Raft does not need its vote any more.
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.view.get().is_some_and(|view| view.is_removed(node))
+    }
+
+    /// Becomes true when a member of the cluster has told this node that it was removed.
+    pub fn expelled(&self) -> watch::Receiver<bool> {
+        self.expelled.subscribe()
+    }
+
+    pub(crate) fn expel(&self) {
+        self.expelled.send_replace(true);
+    }
+
+    /// Reason why this node must end, once there is one: its cluster was given up, and has a successor.
+    pub fn superseded(&self) -> watch::Receiver<Option<String>> {
+        self.superseded.subscribe()
+    }
+
+    pub(super) fn supersede(&self, why: &str) {
+        self.superseded.send_replace(Some(why.to_owned()));
+    }
+
+    pub(super) fn view(&self) -> Option<&dyn ClusterView> {
+        self.view.get().map(AsRef::as_ref)
+    }
+
+    /// The stored identity. Do not hold it across an `.await`. Each change syncs a small file, which happens a handful
+    /// of times in a node's life; the file is written before the memory changes, so a panic in between leaves nothing
+    /// half done.
+    pub fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.identity.lock()
+    }
+}

@@ -1,0 +1,54 @@
+//! Progress of the snapshot that a node receives, so that it can say how much is still missing.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+#[derive(Debug, Default)]
+pub(crate) struct Arrival {
+    bytes: AtomicU64,
+    /// Size of the snapshot; 0 while none is on its way.
+    size: AtomicU64,
+}
+
+impl Arrival {
+    /// Percentage that has arrived. `None` if no snapshot is on its way.
+    pub fn percent(&self) -> Option<u64> {
+        let (bytes, size) = (self.bytes.load(Relaxed), self.size.load(Relaxed));
+        (size > 0).then(|| (100 * bytes / size).min(100))
+    }
+
+    pub(in crate::net) fn begin(&self) -> Arriving<'_> {
+        Arriving(self)
+    }
+}
+
+/// A transfer that is running. It ends when this is dropped.
+pub(in crate::net) struct Arriving<'a>(&'a Arrival);
+
+impl Arriving<'_> {
+    pub fn note(&self, bytes: u64, size: u64) {
+        self.0.bytes.store(bytes, Relaxed);
+        self.0.size.store(size, Relaxed);
+    }
+}
+
+impl Drop for Arriving<'_> {
+    fn drop(&mut self) {
+        self.note(0, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_is_known_while_the_transfer_runs() {
+        let arrival = Arrival::default();
+        let transfer = arrival.begin();
+        assert_eq!(arrival.percent(), None);
+        transfer.note(35, 100);
+        assert_eq!(arrival.percent(), Some(35));
+        drop(transfer);
+        assert_eq!(arrival.percent(), None);
+    }
+}

@@ -1,0 +1,59 @@
+//! The first bytes of a connection, which say what it is before anything else is read.
+//!
+//! The magic and the two version numbers may never change, in any version.
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::{
+    error::{Error, Result},
+    net::transport::stream::Stream,
+};
+
+const MAGIC: [u8; 8] = *b"moimpeer";
+/// Protocol versions that this program speaks, both included.
+pub const VERSIONS: (u16, u16) = (1, 1);
+
+/// The first bytes of the other side's handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::net) enum Prelude {
+    /// Not a moim node.
+    Foreign,
+    /// A moim node, and the range of versions that it speaks.
+    Moim { min: u16, max: u16 },
+}
+
+impl Prelude {
+    fn parse(bytes: [u8; 12]) -> Self {
+        match bytes.strip_prefix(&MAGIC) {
+            Some(&[a, b, c, d]) => Self::Moim { min: u16::from_be_bytes([a, b]), max: u16::from_be_bytes([c, d]) },
+            _ => Self::Foreign,
+        }
+    }
+
+    pub async fn read(stream: &mut Stream) -> Result<Self> {
+        let mut bytes = [0; 12];
+        stream.read_exact(&mut bytes).await.map_err(Error::unavailable)?;
+        Ok(Self::parse(bytes))
+    }
+
+    /// Sends this program's own prelude.
+    pub async fn send(stream: &mut Stream) -> Result<()> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend(VERSIONS.0.to_be_bytes());
+        bytes.extend(VERSIONS.1.to_be_bytes());
+        stream.write_all(&bytes).await.map_err(Error::unavailable)?;
+        stream.flush().await.map_err(Error::unavailable)
+    }
+
+    /// Refuses a peer that shares no version with this node. Otherwise both speak the highest shared one.
+    pub fn check(self) -> Result<()> {
+        match self {
+            Self::Foreign => Err(Error::refused("this is not a moim peer")),
+            Self::Moim { min, max } if max < VERSIONS.0 || min > VERSIONS.1 => Err(Error::refused(format!(
+                "no common protocol version: {min} to {max} there, {} to {} here",
+                VERSIONS.0, VERSIONS.1
+            ))),
+            Self::Moim { .. } => Ok(()),
+        }
+    }
+}

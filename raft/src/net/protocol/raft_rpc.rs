@@ -1,0 +1,181 @@
+//! Raft's requests and responses, and their conversion from and to openraft's types. They are sent, so enums grow only
+//! at their end, and structs do not change.
+
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::{Error, Result},
+    raft::{LogId, NodeId, TypeConfig, Vote},
+    wire::{WireEntry, WireLogId, WireVote},
+};
+
+/// A request on the `raft` or `beat` lane.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RaftRequest {
+    Append { vote: WireVote, prev: Option<WireLogId>, entries: Vec<WireEntry>, commit: Option<WireLogId> },
+    Vote(WireVoteRequest),
+    PreVote(WireVoteRequest),
+    Transfer { from: WireVote, to: NodeId, last: Option<WireLogId> },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct WireVoteRequest {
+    pub vote: WireVote,
+    pub last: Option<WireLogId>,
+    pub transfer: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RaftReply {
+    Append(WireAppended),
+    Vote { vote: WireVote, granted: bool, last: Option<WireLogId> },
+    Transfer(WireTransferred),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum WireAppended {
+    Success,
+    Partial(Option<WireLogId>),
+    Conflict,
+    HigherVote(WireVote),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum WireTransferred {
+    Done,
+    VoteChanged { expected: WireVote, actual: WireVote },
+    LogNotFlushed { expected: Option<WireLogId>, actual: Option<WireLogId> },
+}
+
+fn to_wire(id: &Option<LogId>) -> Option<WireLogId> {
+    id.as_ref().map(WireLogId::from)
+}
+
+fn from_wire(id: Option<WireLogId>) -> Option<LogId> {
+    id.map(LogId::from)
+}
+
+impl From<&AppendEntriesRequest<TypeConfig>> for RaftRequest {
+    fn from(rpc: &AppendEntriesRequest<TypeConfig>) -> Self {
+        Self::Append {
+            vote: (&rpc.vote).into(),
+            prev: to_wire(&rpc.prev_log_id),
+            entries: rpc.entries.iter().map(WireEntry::from).collect(),
+            commit: to_wire(&rpc.leader_commit),
+        }
+    }
+}
+
+/// Rebuilds the request that [`RaftRequest::Append`] carried. Refused when an entry is malformed.
+pub(crate) fn append_request(
+    vote: WireVote,
+    prev: Option<WireLogId>,
+    entries: Vec<WireEntry>,
+    commit: Option<WireLogId>,
+) -> Result<AppendEntriesRequest<TypeConfig>> {
+    Ok(AppendEntriesRequest {
+        vote: vote.into(),
+        prev_log_id: from_wire(prev),
+        entries: entries.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
+        leader_commit: from_wire(commit),
+    })
+}
+
+impl From<&VoteRequest<TypeConfig>> for WireVoteRequest {
+    fn from(rpc: &VoteRequest<TypeConfig>) -> Self {
+        Self { vote: (&rpc.vote).into(), last: to_wire(&rpc.last_log_id), transfer: rpc.leadership_transfer }
+    }
+}
+
+impl From<WireVoteRequest> for VoteRequest<TypeConfig> {
+    fn from(wire: WireVoteRequest) -> Self {
+        let mut rpc = Self::new(wire.vote.into(), from_wire(wire.last));
+        rpc.leadership_transfer = wire.transfer;
+        rpc
+    }
+}
+
+impl From<&TransferLeaderRequest<TypeConfig>> for RaftRequest {
+    fn from(rpc: &TransferLeaderRequest<TypeConfig>) -> Self {
+        let last = rpc.last_log_id().map(WireLogId::from);
+        Self::Transfer { from: rpc.from_leader().into(), to: *rpc.to_node_id(), last }
+    }
+}
+
+pub(crate) fn transfer_request(
+    from: WireVote,
+    to: NodeId,
+    last: Option<WireLogId>,
+) -> TransferLeaderRequest<TypeConfig> {
+    TransferLeaderRequest::new(from.into(), to, from_wire(last))
+}
+
+impl From<AppendEntriesResponse<TypeConfig>> for RaftReply {
+    fn from(reply: AppendEntriesResponse<TypeConfig>) -> Self {
+        Self::Append(match reply {
+            AppendEntriesResponse::Success => WireAppended::Success,
+            AppendEntriesResponse::PartialSuccess(last) => WireAppended::Partial(to_wire(&last)),
+            AppendEntriesResponse::Conflict => WireAppended::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => WireAppended::HigherVote((&vote).into()),
+        })
+    }
+}
+
+impl From<VoteResponse<TypeConfig>> for RaftReply {
+    fn from(reply: VoteResponse<TypeConfig>) -> Self {
+        Self::Vote { vote: (&reply.vote).into(), granted: reply.vote_granted, last: to_wire(&reply.last_log_id) }
+    }
+}
+
+impl From<TransferLeaderResponse<TypeConfig>> for RaftReply {
+    fn from(reply: TransferLeaderResponse<TypeConfig>) -> Self {
+        Self::Transfer(match reply {
+            Ok(()) => WireTransferred::Done,
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
+                WireTransferred::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
+            }
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
+                WireTransferred::LogNotFlushed { expected: to_wire(&expected), actual: to_wire(&actual) }
+            }
+        })
+    }
+}
+
+impl RaftReply {
+    pub(crate) fn append(self) -> Result<AppendEntriesResponse<TypeConfig>> {
+        let Self::Append(wire) = self else { return Err(wrong_answer()) };
+        Ok(match wire {
+            WireAppended::Success => AppendEntriesResponse::Success,
+            WireAppended::Partial(last) => AppendEntriesResponse::PartialSuccess(from_wire(last)),
+            WireAppended::Conflict => AppendEntriesResponse::Conflict,
+            WireAppended::HigherVote(vote) => AppendEntriesResponse::HigherVote(Vote::from(vote)),
+        })
+    }
+
+    pub(crate) fn vote(self) -> Result<VoteResponse<TypeConfig>> {
+        let Self::Vote { vote, granted, last } = self else { return Err(wrong_answer()) };
+        Ok(VoteResponse::new(Vote::from(vote), from_wire(last), granted))
+    }
+
+    pub(crate) fn transfer(self) -> Result<TransferLeaderResponse<TypeConfig>> {
+        let Self::Transfer(wire) = self else { return Err(wrong_answer()) };
+        Ok(match wire {
+            WireTransferred::Done => Ok(()),
+            WireTransferred::VoteChanged { expected, actual } => {
+                Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
+            }
+            WireTransferred::LogNotFlushed { expected, actual } => {
+                Err(TransferLeaderError::LogNotFlushed { expected: from_wire(expected), actual: from_wire(actual) })
+            }
+        })
+    }
+}
+
+/// Error for a response that does not belong to the request.
+pub(crate) fn wrong_answer() -> Error {
+    Error::refused("an answer to another question")
+}

@@ -1,0 +1,122 @@
+//! openraft's receiving side.
+
+use std::{fs, path::Path};
+
+use futures_util::future::BoxFuture;
+use openraft::{
+    Raft,
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
+    },
+    storage::{RaftStateMachine, Snapshot},
+};
+
+use super::{leader_contact::Heard, snapshot_file::SnapshotFile};
+use crate::{
+    error::{Error, Result},
+    raft::{SnapshotMeta, TypeConfig, Vote},
+    wire::WireLogId,
+};
+
+/// Raft, as far as the network needs it. openraft implements this, and a simple model in tests.
+pub trait Consensus: Send + Sync + 'static {
+    fn append(&self, rpc: AppendEntriesRequest<TypeConfig>)
+    -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>>;
+    fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>>;
+    fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>>;
+    fn transfer(
+        &self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<TransferLeaderResponse<TypeConfig>>>;
+    /// Takes over the file and installs it. Returns the node's vote.
+    fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>>;
+    /// True if the node has a log or has voted, which means that it is in a cluster already.
+    fn initialized(&self) -> BoxFuture<'_, Result<bool>>;
+}
+
+/// openraft as the [`Consensus`] of the network.
+pub struct RaftConsensus<SM: RaftStateMachine<TypeConfig>> {
+    raft: Raft<TypeConfig, SM>,
+    heard: Heard,
+    check: SnapshotCheck,
+}
+
+/// Reads a received snapshot to its end. Returns `Refused` when the file is damaged, or its last entry is not exactly
+/// this one.
+pub type SnapshotCheck = fn(&Path, Option<WireLogId>) -> Result<()>;
+
+impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
+    /// `heard` is updated with each request of a leader that this node accepts.
+    pub fn new(raft: Raft<TypeConfig, SM>, heard: Heard, check: SnapshotCheck) -> Self {
+        Self { raft, heard, check }
+    }
+
+    /// Checks the file before openraft sees it. An installation that fails would end the state machine, and a file that
+    /// was damaged on the sender's disk must not cause that.
+    async fn install_whole(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> Result<Vote>
+    where
+        SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
+    {
+        let (path, last, check) = (file.path.clone(), meta.last_log_id.as_ref().map(WireLogId::from), self.check);
+        tokio::task::spawn_blocking(move || check(&path, last)).await.map_err(Error::fatal)??;
+        let reply = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
+        let reply = reply.map_err(Error::unavailable)?;
+        if reply.vote == vote {
+            self.heard.now();
+        }
+        Ok(reply.vote)
+    }
+}
+
+impl<SM> Consensus for RaftConsensus<SM>
+where
+    SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
+{
+    fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
+        Box::pin(async move {
+            let reply = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
+            // A conflict is an answer to the right leader, too. Only a higher vote means that the sender does not lead
+            // any more.
+            if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+                self.heard.now();
+            }
+            Ok(reply)
+        })
+    }
+
+    fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        Box::pin(async move { self.raft.vote(rpc).await.map_err(Error::unavailable) })
+    }
+
+    fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>> {
+        Box::pin(async move { self.raft.pre_vote(rpc).await.map_err(Error::unavailable) })
+    }
+
+    fn transfer(
+        &self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+    ) -> BoxFuture<'_, Result<TransferLeaderResponse<TypeConfig>>> {
+        Box::pin(async move { self.raft.handle_transfer_leader(rpc).await.map_err(Error::unavailable) })
+    }
+
+    fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
+        Box::pin(async move {
+            let path = file.path.clone();
+            let installed = self.install_whole(vote, meta, file).await;
+            // An installed file has another name by now. This deletes one that openraft did not need.
+            _ = fs::remove_file(path);
+            installed
+        })
+    }
+
+    fn initialized(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { self.raft.is_initialized().await.map_err(Error::unavailable) })
+    }
+}
+
+#[cfg(test)]
+mod tests;

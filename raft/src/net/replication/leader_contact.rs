@@ -1,0 +1,31 @@
+//! The time of this node's last contact with a leader.
+
+use std::sync::Arc;
+
+use tokio::{sync::watch, time::Instant};
+
+/// Time at which a leader was last heard, which tells whether this node is isolated. openraft's `current_leader` does
+/// not: it stays set on a follower that was cut off, because with pre-votes the term never changes.
+#[derive(Clone, Debug)]
+pub struct Heard(Arc<watch::Sender<Option<Instant>>>);
+
+impl Default for Heard {
+    fn default() -> Self {
+        Self(Arc::new(watch::Sender::new(None)))
+    }
+}
+
+impl Heard {
+    /// Time at which a leader was last heard; `None` if none was since the start.
+    pub fn last(&self) -> Option<Instant> {
+        *self.0.borrow()
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<Option<Instant>> {
+        self.0.subscribe()
+    }
+
+    pub(super) fn now(&self) {
+        self.0.send_replace(Some(Instant::now()));
+    }
+}

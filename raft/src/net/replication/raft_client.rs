@@ -1,0 +1,351 @@
+//! openraft's sending side: one client for each peer and lane.
+//!
+//! A client connects when it is first used, and again after its link broke. Everything urgent for one node (heartbeats,
+//! votes, transfers of leadership) shares one connection, because openraft makes a new client for each vote. The error
+//! `Unreachable` means that there is no connection; openraft then waits before it tries again. `Network` means that a
+//! request failed on an existing connection.
+
+use std::{
+    collections::HashMap,
+    future::{self, Future},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use openraft::{
+    OptionalSend,
+    base::{BoxFuture, BoxStream},
+    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+    storage::Snapshot,
+    type_config::alias::SnapshotOf,
+};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{follower_acks::Acked, outgoing_snapshots::Transfers, snapshot_file::SnapshotFile, snapshot_transfer};
+use crate::{
+    codec,
+    error::{Error, Result},
+    net::{
+        connect::dial::dial,
+        local::Local,
+        protocol::{
+            hello::Lane,
+            raft_rpc::{RaftReply, RaftRequest},
+        },
+        rpc::link_slot::Slot,
+    },
+    raft::{Entry, NodeId, Payload, Peer, TypeConfig, Vote},
+};
+
+/// Payload bytes in one append; the rest goes with the next one, because openraft only limits the number of entries. A
+/// single larger entry is still sent alone: a batch is far below the limit of a frame.
+const APPEND_BYTES_MAX: usize = 16 << 20;
+
+/// Pause between two log lines of one client about a wrong node at its peer's address.
+const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+
+/// Time limit of one append. It is far longer than the pause between heartbeats, because a follower whose disk stalls
+/// is slow, but not gone.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Connections by node and address.
+type Slots = Arc<Mutex<HashMap<(NodeId, String), Arc<Slot>>>>;
+
+/// Present address of each peer. openraft keeps a client for as long as it leads, even when the peer's address changes.
+type Addrs = Arc<Mutex<HashMap<NodeId, String>>>;
+
+/// Makes clients for openraft.
+#[derive(Clone)]
+pub struct Network {
+    local: Arc<Local>,
+    addrs: Addrs,
+    acked: Arc<Acked>,
+    /// Connection for urgent requests to each peer. Bounded by the addresses that peers had during the life of this
+    /// process.
+    beats: Slots,
+    transfers: Arc<Transfers>,
+}
+
+impl Network {
+    pub fn new(local: Arc<Local>) -> Self {
+        Self {
+            local,
+            addrs: Addrs::default(),
+            acked: Arc::default(),
+            beats: Slots::default(),
+            transfers: Arc::default(),
+        }
+    }
+
+    /// The entries that followers have acknowledged.
+    pub(crate) fn acked(&self) -> Arc<Acked> {
+        Arc::clone(&self.acked)
+    }
+
+    /// Sets the present addresses of all peers. Existing connections are kept.
+    pub fn set_addrs(&self, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
+        let addrs = peers.into_iter().map(|(node, peer)| (node, peer.addr)).collect();
+        *self.addrs.lock() = addrs;
+    }
+
+    /// The snapshots that this node sends.
+    pub fn transfers(&self) -> Arc<Transfers> {
+        Arc::clone(&self.transfers)
+    }
+
+    fn client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
+        let beat = {
+            let mut beats = self.beats.lock();
+            Arc::clone(beats.entry((target, node.addr.clone())).or_default())
+        };
+        let own = Arc::default();
+        let (local, transfers) = (Arc::clone(&self.local), Arc::clone(&self.transfers));
+        let (addr, addrs, acked) = (node.addr.clone(), Arc::clone(&self.addrs), Arc::clone(&self.acked));
+        PeerClient { local, target, addr, addrs, acked, lane, own, beat, transfers, complained: None }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
+        self.client(target, node, Lane::Raft)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
+        self.client(target, node, Lane::Beat)
+    }
+
+    async fn new_snapshot_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
+        self.client(target, node, Lane::Bulk)
+    }
+}
+
+/// A client for one peer and one lane.
+pub struct PeerClient {
+    local: Arc<Local>,
+    target: NodeId,
+    /// Address of the target: first the one with which openraft made this client, later the one in `addrs`.
+    addr: String,
+    addrs: Addrs,
+    acked: Arc<Acked>,
+    /// The lane for which openraft made this client. Votes and transfers of leadership are urgent even on an ordinary
+    /// client.
+    lane: Lane,
+    /// Connection for entries.
+    own: Arc<Slot>,
+    /// Connection for urgent requests, shared by all clients of this peer.
+    beat: Arc<Slot>,
+    transfers: Arc<Transfers>,
+    complained: Option<Instant>,
+}
+
+impl PeerClient {
+    fn update_addr(&mut self) {
+        if let Some(addr) = self.addrs.lock().get(&self.target) {
+            self.addr.clone_from(addr);
+        }
+    }
+
+    async fn ask(&mut self, request: &RaftRequest, option: &RPCOption) -> Result<RaftReply, RPCError<TypeConfig>> {
+        let (lane, slot, within) = match (self.lane, request) {
+            (Lane::Raft, RaftRequest::Append { .. }) => (Lane::Raft, &self.own, APPEND_TIMEOUT.max(option.hard_ttl())),
+            _ => (Lane::Beat, &self.beat, option.hard_ttl()),
+        };
+        let (slot, deadline) = (Arc::clone(slot), Instant::now() + within);
+        self.update_addr();
+        let link = slot.link(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
+            self.complain(&e);
+            RPCError::Unreachable(unreachable(&e))
+        })?;
+        let body = codec::body(request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let answer = link.request(Bytes::from(body), left).await;
+        let reply = answer.and_then(|body| codec::from_body(&body));
+        reply.map_err(|e| RPCError::Network(NetworkError::new(&e)))
+    }
+
+    /// Logs that the wrong node answers at the peer's address, so that an operator learns of it. A peer that does not
+    /// answer is routine.
+    fn complain(&mut self, error: &Error) {
+        if let Error::Refused(why) = error
+            && self.is_time_to_complain()
+        {
+            tracing::warn!(node = format!("{:016x}", self.target), "a peer is not the expected node: {why}");
+        }
+    }
+
+    fn is_time_to_complain(&mut self) -> bool {
+        let due = self.complained.is_none_or(|at| at.elapsed() > COMPLAIN_EVERY);
+        if due {
+            self.complained = Some(Instant::now());
+        }
+        due
+    }
+
+    /// The error for a follower that denies an entry which it had acknowledged. The follower gets no more entries,
+    /// because openraft counts the missing ones as replicated on it.
+    fn went_back(&mut self, index: u64) -> RPCError<TypeConfig> {
+        self.acked.denied(self.target, index);
+        let why = format!("it does not have entry {index} any more, which it had acknowledged: its log went back");
+        if self.is_time_to_complain() {
+            tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
+        }
+        RPCError::Unreachable(unreachable(&Error::unavailable(why)))
+    }
+
+    async fn send_snapshot(
+        &mut self,
+        vote: &Vote,
+        snapshot: &Snapshot<CommittedLeaderId, NodeId, Peer, SnapshotFile>,
+        step: Duration,
+    ) -> Result<Vote, StreamingError<TypeConfig>> {
+        self.update_addr();
+        // Registered before the connection is made, or the log could be purged beyond this snapshot meanwhile.
+        let running = self.transfers.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
+        let dialed = dial(&self.local, &self.addr, Lane::Bulk, Some(self.target)).await;
+        let (mut stream, _) = dialed.inspect_err(|e| self.complain(e)).map_err(|e| unreachable(&e))?;
+        let sent =
+            snapshot_transfer::send(&mut stream, vote, &snapshot.meta, &snapshot.snapshot, &self.transfers, step).await;
+        match &sent {
+            Ok(_) => running.arrived(),
+            Err(Error::Unavailable(_)) => {}
+            Err(_) => running.doubted(),
+        }
+        sent.map_err(|e| StreamingError::Network(NetworkError::new(&e)))
+    }
+}
+
+/// Sends a request without waiting for an answer; false when that is not possible now.
+fn tell(slot: &Slot, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let (Some(link), Ok(body)) = (slot.live(), codec::body(&RaftRequest::from(rpc))) else { return false };
+    link.tell(body.into()).unwrap_or(false)
+}
+
+/// The answers to a stream of appends.
+type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
+type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
+
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = SnapshotFile;
+
+    async fn append_entries(
+        &mut self,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let all = rpc.entries.len();
+        rpc.entries.truncate(fitting(&rpc.entries));
+        let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id));
+        // Read before the request is sent. The follower may acknowledge more entries on the other lane meanwhile, which
+        // it did not necessarily have when it answered here.
+        let promised = self.acked.upto(self.target, &rpc.vote);
+        let reply = self.ask(&RaftRequest::from(&rpc), &option).await?;
+        let reply = reply.append().map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
+        match (&reply, prev) {
+            (AppendEntriesResponse::Conflict, Some(prev)) if Some(prev.index) <= promised => {
+                return Err(self.went_back(prev.index));
+            }
+            (AppendEntriesResponse::Success, _) if last.is_some() => {
+                self.acked.acknowledged(self.target, &rpc.vote, last.map_or(0, |id| id.index));
+            }
+            (AppendEntriesResponse::PartialSuccess(Some(upto)), _) => {
+                self.acked.acknowledged(self.target, &rpc.vote, upto.index);
+            }
+            _ => {}
+        }
+        Ok(match reply {
+            AppendEntriesResponse::Success if rpc.entries.len() < all => {
+                AppendEntriesResponse::PartialSuccess(rpc.entries.last().map(|entry| entry.log_id))
+            }
+            reply => reply,
+        })
+    }
+
+    /// Sends entries one append after another. A new commit index alone is sent without waiting for the answer: the
+    /// next entry would have to wait for that, for a whole round trip. If the message is lost, the next entry or
+    /// heartbeat repeats the index. The first request always waits, because it finds out what the peer has.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Replies<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let (slot, mut met) = (Arc::clone(&self.own), false);
+        let asked = input.filter_map(move |rpc| {
+            let told = met && rpc.entries.is_empty() && tell(&slot, &rpc);
+            met = true;
+            future::ready((!told).then_some(rpc))
+        });
+        stream_append_sequential(self, asked, option)
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let reply = self.ask(&RaftRequest::Vote((&rpc).into()), &option).await?;
+        reply.vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let reply = self.ask(&RaftRequest::PreVote((&rpc).into()), &option).await?;
+        reply.vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, SnapshotFile>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
+            // The time limit is for each step and not for the whole: a large snapshot that makes progress has not
+            // failed.
+            sent = self.send_snapshot(&vote, &snapshot, option.hard_ttl()) => sent.map(SnapshotResponse::new),
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let reply = self.ask(&RaftRequest::from(&rpc), &option).await?;
+        reply.transfer().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+    }
+}
+
+/// Number of entries that go into one append: at least one.
+fn fitting(entries: &[Entry]) -> usize {
+    let mut bytes = 0;
+    let mut fits = |entry: &Entry| {
+        if let openraft::EntryPayload::Normal(Payload(payload)) = &entry.payload {
+            bytes += payload.len();
+        }
+        bytes <= APPEND_BYTES_MAX
+    };
+    entries.iter().take_while(|entry| fits(entry)).count().max(1).min(entries.len())
+}
+
+fn unreachable(error: &Error) -> Unreachable<TypeConfig> {
+    Unreachable::new(error)
+}

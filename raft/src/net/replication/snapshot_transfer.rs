@@ -1,0 +1,366 @@
+//! Transfer of snapshots: each goes as a file over a connection of its own, on the `bulk` lane.
+//!
+//! ```text
+//! sender     Offer{vote, meta, length}  ──▶
+//!                                       ◀──   Have{bytes, crc32 of them}    receiver
+//!            From{offset}, Chunk…, End{crc32 of all}  ──▶
+//!                                       ◀──   Installing…, Installed{vote} or Failed
+//! ```
+//!
+//! A cancelled or broken transfer shows as a closed connection. The receiver keeps what has arrived, even over a
+//! restart, until another snapshot is offered. If the same one is offered again, and the sender's file begins with the
+//! same bytes, the transfer continues there.
+//!
+//! Neither side has more than one chunk in memory. The sender keeps to the bandwidth of [`Transfers`], and TCP
+//! slows it down to the speed of the receiver. The receiver accepts one snapshot at a time, that of the newest leader,
+//! and hands it on only when it is complete, checked and synced.
+
+use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::AsyncWriteExt,
+    sync::{Mutex, watch},
+    time::timeout,
+};
+
+use super::{
+    consensus::Consensus,
+    outgoing_snapshots::Transfers,
+    snapshot_file::{IncomingSnapshot, SnapshotFile},
+};
+use crate::{
+    disk::check_room,
+    error::{Error, Result},
+    net::{
+        local::snapshot_progress::{Arrival, Arriving},
+        protocol::frame,
+        transport::stream::Stream,
+    },
+    raft::{SnapshotMeta, Vote},
+    wire::{WireSnapshotMeta, WireVote},
+};
+
+/// Bytes of the file in one frame.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Largest frame on this lane: a chunk and its envelope.
+const FRAME_MAX: usize = CHUNK_BYTES + 4096;
+/// Longest silence of the sender before the receiver gives up.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// Pause between two messages of a receiver that is installing.
+const INSTALLING_EVERY: Duration = Duration::from_secs(2);
+
+/// A message of the transfer. It is sent, so variants may only be added at the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum TransferPart {
+    Offer {
+        vote: WireVote,
+        meta: WireSnapshotMeta,
+        len: u64,
+    },
+    Chunk(Bytes),
+    End {
+        crc: u32,
+    },
+    Installed {
+        vote: WireVote,
+    },
+    Failed(String),
+    /// Bytes of the offered file that the receiver has, and their checksum.
+    Have {
+        bytes: u64,
+        crc: u32,
+    },
+    /// Chunks follow, beginning at this offset.
+    From {
+        offset: u64,
+    },
+    /// All bytes have arrived, and the installation is still running.
+    Installing,
+}
+
+/// Sends the file and waits until it is installed. Returns the other side's vote. `step` is the time limit for each
+/// chunk and each silence.
+///
+/// # Errors
+/// `Unavailable` when the connection or the other side has failed. Other errors may be the fault of the file: the other
+/// side had all of it and did not accept it, or it cannot be read here.
+pub(crate) async fn send(
+    stream: &mut Stream,
+    vote: &Vote,
+    meta: &SnapshotMeta,
+    file: &SnapshotFile,
+    transfers: &Transfers,
+    step: Duration,
+) -> Result<Vote> {
+    let mut from = File::open(&file.path).map_err(|e| failed("open", &file.path, &e))?;
+    let len = from.metadata().map_err(|e| failed("read", &file.path, &e))?.len();
+    write(stream, &TransferPart::Offer { vote: vote.into(), meta: meta.into(), len }, step).await?;
+    let (mut offset, mut crc) = match read(stream, step).await? {
+        TransferPart::Have { bytes, crc } => {
+            agreed(&mut from, len, bytes, crc).await.map_err(|e| failed("read", &file.path, &e))?
+        }
+        TransferPart::Failed(why) => return Err(Error::unavailable(why)),
+        _ => return Err(unexpected()),
+    };
+    write(stream, &TransferPart::From { offset }, step).await?;
+    while offset < len {
+        let want = (len - offset).min(CHUNK_BYTES as u64) as usize;
+        let chunk;
+        (from, chunk) = blocking(move || {
+            let mut chunk = vec![0; want];
+            from.read_exact_at(&mut chunk, offset).map(|()| (from, chunk))
+        })
+        .await
+        .map_err(|e| failed("read", &file.path, &e))?;
+        crc.update(&chunk);
+        offset += chunk.len() as u64;
+        transfers.pace(chunk.len() as u64).await;
+        write(stream, &TransferPart::Chunk(chunk.into()), step).await?;
+    }
+    write(stream, &TransferPart::End { crc: crc.finalize() }, step).await?;
+    loop {
+        match read(stream, step).await? {
+            TransferPart::Installing => {}
+            TransferPart::Installed { vote } => return Ok(vote.into()),
+            TransferPart::Failed(why) => return Err(Error::refused(format!("the snapshot was not installed: {why}"))),
+            _ => return Err(unexpected()),
+        }
+    }
+}
+
+/// Offset at which the transfer continues, and the checksum of the file up to there. The other side has `bytes` bytes
+/// with the checksum `crc`: the transfer continues after them if the file begins with them, else at 0.
+async fn agreed(file: &mut File, len: u64, bytes: u64, crc: u32) -> io::Result<(u64, crc32fast::Hasher)> {
+    if bytes == 0 || bytes > len {
+        return Ok((0, crc32fast::Hasher::new()));
+    }
+    let file = file.try_clone()?;
+    let ours = blocking(move || checksum(&file, bytes)).await?;
+    Ok(if ours.clone().finalize() == crc { (bytes, ours) } else { (0, crc32fast::Hasher::new()) })
+}
+
+/// Checksum of the first bytes of a file.
+fn checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
+    let mut crc = crc32fast::Hasher::new();
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut offset = 0;
+    while offset < bytes {
+        let part = (bytes - offset).min(CHUNK_BYTES as u64) as usize;
+        file.read_exact_at(&mut chunk[..part], offset)?;
+        crc.update(&chunk[..part]);
+        offset += part as u64;
+    }
+    Ok(crc)
+}
+
+/// Receives snapshots, one at a time.
+#[derive(Default)]
+pub(crate) struct Receiver {
+    arrival: Arc<Arrival>,
+    /// Held by the transfer that is running.
+    turn: Mutex<()>,
+    /// Term and number of the newest offer. An older transfer gives way to it.
+    newest: watch::Sender<(u64, u64)>,
+}
+
+impl Receiver {
+    pub fn new(arrival: Arc<Arrival>) -> Self {
+        Self { arrival, ..Self::default() }
+    }
+
+    /// Receives one snapshot into `dir`, installs it through `consensus`, and answers the sender.
+    pub async fn receive(&self, stream: &mut Stream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
+        let TransferPart::Offer { vote, meta, len } = read(stream, IDLE_MAX).await? else { return Err(unexpected()) };
+        let mut mine = None;
+        self.newest.send_if_modified(|(term, number)| {
+            if vote.term >= *term {
+                (*term, *number) = (vote.term, *number + 1);
+                mine = Some(*number);
+            }
+            mine.is_some()
+        });
+        let outcome = match mine {
+            None => Err(Error::refused("a newer leader sends a snapshot")),
+            Some(mine) => self.take(stream, dir, consensus, mine, (vote, meta, len)).await,
+        };
+        let (part, result) = match outcome {
+            Ok(vote) => (TransferPart::Installed { vote: (&vote).into() }, Ok(())),
+            // The connection is gone, so nobody can be told.
+            Err(gone @ Error::Unavailable(_)) => return Err(gone),
+            Err(e) => (TransferPart::Failed(e.to_string()), Err(e)),
+        };
+        write(stream, &part, IDLE_MAX).await?;
+        result
+    }
+
+    async fn take(
+        &self,
+        stream: &mut Stream,
+        dir: &Path,
+        consensus: &dyn Consensus,
+        mine: u64,
+        (vote, meta, len): (WireVote, WireSnapshotMeta, u64),
+    ) -> Result<Vote> {
+        let mut newest = self.newest.subscribe();
+        let _turn = self.turn.lock().await;
+        let arriving = self.arrival.begin();
+        // There must be room for twice the size: the file, and the checkpoint that is built from it beside the present
+        // one. An installation that fails would end the node.
+        check_room(dir, len.saturating_mul(2))
+            .map_err(|e| Error::refused(format!("a snapshot is not accepted: {}", e.why())))?;
+        let incoming = IncomingSnapshot::open(dir, &meta, len)?;
+        let meta = meta.try_into()?;
+        tokio::select! {
+            received = receive_file(stream, &incoming, len, &arriving) => received?,
+            _ = newest.wait_for(|(_, number)| *number != mine) => return Err(Error::unavailable("a newer transfer has begun")),
+        }
+        let install = consensus.install(vote.into(), meta, incoming.whole()?);
+        let mut install = std::pin::pin!(install);
+        loop {
+            match timeout(INSTALLING_EVERY, &mut install).await {
+                Ok(installed) => return installed,
+                // An installation that has begun is finished even when the sender is gone.
+                Err(_) => _ = write(stream, &TransferPart::Installing, IDLE_MAX).await,
+            }
+        }
+    }
+}
+
+async fn receive_file(
+    stream: &mut Stream,
+    incoming: &IncomingSnapshot,
+    len: u64,
+    arriving: &Arriving<'_>,
+) -> Result<()> {
+    let io = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
+    let mut to = incoming.file.try_clone().map_err(io)?;
+    let have = to.metadata().map_err(io)?.len();
+    let mut crc;
+    (to, crc) = blocking(move || checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
+    write(stream, &TransferPart::Have { bytes: have, crc: crc.clone().finalize() }, IDLE_MAX).await?;
+    let mut got = match read(stream, IDLE_MAX).await? {
+        TransferPart::From { offset } if offset == have => have,
+        TransferPart::From { offset: 0 } => {
+            crc = crc32fast::Hasher::new();
+            0
+        }
+        _ => return Err(unexpected()),
+    };
+    to.set_len(got).map_err(io)?;
+    loop {
+        arriving.note(got, len);
+        match read(stream, IDLE_MAX).await? {
+            TransferPart::Chunk(chunk) => {
+                let at = got;
+                got += chunk.len() as u64;
+                if got > len {
+                    return Err(incoming.worthless(format!("a snapshot longer than its {len} bytes")));
+                }
+                crc.update(&chunk);
+                to = blocking(move || to.write_all_at(&chunk, at).map(|()| to)).await.map_err(io)?;
+            }
+            TransferPart::End { crc: right } if got == len && crc.clone().finalize() == right => {
+                return blocking(move || to.sync_all()).await.map_err(io);
+            }
+            TransferPart::End { .. } => {
+                return Err(incoming.worthless("the snapshot is damaged: length or checksum differ"));
+            }
+            _ => return Err(unexpected()),
+        }
+    }
+}
+
+async fn write(stream: &mut Stream, part: &TransferPart, within: Duration) -> Result<()> {
+    let bytes = frame::encode(part)?;
+    let write = async {
+        stream.write_all(&bytes).await?;
+        stream.flush().await
+    };
+    timeout(within, write).await.map_err(|_| stalled(within))?.map_err(Error::unavailable)
+}
+
+async fn read(stream: &mut Stream, within: Duration) -> Result<TransferPart> {
+    let part = timeout(within, frame::read(stream, FRAME_MAX)).await.map_err(|_| stalled(within))??;
+    part.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
+    Error::fatal(format!("cannot {what} the snapshot {}: {error}", path.display()))
+}
+
+fn stalled(within: Duration) -> Error {
+    Error::unavailable(format!("the snapshot transfer stood still for {within:?}"))
+}
+
+fn unexpected() -> Error {
+    Error::refused("an unexpected part of a snapshot transfer")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    async fn received(len: u64, parts: Vec<TransferPart>) -> Result<Vec<u8>> {
+        let temp = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut sender = Stream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        let mut receiver = Stream::Plain(listener.accept().await.unwrap().0);
+        write(&mut sender, &TransferPart::From { offset: 0 }, IDLE_MAX).await.unwrap();
+        for part in &parts {
+            write(&mut sender, part, IDLE_MAX).await.unwrap();
+        }
+        sender.shutdown().await.unwrap();
+        let incoming = IncomingSnapshot::open(temp.path(), &meta(9), len).unwrap();
+        let got = receive_file(&mut receiver, &incoming, len, &Arrival::default().begin()).await;
+        let stays = matches!(got, Ok(()) | Err(Error::Unavailable(_)));
+        let bytes = fs::read(&incoming.path);
+        assert!(bytes.is_ok() || !stays);
+        got.map(|()| bytes.unwrap())
+    }
+
+    fn meta(index: u64) -> WireSnapshotMeta {
+        WireSnapshotMeta {
+            last: Some(crate::wire::WireLogId { term: 1, node: 1, index }),
+            ..(&SnapshotMeta::default()).into()
+        }
+    }
+
+    #[tokio::test]
+    async fn only_what_the_file_begins_with_is_gone_on_from() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all_at(b"statestate", 0).unwrap();
+        let mut from = async |bytes, crc| agreed(&mut file, 10, bytes, crc).await.unwrap().0;
+        assert_eq!(from(5, crc32fast::hash(b"state")).await, 5);
+        assert_eq!(from(5, crc32fast::hash(b"other")).await, 0);
+        assert_eq!(from(11, crc32fast::hash(b"statestate!")).await, 0);
+        assert_eq!(from(10, crc32fast::hash(b"statestate")).await, 10);
+    }
+
+    #[tokio::test]
+    async fn only_a_whole_and_right_file_is_taken() {
+        let chunk = || TransferPart::Chunk(Bytes::from_static(b"state"));
+        let crc = crc32fast::hash(b"statestate");
+        let end = || TransferPart::End { crc };
+        assert_eq!(received(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
+        let refused = [
+            (10, vec![chunk(), chunk(), TransferPart::End { crc: crc ^ 1 }]),
+            (10, vec![chunk(), end()]),
+            (9, vec![chunk(), chunk(), end()]),
+            (10, vec![chunk(), TransferPart::Failed(String::new())]),
+        ];
+        for (len, parts) in refused {
+            assert!(matches!(received(len, parts).await, Err(Error::Refused(_))));
+        }
+        assert!(matches!(received(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))), "broken off");
+    }
+}

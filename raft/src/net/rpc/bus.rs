@@ -1,0 +1,169 @@
+//! The bus: frames for the layers above on other nodes, without an answer.
+//!
+//! Each peer has a queue and a task. Sending never waits, and a frame arrives once or not at all, in order.
+//!
+//! | frame | largest size | if a peer is far behind |
+//! | --- | --- | --- |
+//! | volatile | [`VOLATILE_BYTES_MAX`] | that peer misses it |
+//! | broadcast | [`BROADCAST_BYTES_MAX`] | no peer gets it, and the sender gets an error |
+//!
+//! A peer that cannot be reached misses both kinds, and holds nothing up. Frames that are missed are counted.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::link::Link;
+use crate::{
+    error::{Error, Result},
+    net::{connect::dial::dial, local::Local, protocol::hello::Lane},
+    raft::{NodeId, Peer},
+};
+
+/// Largest volatile frame.
+pub const VOLATILE_BYTES_MAX: usize = 64 << 10;
+/// Largest frame of a broadcast.
+pub const BROADCAST_BYTES_MAX: usize = 24 << 20;
+/// Size of a peer's queue above which volatile frames are dropped.
+const BUSY_BYTES: usize = 4 << 20;
+/// Size of a peer's queue above which it takes no frame.
+const FULL_BYTES: usize = 64 << 20;
+/// Rough size of a frame's place in a queue.
+const PLACE_BYTES: usize = 64;
+/// Pause before a peer that was not reached is tried again.
+const RETRY: Duration = Duration::from_millis(250);
+/// A peer that takes no frame for this long gets a new connection, because the path may be broken.
+const STUCK_MAX: Duration = Duration::from_secs(5);
+
+/// The queues of all peers.
+#[derive(Default)]
+pub(super) struct Bus {
+    peers: Mutex<BTreeMap<NodeId, BusPeer>>,
+    dropped: Arc<AtomicU64>,
+}
+
+struct BusPeer {
+    peer: Peer,
+    /// The queue, which `backlog` limits.
+    queue: mpsc::UnboundedSender<Bytes>,
+    backlog: Arc<Backlog>,
+    _task: AbortOnDropHandle<()>,
+}
+
+#[derive(Default)]
+struct Backlog {
+    bytes: AtomicUsize,
+    /// True if the last frame could not be sent.
+    is_away: AtomicBool,
+}
+
+impl Bus {
+    /// Sets the peers; this node is left out. Peers that stay keep their queue and connection.
+    pub fn set_peers(&self, local: &Arc<Local>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
+        let mut now = self.peers.lock();
+        let mut before = std::mem::take(&mut *now);
+        for (node, peer) in peers.into_iter().filter(|(node, _)| *node != local.node()) {
+            let kept = before.remove(&node).filter(|old| old.peer == peer);
+            now.insert(node, kept.unwrap_or_else(|| self.open(local.clone(), node, peer)));
+        }
+    }
+
+    pub fn send_volatile(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
+        fits(frame, VOLATILE_BYTES_MAX)?;
+        named(&self.peers.lock(), to).for_each(|peer| self.push(peer, frame, BUSY_BYTES));
+        Ok(())
+    }
+
+    pub fn broadcast(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
+        fits(frame, BROADCAST_BYTES_MAX)?;
+        let peers = self.peers.lock();
+        let is_behind =
+            |Backlog { bytes, is_away }: &Backlog| bytes.load(Relaxed) > FULL_BYTES && !is_away.load(Relaxed);
+        if let Some(BusPeer { peer, .. }) = named(&peers, to).find(|peer| is_behind(&peer.backlog)) {
+            let why =
+                format!("{} MiB of earlier events wait for the node {}; send more slowly", FULL_BYTES >> 20, peer.name);
+            return Err(Error::unavailable(why));
+        }
+        named(&peers, to).for_each(|peer| self.push(peer, frame, FULL_BYTES));
+        Ok(())
+    }
+
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+
+    /// Queues a frame, unless more than `max` bytes wait already.
+    fn push(&self, peer: &BusPeer, frame: &Bytes, max: usize) {
+        if peer.backlog.bytes.load(Relaxed) > max {
+            self.dropped.fetch_add(1, Relaxed);
+            return;
+        }
+        peer.backlog.bytes.fetch_add(PLACE_BYTES + frame.len(), Relaxed);
+        // No error is possible, because the task lives as long as the peer.
+        _ = peer.queue.send(frame.clone());
+    }
+
+    fn open(&self, local: Arc<Local>, node: NodeId, peer: Peer) -> BusPeer {
+        let (queue, frames) = mpsc::unbounded_channel();
+        let backlog = Arc::<Backlog>::default();
+        let task = tokio::spawn(run(local, node, peer.addr.clone(), frames, backlog.clone(), self.dropped.clone()));
+        BusPeer { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
+    }
+}
+
+fn named(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeer> {
+    peers.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, peer)| peer)
+}
+
+fn fits(frame: &Bytes, max: usize) -> Result<()> {
+    match frame.len() {
+        bytes if bytes > max => Err(Error::refused(format!("it has {bytes} bytes, and nodes pass on at most {max}"))),
+        _ => Ok(()),
+    }
+}
+
+/// Sends the frames of one peer's queue. Frames that were waiting when an attempt began are dropped if it fails, because the peer
+/// was away at their time.
+async fn run(
+    local: Arc<Local>,
+    node: NodeId,
+    addr: String,
+    mut frames: mpsc::UnboundedReceiver<Bytes>,
+    backlog: Arc<Backlog>,
+    dropped: Arc<AtomicU64>,
+) {
+    let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(PLACE_BYTES + frame.len(), Relaxed);
+    let mut link: Option<Link> = None;
+    while let Some(frame) = frames.recv().await {
+        taken(&frame);
+        let waiting = frames.len();
+        if link.as_ref().is_none_or(Link::is_closed) {
+            let dialed = dial(&local, &addr, Lane::Bus, Some(node)).await;
+            link = dialed.ok().map(|(stream, _)| Link::new(stream));
+        }
+        let is_sent = match &link {
+            Some(link) => matches!(timeout(STUCK_MAX, link.send(frame)).await, Ok(Ok(()))),
+            None => false,
+        };
+        backlog.is_away.store(!is_sent, Relaxed);
+        if !is_sent {
+            link = None;
+            let lost = (0..waiting).map_while(|_| frames.try_recv().ok()).inspect(taken).count();
+            dropped.fetch_add(1 + lost as u64, Relaxed);
+            sleep(RETRY).await;
+        }
+    }
+}

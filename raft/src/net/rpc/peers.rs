@@ -1,0 +1,198 @@
+//! Requests of the layers above to other nodes, the bus, and tunnels.
+//!
+//! `call` uses one connection for each peer, made when it is first needed and shared by all callers. A tunnel is a
+//! separate connection that the layers above use as they like, so its traffic delays nothing else.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::{bus::Bus, link_slot::Slot};
+use crate::{
+    codec,
+    error::{Error, Result},
+    net::{
+        connect::dial::dial,
+        local::Local,
+        protocol::{
+            call::{CallRequest, CallResponse},
+            hello::Lane,
+        },
+        transport::{
+            stream::Stream,
+            tunnel::{
+                self,
+                parking::{self, Leaving, ParkedTunnel, TunnelEnd, TunnelId},
+            },
+        },
+    },
+    raft::{NodeId, Peer},
+};
+
+/// Pause before a node is dialed again whose process is being replaced.
+const DIAL_AGAIN: Duration = Duration::from_millis(20);
+/// Connections for `call`. Closed ones are removed when there are more.
+const LINKS_MAX: usize = 256;
+
+/// Target of a call. The id is missing while it is not known yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct CallTarget {
+    addr: String,
+    node: Option<NodeId>,
+}
+
+/// The other nodes, for the layers above.
+pub struct Peers {
+    local: Arc<Local>,
+    links: Mutex<HashMap<CallTarget, Arc<Slot>>>,
+    bus: Bus,
+    /// Tasks that each carry the bytes of one encrypted tunnel. The layers above limit their number.
+    tunnels: Mutex<JoinSet<()>>,
+}
+
+impl Peers {
+    pub fn new(local: Arc<Local>) -> Self {
+        Self { local, links: Mutex::default(), bus: Bus::default(), tunnels: Mutex::default() }
+    }
+
+    /// Sends a request to a node, which must be the one that answers at `addr`.
+    ///
+    /// # Errors
+    /// `Unavailable` when the node is not reached or does not answer in time; the outcome is unknown then. `Refused`
+    /// when another node answers, or the node refuses.
+    pub async fn call(
+        &self,
+        node: NodeId,
+        addr: &str,
+        request: &CallRequest,
+        within: Duration,
+    ) -> Result<CallResponse> {
+        self.ask(CallTarget { addr: addr.to_owned(), node: Some(node) }, request, within).await
+    }
+
+    /// Sends a request to whichever node answers at `addr`.
+    pub async fn call_addr(&self, addr: &str, request: &CallRequest, within: Duration) -> Result<CallResponse> {
+        self.ask(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
+    }
+
+    async fn ask(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {
+        let body = Bytes::from(codec::body(request)?);
+        let deadline = Instant::now() + within;
+        let slot = self.slot(&target);
+        let link = slot.link(&self.local, &target.addr, Lane::Call, target.node, within).await?;
+        let answer = link.request(body, deadline.saturating_duration_since(Instant::now())).await?;
+        codec::from_body(&answer)
+    }
+
+    /// Opens a connection to a node for the layers above on both sides. Waits for a node whose process is being replaced.
+    ///
+    /// # Errors
+    /// `Unavailable` when the node is not reached. `Refused` when another node answers, or the node refuses.
+    pub async fn tunnel(&self, node: NodeId, addr: &str) -> Result<TcpStream> {
+        let dialed = loop {
+            match dial(&self.local, addr, Lane::Tunnel, Some(node)).await {
+                Err(Error::Unavailable(_)) if self.local.tunnels.is_replaced(node) => sleep(DIAL_AGAIN).await,
+                dialed => break dialed?.0,
+            }
+        };
+        let encrypted = match dialed {
+            Stream::Plain(stream) => return Ok(stream),
+            encrypted => encrypted,
+        };
+        let (here, other_end) = tunnel::pair().await?;
+        self.carry(node, parking::id_of(&encrypted)?, encrypted, other_end)?;
+        Ok(here)
+    }
+
+    fn carry(&self, node: NodeId, id: TunnelId, there: Stream, here: TcpStream) -> Result<()> {
+        tunnel::notice_death(there.tcp())?;
+        let (local, mut tunnels) = (self.local.clone(), self.tunnels.lock());
+        while tunnels.try_join_next().is_some() {}
+        tunnels.spawn(async move { tunnel::carry(&local.tunnels, node, id, there, here).await });
+        Ok(())
+    }
+
+    /// [Parks](parking) the encrypted ones of these tunnels, and tells all `nodes` that this process is replaced. Returns the
+    /// tunnels that were parked within the time, and whether all nodes have answered.
+    pub(crate) async fn park_tunnels(
+        &self,
+        nodes: &[(NodeId, Peer)],
+        ends: &HashSet<TunnelEnd>,
+        within: Duration,
+    ) -> (Vec<ParkedTunnel>, bool) {
+        let (leaving, until) = (self.local.tunnels.leave(ends), Instant::now() + within);
+        let told = join_all(nodes.iter().map(|(node, peer)| {
+            let ids = leaving.iter().filter(|tunnel| tunnel.node == *node).map(|tunnel| tunnel.id).collect();
+            async move { self.call(*node, &peer.addr, &CallRequest::ParkTunnels(ids), within).await.is_ok() }
+        }));
+        let are_all_told = told.await.into_iter().all(|is_told| is_told);
+        let mut parked = Vec::new();
+        for Leaving { id, node, end } in leaving {
+            let end = timeout_at(until, end).await.ok().and_then(|end| end.ok()?.into_std().ok());
+            parked.extend(end.map(|end| ParkedTunnel { id, node, end: end.into() }));
+        }
+        (parked, are_all_told)
+    }
+
+    /// Connects a tunnel again that the process before this one has parked.
+    ///
+    /// # Errors
+    /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
+    pub(crate) async fn resume_tunnel(&self, ParkedTunnel { id, node, end }: ParkedTunnel, addr: &str) -> Result<()> {
+        let here = TcpStream::from_std(end.into()).map_err(Error::unavailable)?;
+        let (mut there, _) = dial(&self.local, addr, Lane::Resume, Some(node)).await?;
+        let resumed = async {
+            there.write_all(&id).await?;
+            there.flush().await?;
+            there.read_u8().await
+        };
+        timeout(parking::RESUMED_WITHIN, resumed).await.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+        self.carry(node, id, there, here)
+    }
+
+    /// Notes that a member has said, over its own connection, that it is at `addr`. That address is tried first from
+    /// now on.
+    pub fn has_moved(&self, node: NodeId, addr: &str) {
+        self.local.moved.is_at(node, addr);
+    }
+
+    fn slot(&self, target: &CallTarget) -> Arc<Slot> {
+        let mut links = self.links.lock();
+        if links.len() >= LINKS_MAX {
+            links.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.live().is_some());
+        }
+        Arc::clone(links.entry(target.clone()).or_default())
+    }
+
+    /// Sets the peers of the bus; this node is left out. Peers that stay keep their queue and connection.
+    pub fn set_peers(&self, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
+        self.bus.set_peers(&self.local, peers);
+    }
+
+    /// Sends a volatile frame to one peer of the [bus](super::bus), or to all.
+    pub fn bus_send(&self, to: Option<NodeId>, bytes: &Bytes) -> Result<()> {
+        self.bus.send_volatile(to, bytes)
+    }
+
+    /// Sends a frame to one peer of the [bus](super::bus), or to all. No peer gets it if this returns an error.
+    pub fn bus_broadcast(&self, to: Option<NodeId>, bytes: &Bytes) -> Result<()> {
+        self.bus.broadcast(to, bytes)
+    }
+
+    /// Number of bus frames that were dropped since the start. A frame to several peers counts once for each.
+    pub fn bus_dropped(&self) -> u64 {
+        self.bus.dropped()
+    }
+}

@@ -1,0 +1,114 @@
+//! Certificates of an operator's own authority, which nodes show each other beside the proof of the secret.
+//!
+//! A node shows its certificate as soon as it has one, and demands one of others as soon as it knows an authority. These are two
+//! steps, so that certificates can be introduced node by node: all nodes show theirs before the first one demands any.
+//!
+//! Operators may list the names that certificates of nodes can have, because an authority often signs for other programs too.
+//! A certificate need not name the very node that shows it: the secret and the node's id identify a node.
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use rustls::{
+    CertificateError, RootCertStore,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    crypto::{CryptoProvider, ring},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::ParsedCertificate,
+    sign::CertifiedKey,
+};
+
+use crate::error::{Error, Result};
+
+/// The certificates in use. Clones share a later change, which concerns new connections only.
+#[derive(Clone, Debug, Default)]
+pub struct Certificates(Arc<RwLock<Held>>);
+
+#[derive(Debug, Default)]
+struct Held {
+    own: Option<Arc<CertifiedKey>>,
+    authorities: Option<Arc<RootCertStore>>,
+    /// Names of which each certificate has to have one. If empty, every name will do.
+    names: Vec<ServerName<'static>>,
+}
+
+impl Certificates {
+    /// Demands from now on that each certificate has one of these names, if there are any.
+    pub fn set_names(&self, names: Vec<ServerName<'static>>) {
+        self.0.write().names = names;
+    }
+
+    /// Uses this certificate and these authorities from now on. Other nodes need no certificate if there are no
+    /// authorities.
+    ///
+    /// # Errors
+    /// `Refused` when nodes with the same authorities would not accept this certificate; the text says why. Nothing is changed
+    /// then.
+    pub fn set(&self, own: Option<Arc<CertifiedKey>>, authorities: Option<RootCertStore>) -> Result<()> {
+        let mut held = self.0.write();
+        if let Some(authorities) = &authorities {
+            let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
+            check(authorities, &held.names, chain).map_err(Error::refused)?;
+        }
+        (held.own, held.authorities) = (own, authorities.map(Arc::new));
+        Ok(())
+    }
+
+    pub(super) fn own(&self) -> Option<Arc<CertifiedKey>> {
+        self.0.read().own.clone()
+    }
+
+    /// True if other nodes have to show a certificate.
+    pub(in crate::net) fn are_demanded(&self) -> bool {
+        self.0.read().authorities.is_some()
+    }
+
+    /// Checks the certificate that another node, here called `other`, has shown to the node `own`.
+    pub(in crate::net) fn check(&self, own: &str, other: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<()> {
+        let (authorities, names) = {
+            let held = self.0.read();
+            let Some(authorities) = held.authorities.clone() else { return Ok(()) };
+            (authorities, held.names.clone())
+        };
+        let shown = match chain.map(|chain| check(&authorities, &names, chain)) {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(why)) => format!("that of {other} {why}"),
+            None => format!("{other} shows none"),
+        };
+        Err(Error::refused(format!(
+            "{own} demands a certificate of an authority in its peer-tls.ca, but {shown}: start {other} with such a \
+             certificate (--peer-tls-cert and --peer-tls-key)"
+        )))
+    }
+}
+
+/// Checks that one of the authorities has signed a certificate for servers. Nodes connect to each other in both directions,
+/// and the same certificate serves for both. The certificate has to have one of the names. The error says what it lacks.
+fn check(
+    authorities: &RootCertStore,
+    names: &[ServerName<'_>],
+    chain: &[CertificateDer<'_>],
+) -> std::result::Result<(), String> {
+    let [own, others @ ..] = chain else { return Err("is missing".to_owned()) };
+    let signed = ParsedCertificate::try_from(own).and_then(|parsed| {
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, authorities, others, UnixTime::now(), algorithms)?;
+        Ok(names.is_empty() || names.iter().any(|name| verify_server_name(&parsed, name).is_ok()))
+    });
+    let is_named = signed.map_err(|error| match error {
+        // Two authorities may have the same name. Only the signature differs then.
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            "is of another authority".to_owned()
+        }
+        rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+            "has expired".to_owned()
+        }
+        error => format!("is not for servers, not of X.509 version 3, or the authority's own ({error})"),
+    })?;
+    if is_named { Ok(()) } else { Err("has none of the names in peer-tls.names".to_owned()) }
+}
+
+#[expect(deprecated, reason = "aws-lc, which knows post-quantum algorithms, takes minutes to compile")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}

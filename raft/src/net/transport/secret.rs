@@ -1,0 +1,276 @@
+//! The secret that all nodes of a cluster share, and the files that hold it.
+//!
+//! Several secrets exist while the secret is being changed: a node proves the first one and accepts all of them. So the
+//! new secret is added last on every node, then moved to the front on every node, and then the old one is dropped.
+//! Every node accepts at each moment the secret that the others prove.
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::RwLock;
+
+pub use crate::user_file::shown;
+use crate::{
+    error::{Error, Result},
+    user_file::{self, Content, FileWatcher, MARK},
+};
+
+/// Fewest characters of a secret with which a new cluster is formed. A node that dials proves its secret first, so a
+/// stranger who listens in place of the other node can try short secrets at leisure.
+pub const LENGTH_MIN: usize = 32;
+/// Interval at which the files are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The shared secret of a cluster; empty if none is configured. Clones share a later change. Never printed.
+#[derive(Clone)]
+pub struct Secret {
+    /// All accepted secrets, at least one.
+    all: Arc<RwLock<Vec<Vec<u8>>>>,
+    watcher: Arc<FileWatcher>,
+}
+
+impl Secret {
+    pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
+        Self { all: Arc::new(RwLock::new(vec![bytes.into()])), watcher: Arc::default() }
+    }
+
+    /// Reads each file as one secret, without the white space around it.
+    ///
+    /// # Errors
+    /// `Refused` when there is no file, or one of them cannot be read or is empty.
+    pub fn open(files: Vec<PathBuf>) -> Result<Self> {
+        let watcher = FileWatcher::open(files, POLL_INTERVAL).with_sighup("the cluster's secret");
+        let all = parse(watcher.files(), watcher.contents())?;
+        warn(watcher.files(), &all);
+        Ok(Self { all: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
+    }
+
+    /// True if a peer address needs a secret: it does when other machines can reach it.
+    pub fn required_for(addr: SocketAddr) -> bool {
+        !match addr.ip() {
+            IpAddr::V4(ip) => ip.is_loopback(),
+            IpAddr::V6(ip) => ip.is_loopback() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_loopback()),
+        }
+    }
+
+    /// Refuses a peer address that needs a secret if there is none.
+    pub fn check(&self, addr: SocketAddr) -> Result<()> {
+        if self.is_empty() && Self::required_for(addr) {
+            return Err(Error::refused(format!(
+                "the peer address {addr} can be reached from other machines: give all nodes the same --cluster-secret-file"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Refuses a secret that can be guessed, or that everybody knows, for a new cluster.
+    pub fn check_strength(&self) -> Result<()> {
+        if self.all().iter().any(|secret| is_public(secret)) {
+            return Err(Error::refused(
+                "the cluster's secret is a certificate or a public key, which everybody may know. \"moim token secret > FILE\" \
+                 makes a secret, for --cluster-secret-file of every node",
+            ));
+        }
+        let shortest = self.all().iter().map(Vec::len).min().unwrap_or_default();
+        if self.is_empty() || shortest >= LENGTH_MIN {
+            return Ok(());
+        }
+        Err(Error::refused(format!(
+            "the cluster's secret has {shortest} characters, which can be guessed; {LENGTH_MIN} are the least for a new \
+             cluster. \"moim token secret > FILE\" makes one, for --cluster-secret-file of every node"
+        )))
+    }
+
+    /// True if no secret is configured.
+    pub fn is_empty(&self) -> bool {
+        self.all.read().iter().all(Vec::is_empty)
+    }
+
+    /// True if both have the same secrets, in the same order.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.all() == other.all()
+    }
+
+    /// All accepted secrets. The first one is proved to other nodes.
+    pub(in crate::net) fn all(&self) -> Vec<Vec<u8>> {
+        self.all.read().clone()
+    }
+
+    /// Reloads the secrets when their files change, and at once on SIGHUP. Returns if there are no files.
+    pub(crate) async fn watch(self) {
+        let explain = |e: Error| format!("{}. The cluster secrets that were read before stay in use", e.why());
+        if !self.watcher.files().is_empty() {
+            FileWatcher::clone(&self.watcher).run(|contents| self.reload(contents).map_err(explain)).await;
+        }
+    }
+
+    fn reload(&self, contents: &[Content]) -> Result<()> {
+        let found = parse(self.watcher.files(), contents)?;
+        if *self.all.read() != found {
+            tracing::info!(
+                "the cluster's secret has changed. This node uses the first of {} secrets, and accepts all of them",
+                found.len()
+            );
+            warn(self.watcher.files(), &found);
+            *self.all.write() = found;
+        }
+        Ok(())
+    }
+}
+
+impl Default for Secret {
+    fn default() -> Self {
+        Self::new([])
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(…)")
+    }
+}
+
+fn parse(files: &[PathBuf], contents: &[Content]) -> Result<Vec<Vec<u8>>> {
+    if files.is_empty() {
+        return Err(Error::refused("--cluster-secret-file names no file"));
+    }
+    files.iter().zip(contents).map(|(file, content)| parse_one(file, content)).collect()
+}
+
+/// Reads the secret in a file. It is used as it stands there, because released nodes compare it byte by byte.
+fn parse_one(file: &Path, content: &Content) -> Result<Vec<u8>> {
+    let wrong = |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", shown(file)));
+    let content = content.as_ref().map_err(|e| wrong(e))?;
+    let secret = content.trim_ascii();
+    match user_file::text(secret) {
+        Ok(text) if user_file::value(&text).is_empty() => Err(wrong(&"it is empty")),
+        _ => Ok(secret.to_vec()),
+    }
+}
+
+/// Warns of files that hold more than a secret, because other nodes may not accept it.
+fn warn(files: &[PathBuf], secrets: &[Vec<u8>]) {
+    for (file, secret) in files.iter().zip(secrets) {
+        let text = user_file::text(secret).unwrap_or_default();
+        if !text.is_empty() && !forms(user_file::value(&text).as_bytes()).contains(secret) {
+            tracing::warn!(
+                "--cluster-secret-file {}: it holds more than the secret, such as a name or a comment. All of it counts as the \
+                 secret, so the files of all nodes must be the same",
+                shown(file)
+            );
+        }
+    }
+}
+
+fn is_public(secret: &[u8]) -> bool {
+    let pem = user_file::pem(secret).unwrap_or_default();
+    pem.contains("BEGIN CERTIFICATE") || pem.contains("PUBLIC KEY")
+}
+
+/// All texts that stand for the same secret, the given one first. The file of another node may have been written by another
+/// program, so all of them are accepted.
+pub(in crate::net) fn forms(secret: &[u8]) -> Vec<Vec<u8>> {
+    let text = user_file::text(secret).unwrap_or_default();
+    let value = user_file::value(&text);
+    // A long secret does not become one that can be guessed.
+    if value.is_empty() || value.len() < LENGTH_MIN.min(secret.len() / 2) {
+        return vec![secret.to_vec()];
+    }
+    let quoted = [value.to_owned(), format!("{MARK}{value}"), format!("\"{value}\""), format!("'{value}'")];
+    let utf16 = [format!("{MARK}{value}"), format!("{MARK}{value}\r\n")];
+    let utf16 = utf16.map(|text| text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+    [secret.to_vec()].into_iter().chain(quoted.map(String::into_bytes)).chain(utf16).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn off_loopback_a_secret_is_needed() {
+        for addr in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+            Secret::default().check(addr.parse().unwrap()).unwrap();
+        }
+        for addr in ["0.0.0.0:1", "10.0.0.1:1", "[::]:1", "[2001:db8::1]:1", "[::ffff:10.0.0.1]:1"] {
+            assert!(Secret::default().check(addr.parse().unwrap()).is_err(), "{addr}");
+            Secret::new("x").check(addr.parse().unwrap()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_secret_is_never_printed() {
+        assert!(!format!("{:?}", Secret::new("hunter2")).contains("hunter"));
+        for given in [
+            "hunter2".repeat(5),
+            format!("/{}/{0}", "hunter2".repeat(5)),
+            format!("-----BEGIN\n{}", "hunter2".repeat(5)),
+        ] {
+            let why = Secret::open(vec![given.into()]).unwrap_err();
+            assert!(!why.why().contains("hunter") && why.why().contains("write it into a file"), "{why}");
+        }
+        let temp = tempfile::tempdir().unwrap();
+        for missing in [temp.path().join("no-folder").join("and-no-file-with-a-secret"), "secret".into()] {
+            let why = Secret::open(vec![missing.clone()]).unwrap_err();
+            assert!(why.why().contains(missing.to_str().unwrap()), "{why}");
+        }
+    }
+
+    #[test]
+    fn each_file_is_one_secret_and_a_change_is_seen_by_clones() {
+        let temp = tempfile::tempdir().unwrap();
+        let [one, two] = ["one", "two"].map(|name| temp.path().join(name));
+        // Two lines are one secret: "openssl rand -base64 64" writes that many.
+        fs::write(&one, " first\nline\n").unwrap();
+        assert!(Secret::open(vec![one.clone(), two.clone()]).unwrap_err().why().contains("two"));
+        fs::write(&two, "second").unwrap();
+        let secret = Secret::open(vec![one.clone(), two.clone()]).unwrap();
+        let reload = || secret.reload(&[user_file::read(&one), user_file::read(&two)]);
+        let clone = secret.clone();
+        assert_eq!(clone.all(), [&b"first\nline"[..], b"second"]);
+        fs::write(&one, "third").unwrap();
+        reload().unwrap();
+        assert_eq!(clone.all(), [b"third".to_vec(), b"second".to_vec()]);
+        fs::write(&one, "\n").unwrap();
+        assert!(reload().unwrap_err().why().contains("it is empty"));
+        fs::write(&one, format!("{MARK}\r\n")).unwrap();
+        assert!(reload().unwrap_err().why().contains("it is empty"));
+        assert_eq!(clone.all().len(), 2, "what was read before stays");
+    }
+
+    #[test]
+    fn a_secret_is_known_in_the_form_of_another_program() {
+        let secret = "5ec4e7".repeat(6);
+        let utf16 = |text: String| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        for form in [
+            secret.clone().into_bytes(),
+            format!("{MARK}{secret}").into_bytes(),
+            format!("\"{secret}\"").into_bytes(),
+            format!("'{secret}'").into_bytes(),
+            utf16(format!("{MARK}{secret}\r\n")),
+        ] {
+            assert!(forms(secret.as_bytes()).contains(&form) && forms(&form).contains(&secret.clone().into_bytes()));
+            assert_eq!(forms(&form)[0], form, "released nodes compare it");
+        }
+        let long = format!("{}: x", "n".repeat(40));
+        assert_eq!(forms(long.as_bytes()), [long.as_bytes()], "x can be guessed");
+        assert_eq!(forms(b""), [b""]);
+    }
+
+    #[test]
+    fn a_new_cluster_needs_a_long_secret_or_none() {
+        Secret::default().check_strength().unwrap();
+        Secret::new([b'x'; LENGTH_MIN]).check_strength().unwrap();
+        let why = Secret::new("short").check_strength().unwrap_err();
+        assert!(why.why().contains("has 5 characters") && why.why().contains("moim token secret"), "{why}");
+        let certificate = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap().cert.pem();
+        let why = Secret::new(certificate).check_strength().unwrap_err();
+        assert!(why.why().contains("is a certificate"), "{why}");
+    }
+}

@@ -1,0 +1,100 @@
+//! A connection between two nodes, encrypted or plain.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf, split},
+    net::TcpStream,
+};
+use tokio_rustls::TlsStream;
+
+use crate::error::{Error, Result};
+
+/// Label and length of `tls-exporter`, the binding that RFC 9266 defines.
+const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+const BINDING_BYTES: usize = 32;
+
+/// The bytes of a connection, as both nodes wrote them.
+pub enum Stream {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+pub(crate) type BoxReader = Box<dyn AsyncRead + Send + Unpin>;
+pub(crate) type BoxWriter = Box<dyn AsyncWrite + Send + Unpin>;
+
+impl Stream {
+    /// Bytes that the two ends of this connection share and nobody else knows. Somebody who stands in between has two
+    /// connections, each with other bytes. Empty for a plain connection.
+    pub(in crate::net) fn binding(&self) -> Result<Vec<u8>> {
+        let Self::Tls(stream) = self else { return Ok(Vec::new()) };
+        let bytes = vec![0; BINDING_BYTES];
+        let exported = match &**stream {
+            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material(bytes, BINDING_LABEL, Some(&[])),
+            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material(bytes, BINDING_LABEL, Some(&[])),
+        };
+        exported.map_err(Error::fatal)
+    }
+
+    pub(in crate::net) fn is_encrypted(&self) -> bool {
+        matches!(self, Self::Tls(_))
+    }
+
+    /// The TCP connection beneath.
+    pub(in crate::net) fn tcp(&self) -> &TcpStream {
+        match self {
+            Self::Plain(stream) => stream,
+            Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// The two directions, for two tasks.
+    pub(crate) fn into_split(self) -> (BoxReader, BoxWriter) {
+        match self {
+            Self::Plain(stream) => {
+                let (read, write) = stream.into_split();
+                (Box::new(read), Box::new(write))
+            }
+            Self::Tls(stream) => {
+                let (read, write) = split(*stream);
+                (Box::new(read), Box::new(write))
+            }
+        }
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}

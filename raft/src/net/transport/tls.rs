@@ -1,0 +1,229 @@
+//! Encryption of the connections between nodes: TLS 1.3, with a certificate that each process makes for itself, or one that an
+//! operator gave it.
+//!
+//! TLS itself accepts every certificate. The proof of the cluster's secret covers the [binding](Stream::binding) of the connection (see
+//! [`crate::net::connect::handshake`]). Somebody who stands in between and ends TLS on both sides has two connections with two bindings, so
+//! neither node accepts what the other one has proved. Operators' certificates are checked after the TLS handshake
+//! ([`super::certificates`]), because a refusal can then say what to do.
+
+use std::sync::Arc;
+
+use rcgen::generate_simple_self_signed;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+    client::{
+        ResolvesClientCert, Resumption,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    crypto::{CryptoProvider, verify_tls13_signature},
+    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
+    server::{
+        ClientHello, ResolvesServerCert,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+    sign::CertifiedKey,
+    version::TLS13,
+};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use super::{
+    certificates::{Certificates, provider},
+    stream::Stream,
+};
+use crate::{
+    error::{Error, Result},
+    level::{self, Levels},
+};
+
+/// First byte of every TLS connection. A plain connection between nodes begins with an `m`.
+pub(in crate::net) const FIRST_BYTE: u8 = 0x16;
+/// Name in the certificates. Nobody reads it.
+const NAME: &str = "moim";
+
+/// True if programs that know these levels also know TLS.
+pub(in crate::net) fn is_known_to(levels: Levels) -> bool {
+    levels.supports(level::PEER_TLS)
+}
+
+/// Both roles of this process in TLS.
+pub(in crate::net) struct PeerTlsConfig {
+    connector: TlsConnector,
+    acceptor: TlsAcceptor,
+}
+
+impl PeerTlsConfig {
+    /// Makes a certificate, which lives as long as the process and is shown while `certificates` has none.
+    pub fn new(certificates: Certificates) -> Result<Self> {
+        let made = generate_simple_self_signed([NAME.to_owned()]).map_err(Error::fatal)?;
+        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+        let provider = provider();
+        let made = CertifiedKey::from_der(vec![made.cert.into()], key, &provider).map_err(Error::fatal)?;
+        let shown = Arc::new(Shown { made: Arc::new(made), certificates: certificates.clone() });
+        let any = Arc::new(AnyCertificate { provider: provider.clone(), certificates });
+
+        let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
+        let server = server.map_err(Error::fatal)?.with_client_cert_verifier(any.clone());
+        let mut server = server.with_cert_resolver(shown.clone());
+        // Every connection makes a whole handshake, so tickets for shorter ones would never be used.
+        server.send_tls13_tickets = 0;
+        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
+        let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(any);
+        let mut client = client.with_client_cert_resolver(shown);
+        client.enable_sni = false;
+        client.resumption = Resumption::disabled();
+        Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+    }
+
+    /// # Errors
+    /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
+    pub async fn connect(&self, stream: TcpStream) -> Result<Stream> {
+        let name = ServerName::try_from(NAME).map_err(Error::fatal)?;
+        let stream = self.connector.connect(name, stream).await;
+        let stream =
+            stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may run there")))?;
+        Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    /// # Errors
+    /// As for [`connect`](Self::connect).
+    pub async fn accept(&self, stream: TcpStream) -> Result<Stream> {
+        let stream = self.acceptor.accept(stream).await.map_err(Error::unavailable)?;
+        Ok(Stream::Tls(Box::new(stream.into())))
+    }
+}
+
+/// Certificates that the other side has shown; `None` if it has shown none.
+pub(in crate::net) fn shown(stream: &TlsStream<TcpStream>) -> Option<&[CertificateDer<'static>]> {
+    match stream {
+        TlsStream::Client(stream) => stream.get_ref().1.peer_certificates(),
+        TlsStream::Server(stream) => stream.get_ref().1.peer_certificates(),
+    }
+}
+
+/// The certificate that this process shows.
+#[derive(Debug)]
+struct Shown {
+    made: Arc<CertifiedKey>,
+    certificates: Certificates,
+}
+
+impl ResolvesServerCert for Shown {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.certificates.own().unwrap_or_else(|| self.made.clone()))
+    }
+}
+
+impl ResolvesClientCert for Shown {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.certificates.own()
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// Accepts every certificate, if the other side has the key to it.
+#[derive(Debug)]
+struct AnyCertificate {
+    provider: Arc<CryptoProvider>,
+    certificates: Certificates,
+}
+
+impl AnyCertificate {
+    fn verify(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+    }
+
+    fn schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    /// Never called, because TLS 1.2 is not offered.
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(CertificateError::BadSignature.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verify(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.schemes()
+    }
+}
+
+impl ClientCertVerifier for AnyCertificate {
+    fn offer_client_auth(&self) -> bool {
+        self.certificates.are_demanded()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    /// Never called, because TLS 1.2 is not offered.
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(CertificateError::BadSignature.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.verify(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.schemes()
+    }
+}

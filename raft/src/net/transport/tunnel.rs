@@ -1,0 +1,156 @@
+//! Tunnels: connections to other nodes that the layers above use as plain TCP connections.
+//!
+//! The layers above rely on properties that only a TCP connection has: a descriptor, time limits of the kernel, a close
+//! that takes effect at once. So when the connection to the other node is encrypted, they get one end of a connection
+//! within this machine instead, and the bytes are carried between its other end and the other node.
+//!
+//! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](parking).
+
+pub(in crate::net) mod parking;
+
+use std::{io, pin::pin, time::Duration};
+
+use futures_util::{FutureExt, future::join};
+use rustix::net::sockopt;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use self::parking::{Order, RESUMED, RESUMED_WITHIN, TunnelId, Tunnels};
+use super::stream::Stream;
+use crate::{
+    error::{Error, Result},
+    raft::NodeId,
+};
+
+/// Bytes that are carried at once.
+const PUMP_BYTES: usize = 8 << 10;
+/// Time that one direction has left once the other one has ended.
+const LAST_WORDS_MAX: Duration = Duration::from_secs(5);
+/// Pause between two probes of a silent connection, and number of them without an answer that end it.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBES: u32 = 2;
+
+/// Both ends of a TCP connection within this machine.
+pub(in crate::net) async fn pair() -> Result<(TcpStream, TcpStream)> {
+    let connected = async {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let one = TcpStream::connect(listener.local_addr()?).await?;
+        loop {
+            let (other, from) = listener.accept().await?;
+            // Any process of this machine can connect to the port while it is open.
+            if from == one.local_addr()? {
+                one.set_nodelay(true)?;
+                other.set_nodelay(true)?;
+                return Ok((one, other));
+            }
+        }
+    };
+    connected.await.map_err(|e: std::io::Error| Error::unavailable(format!("no connection within this machine: {e}")))
+}
+
+/// Reason why [`pump`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pumped {
+    /// The reader has ended.
+    Ended,
+    /// The token was cancelled. Everything that was read is written.
+    Stopped,
+}
+
+/// Copies bytes until the reader ends or `stop` is cancelled.
+///
+/// # Errors
+/// The first error of the reader or the writer.
+pub async fn pump(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    stop: &CancellationToken,
+) -> io::Result<Pumped> {
+    let (mut buffer, mut stopped) = (Vec::with_capacity(PUMP_BYTES), pin!(stop.cancelled()));
+    loop {
+        buffer.clear();
+        tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(Pumped::Stopped),
+            read = from.read_buf(&mut buffer) => if read? == 0 {
+                return Ok(Pumped::Ended);
+            },
+        }
+        to.write_all(&buffer).await?;
+        to.flush().await?;
+    }
+}
+
+/// Carries bytes between `node` and the layers above until one of them closes.
+pub(in crate::net) async fn carry(
+    tunnels: &Tunnels,
+    node: NodeId,
+    id: TunnelId,
+    mut there: Stream,
+    mut here: TcpStream,
+) {
+    // An error means that the layers above have closed their end already.
+    let Ok((_listed, mut orders)) = tunnels.list(id, node, &here) else { return };
+    loop {
+        match flow(there, &mut here, &mut orders).await {
+            Some(Order::Wait) => {}
+            Some(Order::Leave(successor)) => return drop(successor.send(here)),
+            Some(Order::Resume(_)) | None => return,
+        }
+        let Ok(Some(Order::Resume(resumed))) = timeout(RESUMED_WITHIN, orders.recv()).await else { return };
+        there = resumed;
+        if there.write_u8(RESUMED).await.and(there.flush().await).is_err() {
+            return;
+        }
+    }
+}
+
+/// Carries bytes over one connection. Returns the order that has parked the tunnel, once both directions are empty, and
+/// `None` if the tunnel has ended.
+async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
+    let ((mut from_there, mut to_there), (mut from_here, mut to_here)) = (there.into_split(), here.split());
+    let (stop, never) = (CancellationToken::new(), CancellationToken::new());
+    let mut outward = pin!(async {
+        let pumped = pump(&mut from_here, &mut to_there, &stop).await;
+        to_there.shutdown().await.and(pumped)
+    });
+    {
+        let mut inward = pin!(pump(&mut from_there, &mut to_here, &never));
+        tokio::select! {
+            biased;
+            Some(order) = orders.recv() => {
+                // The node that waits stops first. The one that leaves knows by that end that it was heard.
+                if matches!(order, Order::Wait) {
+                    stop.cancel();
+                }
+                let inward = inward.inspect(|_| stop.cancel());
+                return matches!(join(inward, outward).await, (Ok(_), Ok(Pumped::Stopped))).then_some(order);
+            }
+            _ = &mut outward => {
+                _ = timeout(LAST_WORDS_MAX, inward).await;
+                return None;
+            }
+            _ = &mut inward => {}
+        }
+    }
+    // An error means that the layers above have closed their end too.
+    _ = to_here.shutdown().await;
+    _ = timeout(LAST_WORDS_MAX, outward).await;
+    None
+}
+
+/// Lets the kernel probe a silent connection, so that a node that vanished is noticed within a few seconds.
+pub(in crate::net) fn notice_death(stream: &TcpStream) -> Result<()> {
+    let set = || {
+        sockopt::set_socket_keepalive(stream, true)?;
+        sockopt::set_tcp_keepidle(stream, PROBE_EVERY)?;
+        sockopt::set_tcp_keepintvl(stream, PROBE_EVERY)?;
+        sockopt::set_tcp_keepcnt(stream, PROBES)
+    };
+    set().map_err(Error::unavailable)
+}
