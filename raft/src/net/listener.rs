@@ -1,4 +1,4 @@
-//! The listener: it accepts connections, makes the handshake, and answers each lane in its way.
+//! The server on the peer port: it accepts connections, makes the handshake, and dispatches on the lane.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -42,26 +42,26 @@ use crate::{
     raft::NodeId,
 };
 
-/// Connections that may be in their handshake. More wait to be accepted; each handshake has a time limit.
+/// Connections that may be in their handshake. More wait to be accepted; each handshake has a timeout.
 const STRANGERS_MAX: usize = 256;
-/// Requests of one connection that are answered at the same time. No more are read meanwhile.
+/// Requests of one connection that are handled concurrently. No more are read meanwhile (backpressure).
 const WORKING_MAX: usize = 256;
 
 /// A connection on which nothing arrives for this long is closed, because the other side may have vanished without
-/// closing it. A living peer connects again when it needs to.
+/// closing it. A live peer reconnects when it needs to.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// The layers above Raft, as peers see them.
 pub trait App: Send + Sync + 'static {
-    /// Answers a request. An error is sent back; `Unavailable` tells the peer that trying again can help.
+    /// Handles a request. An error is sent back; `Unavailable` tells the peer that a retry can help.
     fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>>;
-    /// Takes a frame of the bus. The next one of the same peer is read when this is done.
+    /// Handles a frame of the bus. The next one of the same peer is read when this is done.
     fn bus(&self, from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()>;
     /// Takes over a connection as a plain stream of bytes. Must not block. Dropping the stream closes it.
     fn tunnel(&self, _stream: TcpStream) {}
 }
 
-/// Answers peers until `stop` is cancelled, then closes all connections and returns.
+/// Serves peers until `stop` is cancelled, then closes all connections and returns.
 pub async fn serve(
     listener: TcpListener,
     local: Arc<Local>,
@@ -95,7 +95,7 @@ pub async fn serve(
 }
 
 /// Waits a moment after a failed accept. The cause is a connection that is gone already, or a process without free file
-/// handles. Both are temporary.
+/// descriptors. Both are transient.
 async fn out_of_sockets(error: &io::Error) {
     tracing::warn!("cannot accept a peer connection: {error}");
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -144,7 +144,7 @@ impl Server {
                         let carry = async move {
                             tunnel::carry(&self.local.tunnels, remote.node, id, encrypted, other_end).await
                         };
-                        // An error means that the runtime above has ended, and the tunnel with it.
+                        // An error means that the runtime of the layers above has ended, and the tunnel with it.
                         _ = AbortOnDropHandle::new(runtime.spawn(carry)).await;
                     }
                 }
@@ -170,7 +170,7 @@ impl Server {
         Ok(())
     }
 
-    /// Answers many requests at a time. Each answer is sent as soon as it is ready.
+    /// Handles requests concurrently. Each response is sent as soon as it is ready.
     async fn requests(self, stream: Stream, remote: Remote) -> Result<()> {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
@@ -180,7 +180,7 @@ impl Server {
         while let Some(frame) = self.next(&mut read, remote.node).await? {
             let FrameBody::Request(body) = frame.what else { return Err(unexpected()) };
             if self.local.is_removed(remote.node) {
-                // The node is told that it was removed when it connects again.
+                // The node learns of its removal when it reconnects.
                 return Err(Error::refused(format!("{} was removed from this cluster", remote.name)));
             }
             while work.try_join_next().is_some() {}
@@ -203,7 +203,7 @@ impl Server {
         Ok(())
     }
 
-    /// Reads the next frame. Its arrival, like the end of the connection, counts as a sign of life.
+    /// Reads the next frame. Its arrival, or the end of the connection, updates the node's liveness.
     async fn next(&self, from: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
         let Ok(frame) = timeout(IDLE_MAX, frame::read(from, FRAME_BYTES_MAX)).await else {
             return Err(Error::unavailable("idle"));
@@ -227,7 +227,7 @@ impl Server {
         Ok(answer.into())
     }
 
-    /// Refuses a peer of a cluster that was only proposed, if the proposal was given up since the handshake.
+    /// Refuses a peer of a cluster that was only proposed, if the proposal was abandoned since the handshake.
     fn still_together(&self, remote: &Remote) -> Result<()> {
         if self.local.cluster() == remote.cluster {
             return Ok(());

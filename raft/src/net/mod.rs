@@ -1,8 +1,8 @@
 //! The network between nodes.
 //!
-//! Every node listens on one peer port. A connection begins with a [handshake](connect::handshake) and then carries one [`Lane`] of
-//! traffic as [frames](protocol::frame). So entries do not wait behind snapshots, heartbeats do not wait behind entries, and Raft does
-//! not wait for the layers above.
+//! Every node listens on one peer port. A connection begins with a [handshake](connect::handshake) and then carries one
+//! [`Lane`] of traffic as [frames](protocol::frame). So entries do not wait behind snapshots, heartbeats do not wait
+//! behind entries, and Raft does not wait for the layers above.
 //!
 //! Invariants:
 //! * Nothing is accepted from a peer before it has proved the cluster's secret and named the node that it wants to
@@ -12,16 +12,16 @@
 //!
 //! # Protection of a connection
 //!
-//! * Nodes with a secret use TLS 1.3. Each process makes a certificate for itself, so nobody has to manage any. The
-//!   proof of the secret also covers keying material of the TLS connection, so nobody can stand in between.
+//! * Nodes with a secret use TLS 1.3. Each process makes a self-signed certificate, so nobody has to manage any. The
+//!   proof of the secret also covers keying material of the TLS connection, which defeats a man in the middle.
 //! * Nodes without a secret use plain connections. Only loopback addresses are allowed then, and every process of the
 //!   machine can connect.
-//! * Nodes of a version that does not know TLS use plain connections with a proof of the secret, until the cluster's
-//!   [level](crate::level) says that all nodes know TLS.
+//! * Nodes of a version without TLS use plain connections with a proof of the secret, until the cluster's
+//!   [level](crate::level) says that all nodes support TLS.
 //!
-//! Anybody who has the secret can join the cluster, and read and change everything. Operators who have an authority of their
-//! own can demand a certificate as well ([`transport::certificates`]). A connection that is open stays open when the secret or a
-//! certificate is changed; a restart of the node ends it.
+//! Anybody who has the secret can join the cluster, and read and change everything. Operators who have a certificate
+//! authority can require a certificate as well ([`transport::certificates`]). An open connection stays open when the
+//! secret or a certificate is rotated; a restart of the node ends it.
 //!
 //! # Modules
 //!

@@ -26,7 +26,7 @@ use crate::support::Node;
 const LONG: Duration = Duration::from_secs(120);
 const SECRET: &str = "a secret that is long enough for a new cluster";
 
-/// Place of a node: its folder and its address stay the same over restarts.
+/// Folder, address and id of a node, which stay the same over restarts.
 #[derive(Clone)]
 struct Place {
     dir: PathBuf,
@@ -34,13 +34,13 @@ struct Place {
     id: NodeId,
 }
 
-/// A node at its place that is forming a cluster.
+/// A running node that is forming a cluster.
 struct Live {
     node: Node,
     run: JoinHandle<Result<Formed>>,
 }
 
-/// Makes `n` places, ordered by the ids of their nodes.
+/// Makes `n` setups, ordered by the ids of their nodes.
 fn places(temp: &TempDir, n: usize) -> Vec<Place> {
     let mut places: Vec<Place> = (0..n)
         .map(|i| {
@@ -263,7 +263,7 @@ async fn bind(of: &Live, cluster: &str) {
     assert_eq!(of.node.former.answer(&from, &request).await, Some(CallResponse::Form(Ok(()))));
 }
 
-/// All members have accepted. But while the last answer was under way, the founder itself accepted another proposal.
+/// All members have accepted. But while the last response was in flight, the founder itself accepted another proposal.
 #[tokio::test]
 async fn a_founder_that_gave_its_proposal_up_does_not_settle_it() {
     let temp = folder::temporary();
@@ -290,7 +290,7 @@ async fn a_node_bound_meanwhile_does_not_act_on_what_it_saw_before() {
     let formed = Node::member(&temp.path().join("formed"), "formed", SECRET).await;
     formed.app.delay.store(500, Ordering::SeqCst);
     let live = Live::start(&places[0], std::slice::from_ref(&formed.addr), 3).await;
-    until(|| formed.app.asked.load(Ordering::SeqCst) == 1).await; // The answer is under way, for half a second.
+    until(|| formed.app.asked.load(Ordering::SeqCst) == 1).await; // The response is delayed by half a second.
     bind(&live, "other").await;
     live.waits_for("waiting for the founder").await;
     assert!(matches!(live.belongs(), Belongs::Proposed { founder: 1, .. }), "{:?}", live.belongs());

@@ -36,7 +36,7 @@ use crate::ports;
 use crate::support::Node;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Time limit of each wait. It only ends a test that hangs.
+/// Timeout of each wait. It only ends a test that hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn option() -> RPCOption {
@@ -129,7 +129,7 @@ async fn a_node_is_looked_for_where_it_says_that_it_is_and_where_it_was() {
         a.peers.has_moved(b.id, wrong);
         assert_eq!(dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap().1.node, b.id, "{wrong}");
     }
-    // The node was not reached there. If it is there after all, it says so again.
+    // The node was not reached there. If it is there after all, it announces the address again.
     a.peers.has_moved(b.id, &b.addr);
     let (id, addr, folder) = (b.id, b.addr.clone(), temp.path().join("b"));
     b.stop().await;
@@ -140,7 +140,7 @@ async fn a_node_is_looked_for_where_it_says_that_it_is_and_where_it_was() {
     assert_eq!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.unwrap().1.node, b.id);
 }
 
-/// A node of another cluster is refused, and tries less and less often, whatever it wants.
+/// A node of another cluster is refused, and backs off however often its caller retries.
 #[tokio::test]
 async fn whoever_is_refused_knocks_less_and_less_and_is_let_in_soon_after_it_is_welcome() {
     let temp = folder::temporary();
@@ -167,15 +167,15 @@ async fn whoever_is_refused_knocks_less_and_less_and_is_let_in_soon_after_it_is_
         tries += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Knocks come after 0, 100, 300, 700 and 1500 ms, or later.
-    assert!(began.elapsed() >= SECOND, "5 knocks of {tries} tries in {:?}", began.elapsed());
+    // Dials come after 0, 100, 300, 700 and 1500 ms, or later.
+    assert!(began.elapsed() >= SECOND, "5 dials for {tries} requests in {:?}", began.elapsed());
     assert!(a.local.refused().is_some_and(|why| why.contains("different clusters")), "{:?}", a.local.refused());
 
     // The right node is there now.
     carrying.abort();
     _ = carrying.await;
     let c = Node::member_at(&temp.path().join("c"), &addr, "one", "secret").await;
-    dial(&a.local, &addr, Lane::Beat, Some(c.id)).await.expect("another one may be asked for at once");
+    dial(&a.local, &addr, Lane::Beat, Some(c.id)).await.expect("another node is dialed without backoff");
     let began = Instant::now();
     while let Err(why) = dial(&a.local, &addr, Lane::Beat, Some(b.id)).await {
         if why.to_string().contains("is wanted") {
@@ -287,14 +287,14 @@ async fn who_says_nothing_is_closed_in_time() {
     let (a, b) = pair(&temp).await;
     let mut silent = TcpStream::connect(&a.addr).await.unwrap();
     let closes = async { timeout(PATIENCE, silent.read_to_end(&mut Vec::new())).await.is_ok() };
-    // A listener that never answers.
+    // A listener that never responds.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let (closed, dialed) = tokio::join!(closes, dial(&b.local, &addr, Lane::Raft, None));
     assert!(closed && matches!(dialed, Err(Error::Unavailable(_))));
 }
 
-/// Sends 300 requests over one connection. The first one is answered last.
+/// Sends 300 requests over one connection. The first one gets its response last.
 #[tokio::test]
 async fn answers_out_of_order_come_to_those_who_asked() {
     let temp = folder::temporary();
@@ -303,7 +303,7 @@ async fn answers_out_of_order_come_to_those_who_asked() {
     let others = (1..300_u64).map(|n| {
         let (a, b) = (&a, &b);
         async move {
-            let text = format!("{} question {n}", (300 - n) / 10);
+            let text = format!("{} request {n}", (300 - n) / 10);
             let CallResponse::Ask(answer) = a.ask(b, &text, PATIENCE).await.unwrap() else { panic!() };
             assert_eq!(answer, text.as_bytes());
         }
@@ -321,7 +321,7 @@ async fn a_call_ends_by_its_deadline_and_a_link_is_made_anew() {
     let temp = folder::temporary();
     let (a, b) = pair(&temp).await;
     let late = a.ask(&b, "gate", Duration::from_millis(100)).await;
-    assert!(matches!(late, Err(Error::Unavailable(_))), "nobody answers it");
+    assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
     a.ask(&b, "0", PATIENCE).await.unwrap();
     let (dir, addr) = (temp.path().join("b"), b.addr.clone());
     b.stop().await;
@@ -345,7 +345,7 @@ async fn a_handshake_that_takes_longer_than_a_call_serves_the_next_one() {
     let (late, held) = tokio::join!(call(Duration::from_millis(1)), door.accept());
     assert!(late.is_err_and(|why| why.to_string().contains("does not answer within 1ms")));
     let (mut dialer, mut node) = (held.unwrap().0, TcpStream::connect(&b.addr).await.unwrap());
-    drop(door); // Nobody else is let in.
+    drop(door); // No further connection is accepted.
     let carrying = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
     assert!(matches!(call(PATIENCE).await, Ok(CallResponse::Probe(_))));
     carrying.abort();
@@ -381,7 +381,7 @@ async fn raft_requests_arrive_whole_and_answers_return() {
     assert_eq!(transferred, Err(changed));
 }
 
-/// Every second write would need two round trips if the leader waited for an answer to each new commit index.
+/// Every second write would need two round trips if the leader waited for a response to each new commit index.
 #[tokio::test]
 async fn entries_do_not_wait_for_the_answer_to_how_far_is_committed() {
     let temp = folder::temporary();
@@ -392,7 +392,7 @@ async fn entries_do_not_wait_for_the_answer_to_how_far_is_committed() {
         let answers = client.stream_append(stream::iter(requests), option()).await.unwrap();
         answers.map(|answer| answer.unwrap().unwrap()).collect::<Vec<_>>().await
     };
-    // The first request is always asked, because it finds out what the peer has.
+    // The first request always waits for its response, because it finds out which entries the peer has.
     assert_eq!(answers(vec![committed.clone(), committed.clone()]).await, [Some(log_id(4))]);
     b.raft.dumb.store(true, Ordering::SeqCst);
     let requests = vec![entry.clone(), committed.clone(), committed, entry];
@@ -459,13 +459,13 @@ async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
     assert_eq!(incoming(&b), 0);
 }
 
-/// A snapshot that finds no room is refused, because a failed installation would end the node.
+/// A snapshot without enough free disk space is refused, because a failed installation would end the node.
 #[tokio::test]
 async fn a_snapshot_that_would_find_no_room_is_not_taken_in() {
     let temp = folder::temporary();
     let (a, b) = pair(&temp).await;
     let (_, snapshot) = snapshot_of(&temp, 1);
-    // The file is sparse: it takes no room here, but would take it on the receiver.
+    // The file is sparse: it takes no disk space here, but would on the receiver.
     fs::File::options().write(true).open(&snapshot.snapshot.path).unwrap().set_len(4 << 40).unwrap();
     let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
     let never = std::future::pending::<ReplicationClosed>();
@@ -495,7 +495,7 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_takes_its_place(
     };
     let sent = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, cancel, option()).await;
     assert!(matches!(sent, Err(StreamingError::Closed(_))), "{sent:?}");
-    assert_eq!(incoming(&b), 1, "what has arrived waits for more of it");
+    assert_eq!(incoming(&b), 1, "the partial file is kept");
     assert!(b.raft.installed.lock().unwrap().is_empty());
     let (bytes, mut snapshot) = snapshot_of(&temp, 3 << 20);
     snapshot.meta.last_log_id = Some(log_id(900));

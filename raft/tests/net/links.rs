@@ -1,5 +1,4 @@
-//! Encryption of the connections between nodes, and attacks by somebody who stands in between. Everything listens on
-//! loopback.
+//! Encryption of the connections between nodes, and attacks by a man in the middle. Everything listens on loopback.
 
 mod certificates;
 
@@ -37,9 +36,9 @@ use crate::ports;
 use crate::support::Node;
 
 const SECRET: &str = "secret";
-/// Time limit of each wait. It only ends a test that hangs.
+/// Timeout of each wait. It only ends a test that hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Levels of the last version that did not know TLS.
+/// Levels of the last version without TLS.
 const OLD: Levels = Levels { min: 1, max: 2 };
 const LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
 
@@ -84,7 +83,7 @@ fn refusal<T>(result: Result<T>) -> String {
     }
 }
 
-/// Passes connections on to a node. `between` gets each pair of streams.
+/// Starts a proxy in front of a node. `handler` gets each pair of streams.
 async fn between<F>(
     node: &Node,
     between: impl Fn(TcpStream, TcpStream) -> F + Send + 'static,
@@ -117,7 +116,7 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
     }
 }
 
-/// Somebody who reads the connection finds neither names nor messages.
+/// An eavesdropper finds neither names nor messages.
 #[tokio::test]
 async fn nothing_readable_is_on_the_way() {
     let temp = folder::temporary();
@@ -192,7 +191,7 @@ async fn an_altered_byte_ends_the_connection() {
     ask("0 after").await.unwrap();
 }
 
-/// The steps of a change: the new secret is added last, moved to the front, and the old one is dropped.
+/// The steps of a rotation: the new secret is added last, moved to the front, and the old one is dropped.
 #[tokio::test]
 async fn nodes_that_are_one_step_apart_in_a_change_of_the_secret_reach_each_other() {
     let temp = folder::temporary();
@@ -259,7 +258,7 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Both ends of TLS, with a certificate of its own.
+/// An attacker's TLS server and client, with a self-signed certificate.
 fn impostor() -> (TlsAcceptor, TlsConnector) {
     let made = rcgen::generate_simple_self_signed(["moim".to_owned()]).unwrap();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
@@ -270,7 +269,8 @@ fn impostor() -> (TlsAcceptor, TlsConnector) {
     (TlsAcceptor::from(Arc::new(server)), TlsConnector::from(Arc::new(client)))
 }
 
-/// An attacker ends TLS on both sides and passes every byte on. Both nodes notice it, although both know the secret.
+/// An attacker terminates TLS on both sides and forwards every byte. Both nodes notice it, although both know the
+/// secret.
 #[tokio::test]
 async fn somebody_who_ends_tls_on_both_sides_is_refused() {
     let temp = folder::temporary();
@@ -291,7 +291,7 @@ async fn somebody_who_ends_tls_on_both_sides_is_refused() {
         assert!(refusal(dial(&a.local, &addr, lane, Some(b.id)).await).contains("secrets differ"), "{lane:?}");
     }
     assert_eq!(passed.load(SeqCst), LANES.len(), "TLS itself has nothing against it");
-    // A relay that only passes the bytes on does no harm.
+    // A proxy that only forwards the bytes does no harm.
     let (addr, _task) = between(&b, |mut dialer, mut node| async move {
         _ = copy_bidirectional(&mut dialer, &mut node).await;
     })
@@ -299,7 +299,7 @@ async fn somebody_who_ends_tls_on_both_sides_is_refused() {
     dial(&a.local, &addr, Lane::Raft, Some(b.id)).await.unwrap();
 }
 
-/// Somebody lets only plain connections through, as if the other node were an old one.
+/// An attacker forwards only plain connections, as if the other node were an old one.
 #[tokio::test]
 async fn nobody_in_between_can_talk_two_nodes_out_of_encryption() {
     let temp = folder::temporary();
@@ -321,7 +321,7 @@ async fn nobody_in_between_can_talk_two_nodes_out_of_encryption() {
     assert!(why.contains("does not let TLS through"), "{why}");
     assert_eq!(plain.load(SeqCst), 1, "it was tried");
 
-    // The other end refuses it too, if a dialer goes on.
+    // The other end refuses it too, if a dialer continues.
     let mut old = TcpStream::connect(&b.addr).await.unwrap();
     let why = old_dialer(&mut old, SECRET, &hello(Lane::Raft, KNOWN)).await.unwrap_err();
     assert!(why.contains("takes encrypted connections only"), "{why}");
@@ -384,7 +384,7 @@ async fn old_dialer(stream: &mut TcpStream, secret: &str, mine: &Hello) -> Resul
     Ok(theirs)
 }
 
-/// The released version's handshake on a connection that it accepted. Notes whether it understands the first bytes.
+/// The released version's handshake on a connection that it accepted. Records whether it understands the preamble.
 async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
     let mut prelude = [0; 12];
     stream.read_exact(&mut prelude).await.unwrap();

@@ -1,4 +1,4 @@
-//! Connections between nodes, and what uses them without a store: forming a cluster, and Raft with storage in memory.
+//! Connections between nodes, and their users without a store: forming a cluster, and Raft with storage in memory.
 
 #[path = "../common/folder.rs"]
 mod folder;

@@ -84,13 +84,13 @@ impl Node {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    /// Waits for the next word of the leader.
+    /// Waits for the next request of the leader.
     async fn hears_again(&self) {
         let now = Instant::now();
         until("the leader is heard", || self.heard.last() > Some(now)).await;
     }
 
-    /// A follower knows the leader as soon as it hears it. The leader accepts writes only once a quorum has answered.
+    /// A follower knows the leader from its first request. The leader accepts writes only once a quorum has responded.
     fn takes_writes(&self) -> bool {
         self.leader() == Some(self.id) && self.raft.metrics().borrow_watched().last_quorum_acked.is_some()
     }
@@ -134,7 +134,7 @@ async fn three_rafts_elect_replicate_hand_over_and_bring_a_fourth_up_by_snapshot
     until("d has all", || fourth.payloads().len() == payloads.len() + 1).await;
     assert_eq!(fourth.machine.state.lock().unwrap().installed, 1);
 
-    // A follower that is cut off notes no contact, whatever openraft's metrics say.
+    // A follower that is cut off records no contact, whatever openraft's metrics say.
     nodes[2].stop.cancel();
     nodes[0].hears_again().await;
     let last = nodes[2].heard.last();

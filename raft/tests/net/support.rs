@@ -39,7 +39,7 @@ pub struct Notes {
     pub appended: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
     pub votes: Mutex<Vec<(bool, VoteRequest<TypeConfig>)>>,
     pub installed: Mutex<Vec<(SnapshotMeta, SnapshotFile)>>,
-    /// If true, appends without entries get no answer.
+    /// If true, appends without entries get no response.
     pub dumb: AtomicBool,
 }
 
@@ -88,7 +88,7 @@ impl Consensus for Notes {
     }
 }
 
-/// Answers `Ask("<ms> …")` with the same bytes after that many milliseconds. Frames of the bus go to a channel.
+/// Responds to `Ask("<ms> …")` with the same bytes after that many milliseconds. Frames of the bus go to a channel.
 pub struct TestApp {
     pub former: Arc<Formation>,
     pub bus: mpsc::UnboundedSender<(NodeId, Bytes)>,
@@ -96,13 +96,13 @@ pub struct TestApp {
     /// If true, this node adds learners, as a leader would.
     pub leads: AtomicBool,
     pub joined: Mutex<Vec<NodeId>>,
-    /// If true, this node does not answer `Form`, like one that stops at that moment.
+    /// If true, `Form` gets `Unavailable`, as from a node that stops at that moment.
     pub deaf: AtomicBool,
-    /// Milliseconds between making an answer about forming and sending it.
+    /// Milliseconds between making a response about forming and sending it.
     pub delay: AtomicU64,
-    /// Number of requests about forming that were answered or will be.
+    /// Number of requests about forming that got a response or will get one.
     pub asked: AtomicU64,
-    /// `Ask("gate")` is answered once there is a permit.
+    /// `Ask("gate")` gets its response once there is a permit.
     pub gate: Semaphore,
 }
 
@@ -209,7 +209,7 @@ impl Node {
         Node { id: local.node(), addr, local, peers, raft, app, former, bus, tunnels, stop, task }
     }
 
-    /// Ends the node like a crash: it tells nobody.
+    /// Stops the node like a crash: no peer is notified.
     pub async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();

@@ -34,7 +34,7 @@ use crate::folder;
 use crate::support::Node;
 
 const MIB: u64 = 1 << 20;
-/// Time limit of each wait. It only ends a test that hangs.
+/// Timeout of each wait. It only ends a test that hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 type Sent = Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>;
@@ -58,7 +58,7 @@ fn snapshot(temp: &TempDir, mark: u8, bytes: u64) -> Sent {
     Snapshot { meta, snapshot: SnapshotFile { path } }
 }
 
-/// A link that counts the bytes to the listener, and breaks after a given number.
+/// A proxy that counts the bytes to the listener, and breaks the connection after a given number.
 struct Link {
     addr: String,
     carried: Arc<AtomicU64>,
@@ -129,7 +129,7 @@ async fn a_broken_transfer_goes_on_where_it_was() {
     assert_eq!(files.len(), 1);
     assert!(same(&files[0].path, &temp.path().join("snapshot-1")));
     let carried = link.carried.load(Ordering::SeqCst);
-    // The bytes that were under way at a break are sent twice.
+    // The bytes that were in flight at a break are sent twice.
     assert!((30 * MIB..44 * MIB).contains(&carried), "{carried} bytes for 30 MiB");
 }
 
@@ -170,7 +170,8 @@ const ALONE: &str = "MOIM_TEST_ALONE";
 
 #[test]
 fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
-    let test = "transfer::a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats";
+    let test = concat!(module_path!(), "::a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats");
+    let test = test.trim_start_matches("net::");
     if std::env::var_os(ALONE).is_some() {
         return tokio::runtime::Runtime::new().unwrap().block_on(send_beside_heartbeats());
     }
@@ -191,11 +192,11 @@ async fn send_beside_heartbeats() {
         network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
     let beats = async {
         let (mut count, mut most) = (0, 0);
-        // All of them are answered before the end of the snapshot.
+        // All of them get a response before the end of the snapshot.
         while count < 20 {
             let vote = Vote::new_committed(4, 7);
             let beat = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
-            client.append_entries(beat, RPCOption::new(PATIENCE)).await.expect("it is answered");
+            client.append_entries(beat, RPCOption::new(PATIENCE)).await.expect("it gets a response");
             (count, most) = (count + 1, resident_bytes().max(most));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

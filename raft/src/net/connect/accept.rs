@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The listener's half of the handshake, on a connection that was just accepted.
+/// Makes the handshake on a connection that was just accepted.
 pub async fn accept(local: &Local, stream: TcpStream) -> Result<(Stream, Remote)> {
     stream.set_nodelay(true).map_err(Error::unavailable)?;
     let shaken = timeout(HANDSHAKE_TIMEOUT, async {
@@ -46,7 +46,7 @@ async fn open(local: &Local, stream: TcpStream) -> Result<Stream> {
 async fn shake_as_listener(local: &Local, stream: &mut Stream) -> Result<Remote> {
     let theirs = Prelude::read(stream).await?;
     if theirs != Prelude::Foreign {
-        // Sent even when no version is shared, so that the other side can tell what is wrong.
+        // Sent even when no version is shared, so that the other side can report the mismatch.
         Prelude::send(stream).await?;
     }
     theirs.check()?;

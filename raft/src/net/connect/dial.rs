@@ -1,16 +1,17 @@
-//! Reaching a node: the address to try, the pause after a refusal, and whether the connection is encrypted.
+//! Dialing a node: the choice of address, the backoff after a refusal, and the choice between TLS and plain.
 //!
-//! Nodes that have a secret encrypt their connections. Versions below level 3 do not know that, and take part in a
-//! cluster while it is upgraded node by node. So a node is dialed in the form in which it was reached before, or else in
-//! the one that its last announcement asks for, and in the other form when that is out of date:
+//! Nodes that have a secret encrypt their connections. Versions below level 3 have no TLS, and take part in a cluster
+//! while it is upgraded node by node. So a node is dialed with TLS or without it as it was last reached, or else
+//! according to its last announced levels, and the other way when that is out of date:
 //!
-//! - The node announced an earlier version, but was upgraded since: its hello says so, and the connection is made again
+//! - The node announced an earlier version, but was upgraded since: its hello shows that, and the dialer reconnects
 //!   with TLS.
-//! - The node does not take TLS, because it went back to an earlier version or never announced one: the connection is
-//!   made again without TLS.
+//! - The node does not accept TLS, because it was downgraded or never announced a version: the dialer reconnects
+//!   without TLS.
 //!
-//! Nobody in between can use the second rule to get a plain connection between two nodes that know TLS. The hellos are
-//! covered by the proofs and say what both sides know, so both ends refuse such a connection ([`super::handshake`]).
+//! A man in the middle cannot use the second rule to get a plain connection between two nodes that support TLS. The
+//! proofs cover the hellos, which state the levels of both sides, so both ends refuse such a connection
+//! ([`super::handshake`]).
 
 use std::io;
 
@@ -26,12 +27,12 @@ use crate::{
     raft::NodeId,
 };
 
-/// Connects to a node, and proves both sides to each other. A node that has said it moved is tried at its new address
-/// first, then at `addr`.
+/// Connects to a node, and authenticates both sides. A node that has announced a new address is tried there first, then
+/// at `addr`.
 ///
 /// # Errors
-/// `Unavailable` when nobody answers in time. `Refused` when the wrong node answers or one side refuses the other; for
-/// a while after that, the address is refused without trying.
+/// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other;
+/// during the backoff after that, the address is refused without dialing.
 pub async fn dial(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
     if let Some(node) = wanted
         && let Some(at) = local.moved.instead_of(node, addr)
@@ -58,7 +59,7 @@ async fn knock(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) ->
     dialed
 }
 
-/// Connects to this very address, even if it has refused this node a moment ago.
+/// Connects to exactly this address, and ignores any backoff.
 pub(super) async fn dial_at(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
     let late = |_| Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"));
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
@@ -70,7 +71,7 @@ pub(super) async fn dial_at(local: &Local, addr: &str, lane: Lane, wanted: Optio
     }
 }
 
-/// Makes the handshake on a connection to `addr`, or on another one if this one has the wrong form.
+/// Makes the handshake on a connection to `addr`. Reconnects if the choice between TLS and plain was wrong.
 async fn shake(
     local: &Local,
     addr: &str,

@@ -1,15 +1,15 @@
-//! Tells a node from a copy of it: of two processes that claim the same id, only the original is served.
+//! Detection of a cloned node: of two processes that claim the same id, only the original is served.
 //!
 //! Two processes have one node id when a data folder is copied and started beside its original: a cloned machine, or a
-//! folder copied "to add a node". Both know the secret, but neither has what the other one votes and acknowledges, so a
-//! quorum that counts both is no quorum. Therefore, before a process is served for the first time, this node asks who
-//! answers at the address where the cluster knows the node.
+//! folder copied "to add a node". Both know the secret, but neither has the other's votes and acknowledged entries, so
+//! a quorum that counts both is no quorum. Therefore, before a process is served for the first time, this node checks
+//! which process responds at the address where the cluster knows the node.
 //!
 //! Invariants:
 //!
-//! - The process that answers at that address is served. Any other process with that id is refused, and told where its
-//!   original runs.
-//! - If nobody answers there, the new process counts as the node, restarted or moved, until somebody does. So a node
+//! - The process that responds at that address is served. Any other process with that id is refused, and learns where
+//!   its original runs.
+//! - If nobody responds there, the new process counts as the node, restarted or moved, until somebody does. So a node
 //!   can move as soon as its old process is gone. A copy is not recognised while the original cannot be reached from
 //!   here.
 
@@ -23,16 +23,15 @@ use crate::{
     net::{local::Local, protocol::hello::Lane},
 };
 
-/// Time limit for the process at the known address. It is shorter than the time that the new process waits for this
-/// node.
+/// Timeout for dialing the known address. It is shorter than the time that the new process waits for this node.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Lets a process in if it is the node that it claims to be.
+/// Admits a process if it is the node that it claims to be.
 ///
 /// # Errors
 /// `Refused` when another process is that node.
 pub(in crate::net) async fn admit(local: &Local, remote: &Remote) -> Result<()> {
-    // Versions that do not tell their process cannot be checked.
+    // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
     if local.originals.is(remote.node, process) {
         return Ok(());
@@ -43,7 +42,7 @@ pub(in crate::net) async fn admit(local: &Local, remote: &Remote) -> Result<()> 
     }
     // A node that is no member yet has no original.
     let Some(addr) = local.addr_of(remote.node) else { return Ok(()) };
-    // The connection is closed after the handshake, so the other side never has to ask in turn who this node is.
+    // The connection is closed after the handshake, so the other side never has to verify this node in return.
     let dialed = timeout(ANSWER_MAX, dial_at(local, &addr, Lane::Call, Some(remote.node))).await;
     if let Ok(Ok((_, there))) = dialed
         && there.process != remote.process

@@ -1,4 +1,4 @@
-//! The handshake: both sides say who they are, check that they wanted each other, and prove that they know the
+//! The handshake: both sides identify themselves, check that they wanted each other, and prove that they know the
 //! cluster's secret.
 //!
 //! ```text
@@ -9,22 +9,22 @@
 //!                                   ◀──    Proof                    (or Refuse, or Removed)
 //! ```
 //!
-//! Nodes with a secret make the handshake inside TLS. The first byte of a connection tells TLS from a plain connection.
-//! A proof is an HMAC-SHA256, keyed with the cluster's secret, over the side's role, both hellos, and the binding of
+//! Nodes with a secret make the handshake inside TLS. The first byte distinguishes TLS from a plain connection. A proof
+//! is an HMAC-SHA256, keyed with the cluster's secret, over the side's role, both hellos, and the channel binding of
 //! the TLS connection. So a proof covers both nonces, both ids, the lane and the cluster, and cannot be misused:
 //! * A replayed proof fails, because the nonces are fresh.
 //! * A reflected proof fails, because the roles differ.
-//! * A proof that somebody in between passes on fails, because the two connections of that attacker have two bindings.
+//! * A proof that a man in the middle forwards fails, because that attacker's two connections have two bindings.
 //!
 //! The dialer's proof inside TLS leaves out the listener's hello, and is sent together with the dialer's own hello.
 //! This saves the round trip that TLS costs. The proof is fresh all the same, because the binding is.
 //!
-//! Nodes without a secret, which are allowed on loopback only ([`crate::net::Secret::check`]), use an empty key and a plain
-//! connection. An attacker in between would not be noticed, but nobody can stand in between on loopback.
+//! Nodes without a secret, which are allowed on loopback only ([`crate::net::Secret::check`]), use an empty key and a
+//! plain connection. A man in the middle would not be noticed, but there is none on loopback.
 //!
-//! Programs that do not know TLS (below level 3) prove the same without a binding on a plain connection, so that a
-//! cluster can be upgraded node by node. The proved hellos say what both sides know. Therefore nobody in between can
-//! make two nodes that know TLS do without it: both refuse the connection.
+//! Programs without TLS (below level 3) prove the same without a binding on a plain connection, so that a cluster can
+//! be upgraded node by node. The proved hellos state the levels of both sides. Therefore a man in the middle cannot
+//! downgrade two nodes that support TLS: both refuse the plain connection.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -50,9 +50,9 @@ use crate::{
     raft::NodeId,
 };
 
-/// Time limit of the handshake.
+/// Timeout of the handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Largest frame that is accepted from a peer that has not proved itself yet.
+/// Largest frame that is accepted from an unauthenticated peer.
 const HELLO_BYTES_MAX: usize = 4096;
 
 /// The node at the other end. Its claims are proved as far as knowing the secret proves them.
@@ -62,18 +62,18 @@ pub struct Remote {
     pub name: String,
     pub cluster: Option<ClusterId>,
     pub lane: Lane,
-    /// The process of that node; `None` for versions that do not tell it.
+    /// The process of that node; `None` for versions that do not send it.
     pub process: Option<Process>,
 }
 
-/// The introductions of both sides, as the dialer has them before either side has proved anything.
+/// The hellos of both sides, as the dialer has them before either side has proved anything.
 pub(super) struct Hellos {
     mine: Hello,
     theirs: Hello,
 }
 
 impl Hellos {
-    /// The dialer's first step.
+    /// The dialer's first step: exchanges preambles and hellos.
     pub async fn exchange(local: &Local, stream: &mut Stream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
         let mine = hello(local, lane, wanted)?;
         Prelude::send(stream).await?;
@@ -87,12 +87,12 @@ impl Hellos {
         Ok(Self { mine, theirs })
     }
 
-    /// True if this connection is plain although the other side knows TLS.
+    /// True if this connection is plain although the other side supports TLS.
     pub fn need_tls(&self, local: &Local, stream: &Stream) -> bool {
         check_encryption(local, stream, &self.mine, &self.theirs).is_err()
     }
 
-    /// The dialer's second step. Returns who answered.
+    /// The dialer's second step: completes the exchange of proofs. Returns the node at the other end.
     pub async fn prove(self, local: &Local, stream: &mut Stream) -> Result<Remote> {
         let Self { mine, theirs } = self;
         let proofs = Proofs::new(local, stream, &mine)?;
@@ -120,19 +120,20 @@ impl Hellos {
     }
 }
 
-/// Result of [`greet`].
+/// The kind of listener that [`identify_occupant`] found at an address.
 #[derive(Debug)]
 pub(crate) enum Greeted {
     Node(Remote),
-    /// Something takes connections and says nothing, such as a node on a disk that hangs. It may go on later.
+    /// Something accepts connections and sends nothing, such as a node on a disk that hangs. It may resume later.
     Silent,
     /// No moim node is there.
     Nobody,
-    /// No answer at all: the machine is off or cut off, or the network is slow.
+    /// No response at all: the machine is off or cut off, or the network is slow.
     Unreachable,
 }
 
-/// Asks who listens at an address, and leaves. Nothing is proved, and the cluster's secret is not needed.
+/// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
+/// is not needed.
 pub(crate) async fn greet(addr: &str) -> Greeted {
     let stream = match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr)).await {
         Ok(Ok(stream)) => stream,
@@ -158,8 +159,8 @@ pub(crate) async fn greet(addr: &str) -> Greeted {
     }
 }
 
-/// Refuses a plain connection between two nodes that know TLS, and every plain one once the whole cluster knows it. Counts
-/// only when the hellos are proved: somebody in between could have changed them.
+/// Refuses a plain connection between two nodes that support TLS, and every plain one once the whole cluster supports
+/// it. The result counts only when the hellos are proved: a man in the middle could have changed them.
 pub(super) fn check_encryption(local: &Local, stream: &Stream, mine: &Hello, theirs: &Hello) -> Result<()> {
     let both = tls::is_known_to(mine.levels) && tls::is_known_to(theirs.levels);
     if stream.is_encrypted() || !local.encrypts() || !(both || local.demands_tls()) {
@@ -172,8 +173,8 @@ pub(super) fn check_encryption(local: &Local, stream: &Stream, mine: &Hello, the
     )))
 }
 
-/// The rules for a connection, checked at both ends. `wanted` is the node that the dialer wants, `reached` the one that
-/// answered.
+/// Checks the rules for a connection, at both ends. `wanted` is the node that the dialer wants, `reached` the one that
+/// responded.
 pub(super) fn agree(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>, reached: NodeId) -> Result<()> {
     if let Some(wanted) = wanted
         && *wanted != reached
@@ -253,7 +254,7 @@ pub(super) fn remote(theirs: Hello, lane: Lane) -> Remote {
 pub(super) struct Proofs<'a> {
     /// All accepted secrets. The first one is proved.
     secrets: Vec<Vec<u8>>,
-    /// See [`Stream::binding`].
+    /// See [`Stream::channel_binding`].
     binding: Vec<u8>,
     dialer: &'a Hello,
 }

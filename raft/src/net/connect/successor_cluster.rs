@@ -1,13 +1,13 @@
-//! Connections between a recovered cluster and nodes of the old one that it continues, which an operator has given up.
+//! Connections between a recovered cluster and nodes of its predecessor, which an operator has abandoned.
 //!
-//! Such a node was thought to be lost, and comes back. It proves that it belongs to the old cluster, and is told which
-//! cluster is the successor. Invariants: the two clusters are never both ready.
+//! Such a node was thought to be lost, and comes back. It proves that it belongs to the old cluster, and learns which
+//! cluster is the successor. Invariant: the two clusters are never both ready.
 //!
-//! | the old node | is told by a new cluster of one node | of several |
+//! | the old node | reaches a new cluster of one node | of several |
 //! | --- | --- | --- |
-//! | has never been let into the old cluster | forgets it, and joins the new one | the same |
-//! | hears no quorum | stops | stops |
-//! | has a quorum: the old cluster was not lost | goes on; the new node is not ready (`form::elsewhere`) | stops |
+//! | was never admitted to the old cluster | forgets it, and joins the new one | the same |
+//! | has no quorum | stops | stops |
+//! | has a quorum: the old cluster was not lost | continues; the new node is not ready (`formation::foreign_cluster`) | stops |
 
 use crate::{
     error::{Error, Result},
@@ -15,7 +15,7 @@ use crate::{
     net::{local::Local, protocol::hello::Hello},
 };
 
-/// Role of the proof with which a node says that its cluster is the successor of the dialer's.
+/// Role in the proof with which a node claims that its cluster is the successor of the dialer's.
 pub(super) fn role(is_alone: bool) -> &'static [u8] {
     if is_alone { b"heir, alone" } else { b"heir" }
 }
@@ -28,10 +28,10 @@ pub(super) fn goes_on_for(local: &Local, theirs: &Hello) -> Option<bool> {
     (view.succeeds(cluster) == Some(true)).then(|| view.members() == 1)
 }
 
-/// End of the refusal by a node whose cluster of several has its majority.
+/// Suffix of a refusal by a node whose cluster has several nodes and a majority.
 pub(crate) const HAS_MAJORITY: &str = "; that one has its majority";
 
-/// Completes the reason `why` this node refuses one of another cluster.
+/// Extends the reason `why` for which this node refuses a node of another cluster.
 pub(super) fn explain(local: &Local, theirs: &Hello, why: &str) -> String {
     let (here, there) = (local.cluster().unwrap_or_default(), theirs.cluster.clone().unwrap_or_default());
     let Some(view) = local.view().filter(|_| here != there) else { return why.to_owned() };
@@ -46,7 +46,7 @@ pub(super) fn explain(local: &Local, theirs: &Hello, why: &str) -> String {
     format!("{why}{}", if has_majority { HAS_MAJORITY } else { "" })
 }
 
-/// Carries out the table above on a node of the old cluster. Returns the reason for which the connection ends.
+/// Applies the table above on a node of the old cluster. Returns the reason for which the connection ends.
 pub(super) fn give_way(local: &Local, heir: &Hello, is_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
     let new = heir.cluster.clone().unwrap_or_default();
@@ -69,7 +69,7 @@ pub(super) fn give_way(local: &Local, heir: &Hello, is_alone: bool) -> Error {
     Error::refused(why)
 }
 
-/// Leaves a cluster that this node was told to join, and of which it holds nothing.
+/// Leaves a cluster that this node had agreed to join, and of which it holds no data.
 fn forget(local: &Local) -> Result<()> {
     let mut identity = local.identity();
     if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }

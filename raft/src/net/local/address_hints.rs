@@ -1,7 +1,7 @@
 //! New addresses of nodes that have moved, as long as the cluster still knows the old ones.
 //!
 //! Only a leader can record a new address, and nodes must reach each other to elect one. So a majority that moved at
-//! once could never have a leader again. Therefore a node that hears a new address from its owner tries that one first.
+//! once could never have a leader again. Therefore, when a node announces a new address, that one is dialed first.
 //!
 //! The address is only a hint. Every connection proves which node it has reached, and an address at which the node was
 //! not reached is forgotten. The node repeats its address until the cluster knows it.
@@ -16,7 +16,7 @@ use crate::raft::NodeId;
 pub(in crate::net) struct MovedNodes(Mutex<HashMap<NodeId, String>>);
 
 impl MovedNodes {
-    /// Notes that a member has said it is at `addr`.
+    /// Records that a member has announced the address `addr`.
     pub fn is_at(&self, node: NodeId, addr: &str) {
         if self.0.lock().insert(node, addr.to_owned()).is_none_or(|before| before != addr) {
             tracing::info!("node {node:016x} has the new address {addr}");

@@ -10,7 +10,7 @@ use crate::{disk::identity::Process, raft::NodeId};
 #[derive(Default)]
 pub(in crate::net) struct Originals {
     pub known: Mutex<HashMap<NodeId, Process>>,
-    /// Held while the question is asked. Connections that arrive meanwhile use the same answer.
+    /// Held while a process is being verified. Connections that arrive meanwhile use the same result.
     pub asking: tokio::sync::Mutex<()>,
 }
 

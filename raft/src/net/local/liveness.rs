@@ -1,5 +1,5 @@
-//! Signs of life of the other nodes, as this one sees them: what they send, and the end of their connections. When a
-//! process is killed, its operating system ends the connections at once.
+//! Liveness of the other nodes, judged by the frames that they send and by the end of their connections. When a process
+//! is killed, its operating system ends the connections at once.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use crate::raft::NodeId;
 /// Connections that end within this time of each other ended for the same reason.
 const ONE_END: Duration = Duration::from_secs(1);
 
-/// Time since the last signs of life of another node; `None` if there were none since this node started.
+/// Liveness of another node. A time is `None` if the event has not occurred since this node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Signs {
     /// Time since anything arrived.
@@ -52,7 +52,7 @@ impl AllSigns {
         let now = Instant::now();
         let mut all = self.last.lock();
         let seen = all.entry(node).or_default();
-        // The first of several ends is nearest to the end of the process.
+        // The first of several disconnects is nearest to the end of the process.
         let same = |gone: Instant| now - gone < ONE_END && seen.heard.is_none_or(|heard| heard < gone);
         if !seen.gone.is_some_and(same) {
             seen.gone = Some(now);

@@ -56,41 +56,40 @@ pub trait ClusterView: Send + Sync + 'static {
     fn levels_of(&self, node: NodeId) -> Option<Levels>;
     /// True if a node was removed and Raft does not need its vote any more.
     fn is_removed(&self, node: NodeId) -> bool;
-    /// `Some` if this cluster began with the data of that one: true if an operator has given that one up.
+    /// `Some` if this cluster began with the data of that one: true if an operator has abandoned that one.
     fn succeeds(&self, _cluster: &str) -> Option<bool> {
         None
     }
-    /// Number of the cluster's nodes; 0 for a node that was not let in yet.
+    /// Number of the cluster's nodes; 0 for a node that was not admitted yet.
     fn members(&self) -> usize;
-    /// True if a quorum was heard lately (see [`crate::cluster::limits::LOST_AFTER`]).
+    /// True if this node had contact with a quorum recently (see [`crate::cluster::limits::LOST_CLUSTER_TIMEOUT`]).
     fn has_quorum(&self) -> bool;
 }
 
 /// This node, as it presents itself on each connection.
 ///
-/// A removed node is shut out, and the handshake tells it so. The node can believe that, because the other side proves
-/// the cluster's secret. One member's word is enough, because ids are never used again.
+/// A removed node is refused, and learns of its removal in the handshake. The node can trust that, because the other
+/// side proves the cluster's secret. One member's report is enough, because ids are never reused.
 pub struct Local {
     node: NodeId,
     dir: PathBuf,
-    /// Name that the operator gave this node, and the address that other nodes are told.
+    /// Name that the operator gave this node, and its advertised address.
     pub peer: Peer,
     pub secret: Secret,
-    /// Certificates beside the secret, if an operator gave any.
+    /// Certificates in addition to the secret, if an operator gave any.
     pub certificates: Certificates,
     /// Levels that this program knows.
     pub levels: Levels,
     /// View of the cluster. Not set before there is a state.
     view: OnceLock<Box<dyn ClusterView>>,
     identity: Arc<Mutex<Identity>>,
-    /// Set to true when another node tells this one that it was removed.
+    /// Set to true when another node reports that this one was removed.
     expelled: watch::Sender<bool>,
-    /// Reason why this node must end: its cluster was given up, and has a successor.
+    /// Reason why this node must stop: its cluster was abandoned, and has a successor.
     superseded: watch::Sender<Option<String>>,
     signs: AllSigns,
     tls: OnceLock<PeerTlsConfig>,
-    /// Form of the last connection to each node: true if it was encrypted. Bounded by the ids that this process ever
-    /// reached.
+    /// True for each node whose last connection was encrypted. Bounded by the ids that this process ever reached.
     reached: Mutex<HashMap<NodeId, bool>>,
     /// Progress of a snapshot that this node receives.
     pub(crate) arrival: Arc<Arrival>,
@@ -145,7 +144,7 @@ impl Local {
         self.node
     }
 
-    /// Time since another node last gave signs of life to this one.
+    /// Liveness of another node, as this one sees it.
     pub fn signs(&self, of: NodeId) -> Signs {
         self.signs.of(of)
     }
@@ -177,8 +176,8 @@ impl Local {
         self.identity().cluster().cloned()
     }
 
-    /// Sets the view of the cluster; may be called once. Each handshake asks the view again: a copy would still let in
-    /// a node that was shut out since.
+    /// Sets the view of the cluster; may be called once. Each handshake reads the view again: a copy would still admit
+    /// a node that was removed since.
     pub fn see(&self, view: impl ClusterView) {
         if self.view.set(Box::new(view)).is_err() {
             tracing::error!("a second view of the cluster was ignored (a bug)");
@@ -195,18 +194,18 @@ impl Local {
         self.level().unwrap_or(level::BASE) >= feature
     }
 
-    /// True if this node encrypts its connections to all nodes that know how.
+    /// True if this node encrypts its connections to all nodes that support TLS.
     pub(super) fn encrypts(&self) -> bool {
         !self.secret.is_empty() && tls::is_known_to(self.levels)
     }
 
-    /// True if no node may do without TLS: either all of the cluster know it, or they have to show certificates.
+    /// True if plain connections are refused: either the whole cluster supports TLS, or certificates are required.
     pub(super) fn demands_tls(&self) -> bool {
         self.encrypts() && (self.certificates.are_demanded() || self.supports(level::PEER_TLS))
     }
 
-    /// True if a node seems to run a version that does not know TLS: by the last connection to it, or else by what it
-    /// announced at its last start.
+    /// True if a node seems to run a version without TLS, judged by the last connection to it, or else by the levels
+    /// that it announced at its last start.
     pub(super) fn seems_plain(&self, node: NodeId) -> bool {
         if let Some(encrypted) = self.reached.lock().get(&node) {
             return !encrypted;
@@ -215,12 +214,12 @@ impl Local {
         levels.is_some_and(|levels| !tls::is_known_to(levels))
     }
 
-    /// Notes in which form a node was reached.
+    /// Records whether the last connection to a node was encrypted.
     pub(super) fn was_reached(&self, node: NodeId, encrypted: bool) {
         self.reached.lock().insert(node, encrypted);
     }
 
-    /// This process in TLS. Its certificate is made when it is first needed.
+    /// The TLS configuration of this process. Its certificate is made on first use.
     pub(super) fn tls(&self) -> Result<&PeerTlsConfig> {
         if let Some(made) = self.tls.get() {
             return Ok(made);
@@ -229,7 +228,8 @@ impl Local {
         Ok(self.tls.get_or_init(|| made))
     }
 
-    /// Checks the certificate that the node `other` has shown. Whether the connection may be plain is not decided here.
+    /// Checks the certificate that the node `other` has presented. A plain connection passes: `check_encryption` in the
+    /// handshake decides on those.
     pub(super) fn check_certificate(&self, stream: &Stream, other: &str) -> Result<()> {
         match stream {
             Stream::Plain(_) => Ok(()),
@@ -247,7 +247,7 @@ impl Local {
         self.view.get().is_some_and(|view| view.is_removed(node))
     }
 
-    /// Becomes true when a member of the cluster has told this node that it was removed.
+    /// Becomes true when a member of the cluster has reported that this node was removed.
     pub fn expelled(&self) -> watch::Receiver<bool> {
         self.expelled.subscribe()
     }
@@ -256,7 +256,7 @@ impl Local {
         self.expelled.send_replace(true);
     }
 
-    /// Reason why this node must end, once there is one: its cluster was given up, and has a successor.
+    /// Reason why this node must stop, once there is one: its cluster was abandoned, and has a successor.
     pub fn superseded(&self) -> watch::Receiver<Option<String>> {
         self.superseded.subscribe()
     }

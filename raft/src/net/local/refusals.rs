@@ -1,12 +1,11 @@
 //! Refusals: nodes that refuse this one, and nodes that this one refuses.
 //!
-//! Neither kind ends by itself. A node of another cluster, or with another secret, keeps trying until an operator stops
-//! it.
+//! Neither kind ends by itself. A node of another cluster, or with another secret, retries until an operator stops it.
 //!
 //! Invariants:
-//! * An address that refused this node is tried again less and less often, but soon enough after an operator has fixed
+//! * An address that refused this node is retried with exponential backoff, but soon enough after an operator has fixed
 //!   the cause.
-//! * The log mentions the same refusal once in a while, not each time.
+//! * Log lines about the same refusal are throttled.
 
 use std::{
     collections::HashMap,
@@ -17,17 +16,17 @@ use parking_lot::Mutex;
 
 use crate::{net::protocol::hello::Lane, raft::NodeId};
 
-/// Pause before the second try. Each pause is twice the one before, up to [`LAST_PAUSE`].
+/// Delay before the first retry. Each further delay doubles, up to [`BACKOFF_MAX`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LAST_PAUSE: Duration = Duration::from_secs(5);
-/// Age up to which a refusal is reported as the reason that keeps this node away.
+/// Age up to which a refusal is reported as the reason why this node cannot connect.
 const TELLING: Duration = Duration::from_secs(15);
-/// Pause between two log lines about the same refusal.
+/// Minimum interval between two log lines about the same refusal.
 const SAY_EVERY: Duration = Duration::from_secs(60);
 /// Number of refusals, and of texts, that are remembered. All are forgotten when there are more.
 const KNOWN_MAX: usize = 1024;
 
-/// Target of a refused connection: an address, the node that was wanted there, and the purpose.
+/// Target of a refused connection: an address, the node that was wanted there, and the lane.
 pub(super) type Door = (String, Option<NodeId>, Lane);
 
 #[derive(Default)]
@@ -43,7 +42,7 @@ struct Refusal {
 }
 
 impl Refusals {
-    /// Reason of the last refusal, while it is too early to try again.
+    /// Reason of the last refusal, while its backoff lasts.
     pub fn waits(&self, door: &Door) -> Option<String> {
         let by = self.by.lock();
         let refusal = by.get(door)?;
@@ -63,14 +62,14 @@ impl Refusals {
         self.by.lock().remove(door);
     }
 
-    /// The newest refusal that may still keep this node away.
+    /// Reason of the newest refusal, if it is recent enough to report.
     pub fn newest(&self) -> Option<String> {
         let by = self.by.lock();
         let newest = by.values().max_by_key(|refusal| refusal.at)?;
         (newest.at.elapsed() < TELLING).then(|| newest.why.clone())
     }
 
-    /// True if the log should mention this refusal.
+    /// True if this refusal should be logged. Starts its `LOG_INTERVAL` if so.
     pub fn is_news(&self, why: &str) -> bool {
         let mut said = self.said.lock();
         if said.get(why).is_some_and(|at| at.elapsed() < SAY_EVERY) {

@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 pub(crate) struct Runtimes(Option<(Handle, Handle)>);
 
 impl Runtimes {
-    /// The current runtime for the store, and `above` for the work of the layers above.
+    /// Uses the current runtime for the store, and `app` for the work of the layers above.
     pub fn new(above: Handle) -> Self {
         Self(Some((Handle::current(), above)))
     }

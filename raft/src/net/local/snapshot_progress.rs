@@ -1,16 +1,16 @@
-//! Progress of the snapshot that a node receives, so that it can say how much is still missing.
+//! Progress of the snapshot that a node receives, so that it can report how much is still missing.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Debug, Default)]
 pub(crate) struct Arrival {
     bytes: AtomicU64,
-    /// Size of the snapshot; 0 while none is on its way.
+    /// Size of the snapshot; 0 while none is being received.
     size: AtomicU64,
 }
 
 impl Arrival {
-    /// Percentage that has arrived. `None` if no snapshot is on its way.
+    /// Percentage that has arrived. `None` if no snapshot is being received.
     pub fn percent(&self) -> Option<u64> {
         let (bytes, size) = (self.bytes.load(Relaxed), self.size.load(Relaxed));
         (size > 0).then(|| (100 * bytes / size).min(100))
@@ -21,7 +21,7 @@ impl Arrival {
     }
 }
 
-/// A transfer that is running. It ends when this is dropped.
+/// Reports the progress of a running transfer, and resets it when dropped.
 pub(in crate::net) struct Arriving<'a>(&'a Arrival);
 
 impl Arriving<'_> {

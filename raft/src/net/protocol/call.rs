@@ -1,5 +1,5 @@
-//! Requests and responses of the `call` lane. They are sent, so enums grow only at their end, and structs do not
-//! change.
+//! Requests and responses of the `call` lane. They are sent between nodes, so enums grow only at their end, and structs
+//! do not change.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -12,35 +12,34 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Answers questions that other nodes ask the layers above the store. Question and answer are opaque bytes.
+/// Handles requests that other nodes send to the layers above the store. Request and response are opaque bytes.
 pub type Ask = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// A request on the `call` lane.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallRequest {
-    /// Asks the leader to append an encoded batch. Answered by [`CallResponse::Forwarded`].
+    /// Forwards an encoded batch for the leader to append. Response: [`CallResponse::Forwarded`].
     Forward { batch: Bytes },
-    /// Asks the leader for the index up to which it has committed, confirmed by a quorum. Answered by
-    /// [`CallResponse::ReadIndex`].
+    /// Requests the leader's commit index, confirmed by a quorum. Response: [`CallResponse::ReadIndex`].
     ReadIndex,
-    /// Asks a node for its name, its address, its cluster and its clock. Answered by [`CallResponse::Probe`].
+    /// Requests a node's name, address, cluster and clock. Response: [`CallResponse::Probe`].
     Probe,
-    /// Asks a node to be one of the first voters of a new cluster. Answered by [`CallResponse::Form`].
+    /// Proposes that a node be one of the first voters of a new cluster. Response: [`CallResponse::Form`].
     Form { cluster: ClusterId, members: Members },
-    /// Asks the leader to add a node as a learner. Answered by [`CallResponse::Join`].
+    /// Requests that the leader add a node as a learner. Response: [`CallResponse::Join`].
     Join { id: NodeId, peer: Peer },
-    /// A question to the layers above, opaque to this crate. Answered by [`CallResponse::Ask`].
+    /// A request to the layers above, opaque to this crate. Response: [`CallResponse::Ask`].
     Ask(Bytes),
-    /// Asks a node for its newest state hashes. Answered by [`CallResponse::Hashes`].
+    /// Requests a node's newest state hashes. Response: [`CallResponse::Hashes`].
     Hashes,
-    /// An operator's change of the cluster's nodes, for the leader. Answered by [`CallResponse::Changed`].
+    /// An operator's change of the cluster's nodes, for the leader. Response: [`CallResponse::Changed`].
     Change(Change),
-    /// Asks the leader for the list of the cluster's nodes. Answered by [`CallResponse::Members`].
+    /// Requests the leader's list of the cluster's nodes. Response: [`CallResponse::Members`].
     Members,
-    /// Asks a voter whether it has lost the leader of this term. Answered by [`CallResponse::Lost`].
+    /// Checks whether a voter has lost the leader of this term. Response: [`CallResponse::Lost`].
     HasLost { term: u64 },
-    /// Tells a node that the sender's process is replaced, and that these tunnels have to wait for its successor. Answered
-    /// by [`CallResponse::Parking`].
+    /// Notifies a node that the sender is upgrading in place, and that these tunnels must wait for its successor.
+    /// Response: [`CallResponse::Parking`].
     ParkTunnels(Vec<TunnelId>),
 }
 
@@ -71,11 +70,11 @@ pub enum Forwarded {
     NotLeader { leader: Option<NodeId> },
 }
 
-/// An answer that only the leader can give.
+/// A response that only the leader can give.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromLeader<T> {
     Leader(T),
-    /// The node that was asked does not lead. Earlier versions name the leader that they know, but no version reads
+    /// The responding node is not the leader. Earlier versions name the leader that they know, but no version reads
     /// that.
     NotLeader {
         leader: Option<NodeId>,
@@ -83,13 +82,13 @@ pub enum FromLeader<T> {
 }
 
 impl<T> FromLeader<T> {
-    /// The answer of a node that does not lead.
+    /// The response of a node that is not the leader.
     pub fn nobody() -> Self {
         Self::NotLeader { leader: None }
     }
 }
 
-/// A node's answer to [`CallRequest::Probe`].
+/// A node's response to [`CallRequest::Probe`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probed {
     pub node: NodeId,

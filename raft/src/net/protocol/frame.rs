@@ -2,7 +2,7 @@
 //!
 //! A frame is one [`codec`] envelope of kind `Frame`. Its header has the length, which is compared with the limit
 //! *before* anything is allocated, and a checksum, which is checked before anything is decoded. A reader that finds
-//! anything else gives the connection up, because after a wrong byte it cannot know where the next frame begins.
+//! anything else closes the connection, because after a wrong byte it cannot know where the next frame begins.
 
 use std::io;
 
@@ -15,16 +15,16 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Largest frame between peers that have proved themselves.
+/// Largest frame between authenticated peers.
 pub const FRAME_BYTES_MAX: usize = BODY_BYTES_MAX;
 
-/// Id of a frame that needs no answer.
+/// Id of a frame that needs no response.
 pub const NOT_AWAITED: u64 = 0;
 
 /// One message of a multiplexed connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
-    /// Chosen by the side that asks, and repeated by the answer. [`NOT_AWAITED`] gets no answer.
+    /// Chosen by the requester, and repeated in the response. [`NO_RESPONSE_ID`] gets no response.
     pub id: u64,
     pub what: FrameBody,
 }
@@ -34,9 +34,9 @@ pub struct Frame {
 pub enum FrameBody {
     Request(Bytes),
     Reply(Bytes),
-    /// The other side could not do it. True if trying again can help.
+    /// The request failed on the other side. True if a retry can help.
     Failed(bool, String),
-    /// Bytes that need no answer.
+    /// Bytes that need no response.
     OneWay(Bytes),
 }
 

@@ -8,13 +8,13 @@ use crate::{
     raft::NodeId,
 };
 
-/// Purpose of a connection. Each kind of traffic has its own connection, so that none waits behind another. It is sent,
-/// so variants may only be added at the end.
+/// Purpose of a connection. Each kind of traffic has a separate connection, which avoids head-of-line blocking. This
+/// type is sent between nodes, so variants may only be added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Lane {
     /// Log entries.
     Raft,
-    /// Heartbeats, votes, hand-over of leadership: small and urgent.
+    /// Heartbeats, votes, leadership transfers: small and urgent.
     Beat,
     /// Requests of the layers above. Also open to nodes that are in no cluster yet.
     Call,
@@ -33,7 +33,7 @@ pub enum Lane {
 pub(crate) struct Hello {
     pub lane: Lane,
     pub cluster: Option<ClusterId>,
-    /// True if `cluster` is final. A proposed one may still be given up.
+    /// True if `cluster` is final. A proposed one may still be abandoned.
     pub settled: bool,
     pub node: NodeId,
     pub name: String,
@@ -42,8 +42,8 @@ pub(crate) struct Hello {
     /// Levels that the side's program knows, and the level of its cluster as far as it has applied it.
     pub levels: Levels,
     pub level: Option<Level>,
-    /// Sixteen bytes for the process, the same in each of its handshakes, then sixteen fresh ones. Programs that do not
-    /// know level 2 send fresh bytes only.
+    /// Sixteen bytes that identify the process, the same in each of its handshakes, then sixteen fresh ones. Programs
+    /// below level 2 send fresh bytes only.
     pub nonce: [u8; 32],
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum HandshakeStep {
     /// The dialer was removed from this cluster. The proof is like a listener's, so that nobody else can claim the
     /// removal.
     Removed([u8; 32]),
-    /// The listener's cluster is the successor of the dialer's, which an operator has given up. See
+    /// The listener's cluster is the successor of the dialer's, which an operator has abandoned. See
     /// `connect::successor_cluster`.
     Heir {
         proof: [u8; 32],

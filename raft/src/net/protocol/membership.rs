@@ -1,18 +1,18 @@
-//! The cluster's nodes, as the leader tells operators of them.
+//! Members of the cluster as the leader reports them to operators, and changes of the membership.
 
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{NodeId, Peer};
 
-/// An operator's change of the cluster's nodes. Asking for the same change twice does no harm. It is sent, so variants
+/// An operator's change of the cluster's nodes. Each change is idempotent. This type is sent between nodes, so variants
 /// may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Makes a learner a voter, even beyond the expected number of voters.
     Promote { node: NodeId },
-    /// Makes a learner a voter in place of another node, which is removed.
+    /// Makes a learner a voter instead of another node, which is removed.
     Replace { old: NodeId, new: NodeId },
-    /// Removes a node for good.
+    /// Removes a node permanently.
     Remove { node: NodeId },
 }
 
@@ -31,12 +31,12 @@ pub struct Member {
     pub voter: bool,
     /// Number of log entries that the node lacks, if the leader knows it.
     pub lag: Option<u64>,
-    /// Time since the leader last heard the node.
+    /// Time since the leader's last contact with the node.
     pub silent_ms: u64,
     /// Remark for the operator: why the node is still a learner, that it is being removed, or that its log went back.
     pub note: Option<String>,
 }
 
-/// Told to a removed node, and reported by it.
+/// Message that a removed node receives and reports.
 pub(crate) const REMOVED: &str = "this node was removed from its cluster, and its id is never used again: to bring the machine back as a new \
      node, move its data folder away and start it again";

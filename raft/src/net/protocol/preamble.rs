@@ -1,4 +1,4 @@
-//! The first bytes of a connection, which say what it is before anything else is read.
+//! The first bytes of a connection, which identify the protocol before anything else is read.
 //!
 //! The magic and the two version numbers may never change, in any version.
 
@@ -36,7 +36,7 @@ impl Prelude {
         Ok(Self::parse(bytes))
     }
 
-    /// Sends this program's own prelude.
+    /// Sends this program's preamble.
     pub async fn send(stream: &mut Stream) -> Result<()> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend(VERSIONS.0.to_be_bytes());

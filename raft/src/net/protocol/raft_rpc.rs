@@ -1,5 +1,5 @@
-//! Raft's requests and responses, and their conversion from and to openraft's types. They are sent, so enums grow only
-//! at their end, and structs do not change.
+//! Raft's requests and responses, and their conversion from and to openraft's types. They are sent between nodes, so
+//! enums grow only at their end, and structs do not change.
 
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
@@ -177,5 +177,5 @@ impl RaftReply {
 
 /// Error for a response that does not belong to the request.
 pub(crate) fn wrong_answer() -> Error {
-    Error::refused("an answer to another question")
+    Error::refused("a response that does not match the request")
 }

@@ -47,7 +47,7 @@ pub struct RaftConsensus<SM: RaftStateMachine<TypeConfig>> {
 pub type SnapshotCheck = fn(&Path, Option<WireLogId>) -> Result<()>;
 
 impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
-    /// `heard` is updated with each request of a leader that this node accepts.
+    /// `leader_contact` is updated with each request of a leader that this node accepts.
     pub fn new(raft: Raft<TypeConfig, SM>, heard: Heard, check: SnapshotCheck) -> Self {
         Self { raft, heard, check }
     }
@@ -79,8 +79,8 @@ where
     ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
         Box::pin(async move {
             let reply = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
-            // A conflict is an answer to the right leader, too. Only a higher vote means that the sender does not lead
-            // any more.
+            // A conflict also counts as contact with the current leader. Only a higher vote means that the sender does
+            // not lead any more.
             if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
                 self.heard.now();
             }

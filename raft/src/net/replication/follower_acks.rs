@@ -1,10 +1,10 @@
 //! Entries that each follower has acknowledged to this leader, to notice a follower whose log went back.
 //!
 //! openraft relies on logs that never go back. If a follower reports a conflict below the entries that its leader knows
-//! as replicated, the leader asks the same again forever, and the follower waits forever.
+//! as replicated, the leader repeats the same request forever, and the follower waits forever.
 //!
-//! Invariant: a follower is blamed only for entries that it had acknowledged to this very leader, in this very term,
-//! before it was asked. If the follower does not have them any more, its log is an older copy.
+//! Invariant: a follower is blamed only for entries that it had acknowledged to this leader, in this term, before the
+//! request was sent. If the follower does not have them any more, its log is an older copy.
 
 use std::collections::HashMap;
 
@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 
 use crate::raft::{NodeId, Vote};
 
-/// The followers by id. Bounded by the ids that this process ever spoke to.
+/// Acknowledgements by follower id. Bounded by the ids that this process ever replicated to.
 #[derive(Default)]
 pub struct Acked(Mutex<HashMap<NodeId, Follower>>);
 
 struct Follower {
-    /// Vote of the leader that the follower answered.
+    /// Vote of the leader that the follower responded to.
     vote: Vote,
     index: u64,
-    /// Entry that the follower had acknowledged and now denies to have.
+    /// Entry that the follower had acknowledged and now reports as missing.
     denies: Option<u64>,
 }
 

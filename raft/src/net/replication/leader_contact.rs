@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::{sync::watch, time::Instant};
 
-/// Time at which a leader was last heard, which tells whether this node is isolated. openraft's `current_leader` does
+/// Time of the last contact with a leader, which shows whether this node is isolated. openraft's `current_leader` does
 /// not: it stays set on a follower that was cut off, because with pre-votes the term never changes.
 #[derive(Clone, Debug)]
 pub struct Heard(Arc<watch::Sender<Option<Instant>>>);
@@ -16,7 +16,7 @@ impl Default for Heard {
 }
 
 impl Heard {
-    /// Time at which a leader was last heard; `None` if none was since the start.
+    /// Time of the last contact with a leader; `None` if there was none since the start.
     pub fn last(&self) -> Option<Instant> {
         *self.0.borrow()
     }

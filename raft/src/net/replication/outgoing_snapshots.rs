@@ -1,13 +1,13 @@
-//! Snapshots on their way to other nodes: their common bandwidth, the part of the log that is kept for them, and doubts
-//! about their file.
+//! Snapshots that this node is sending: their shared rate limit, the part of the log that is kept for them, and files
+//! that are suspected to be damaged.
 //!
 //! A node that has installed a snapshot continues with the log from its end. So the log is not purged beyond
-//! [`Transfers::oldest`] while a snapshot is on its way, and for a moment after it: a broken transfer is tried again,
-//! and openraft learns a little later than this node that a snapshot has arrived.
+//! [`OutgoingSnapshots::oldest_index`] while a snapshot is being sent, and for `LINGER_TIME` after it: a broken
+//! transfer is retried, and openraft learns a little later than this node that a snapshot has arrived.
 //!
-//! Invariant: tries to one node that follow each other within that moment are one transfer, which began with the first
-//! of them. So the log is kept no longer for a node at which every try fails than for a node at which the first try
-//! takes as long.
+//! Invariant: attempts to one node that follow each other within that time are one transfer, which began with the first
+//! of them. So the log is kept no longer for a node at which every attempt fails than for a node at which the first
+//! attempt takes as long.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::raft::NodeId;
 
-/// Bytes per second for all snapshots of this node together. That leaves room on a link of one gigabit and on a disk.
+/// Rate limit for all snapshots of this node together. It leaves spare bandwidth on a gigabit link and on a disk.
 pub const BYTES_PER_SECOND: u64 = 50 << 20;
 /// Time for which a transfer still counts after its end.
 const LINGER: Duration = Duration::from_secs(10);
@@ -40,13 +40,13 @@ struct Transfer {
     target: NodeId,
     /// Last index covered by the snapshot.
     index: u64,
-    /// Start of the first try.
+    /// Start of the first attempt.
     began: Instant,
     ended: Option<Instant>,
     arrived: bool,
 }
 
-/// A running transfer. Its end is noted when this is dropped, however it ended.
+/// A running transfer. Its end is recorded when this is dropped, however it ended.
 pub struct RunningTransfer {
     transfers: Arc<Transfers>,
     number: u64,
@@ -58,8 +58,8 @@ impl Transfers {
         RunningTransfer { transfers: Arc::clone(self), number }
     }
 
-    /// Lowest last index of all snapshots that are on their way, or were a moment ago. Transfers that take longer than
-    /// `patience` do not count.
+    /// Lowest last index of all snapshots that are being sent, or were a moment ago. Transfers that take longer than
+    /// `timeout` do not count.
     pub fn oldest(&self, patience: Duration) -> Option<u64> {
         self.0.lock().oldest(patience, Instant::now())
     }
@@ -70,7 +70,7 @@ impl Transfers {
         self.0.lock().doubted.take()
     }
 
-    /// Waits until that many more bytes may be sent.
+    /// Waits until the rate limit allows that many more bytes.
     pub async fn pace(&self, bytes: u64) {
         let at = self.0.lock().slot(bytes, Instant::now());
         sleep_until(at).await;
@@ -78,7 +78,7 @@ impl Transfers {
 }
 
 impl TransfersInner {
-    /// Notes a new try and returns its number. The new try replaces the earlier ones of the same transfer.
+    /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
     fn begin(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
         self.forget(now);
         let tries = self.all.extract_if(.., |transfer| transfer.target == target && !transfer.arrived);
@@ -94,7 +94,7 @@ impl TransfersInner {
         }
     }
 
-    /// The try with this number; `None` once another one has replaced it.
+    /// The attempt with this number; `None` once another one has replaced it.
     fn numbered(&mut self, number: u64) -> Option<&mut Transfer> {
         self.all.iter_mut().find(|transfer| transfer.number == number)
     }
@@ -109,7 +109,7 @@ impl TransfersInner {
         self.all.iter().filter(counts).map(|transfer| transfer.index).min()
     }
 
-    /// Time at which that many bytes may be sent. They use up the bandwidth after it.
+    /// Reserves bandwidth for that many bytes, and returns the time at which they may be sent.
     fn slot(&mut self, bytes: u64, now: Instant) -> Instant {
         let at = self.busy.map_or(now, |busy| busy.max(now));
         self.busy = Some(at + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64));
@@ -118,14 +118,14 @@ impl TransfersInner {
 }
 
 impl RunningTransfer {
-    /// Notes that the snapshot has arrived. The next one to this node is another transfer.
+    /// Records that the snapshot has arrived. The next one to this node is another transfer.
     pub fn arrived(self) {
         if let Some(transfer) = self.transfers.0.lock().numbered(self.number) {
             transfer.arrived = true;
         }
     }
 
-    /// Notes that the file of the snapshot may be damaged.
+    /// Records that the file of the snapshot may be damaged.
     pub fn doubted(self) {
         let mut all = self.transfers.0.lock();
         if let Some(index) = all.numbered(self.number).map(|transfer| transfer.index) {

@@ -1,8 +1,8 @@
 //! openraft's sending side: one client for each peer and lane.
 //!
 //! A client connects when it is first used, and again after its link broke. Everything urgent for one node (heartbeats,
-//! votes, transfers of leadership) shares one connection, because openraft makes a new client for each vote. The error
-//! `Unreachable` means that there is no connection; openraft then waits before it tries again. `Network` means that a
+//! votes, leadership transfers) shares one connection, because openraft makes a new client for each vote. The error
+//! `Unreachable` means that there is no connection; openraft then backs off before it retries. `Network` means that a
 //! request failed on an existing connection.
 
 use std::{
@@ -49,11 +49,11 @@ use crate::{
 /// single larger entry is still sent alone: a batch is far below the limit of a frame.
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
-/// Pause between two log lines of one client about a wrong node at its peer's address.
+/// Minimum interval between two log lines of one client about a wrong node at its peer's address.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 
-/// Time limit of one append. It is far longer than the pause between heartbeats, because a follower whose disk stalls
-/// is slow, but not gone.
+/// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
+/// but not gone.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections by node and address.
@@ -137,7 +137,7 @@ pub struct PeerClient {
     addr: String,
     addrs: Addrs,
     acked: Arc<Acked>,
-    /// The lane for which openraft made this client. Votes and transfers of leadership are urgent even on an ordinary
+    /// The lane for which openraft made this client. Votes and leadership transfers are urgent even on an ordinary
     /// client.
     lane: Lane,
     /// Connection for entries.
@@ -173,8 +173,8 @@ impl PeerClient {
         reply.map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 
-    /// Logs that the wrong node answers at the peer's address, so that an operator learns of it. A peer that does not
-    /// answer is routine.
+    /// Logs that the wrong node responds at the peer's address, so that an operator learns of it. A peer that does not
+    /// respond is routine.
     fn complain(&mut self, error: &Error) {
         if let Error::Refused(why) = error
             && self.is_time_to_complain()
@@ -191,8 +191,8 @@ impl PeerClient {
         due
     }
 
-    /// The error for a follower that denies an entry which it had acknowledged. The follower gets no more entries,
-    /// because openraft counts the missing ones as replicated on it.
+    /// Records and logs that the follower has lost an entry which it had acknowledged, and returns the error. The
+    /// follower gets no more entries, because openraft counts the missing ones as replicated on it.
     fn went_back(&mut self, index: u64) -> RPCError<TypeConfig> {
         self.acked.denied(self.target, index);
         let why = format!("it does not have entry {index} any more, which it had acknowledged: its log went back");
@@ -224,13 +224,13 @@ impl PeerClient {
     }
 }
 
-/// Sends a request without waiting for an answer; false when that is not possible now.
+/// Sends a request without waiting for a response; false when that is not possible now.
 fn tell(slot: &Slot, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
     let (Some(link), Ok(body)) = (slot.live(), codec::body(&RaftRequest::from(rpc))) else { return false };
     link.tell(body.into()).unwrap_or(false)
 }
 
-/// The answers to a stream of appends.
+/// The responses to a stream of appends.
 type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
@@ -247,7 +247,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc.entries.truncate(fitting(&rpc.entries));
         let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id));
         // Read before the request is sent. The follower may acknowledge more entries on the other lane meanwhile, which
-        // it did not necessarily have when it answered here.
+        // it did not necessarily have when it responded here.
         let promised = self.acked.upto(self.target, &rpc.vote);
         let reply = self.ask(&RaftRequest::from(&rpc), &option).await?;
         let reply = reply.append().map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
@@ -271,9 +271,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         })
     }
 
-    /// Sends entries one append after another. A new commit index alone is sent without waiting for the answer: the
-    /// next entry would have to wait for that, for a whole round trip. If the message is lost, the next entry or
-    /// heartbeat repeats the index. The first request always waits, because it finds out what the peer has.
+    /// Sends entries one append after another. A new commit index alone is sent without waiting for the response, which
+    /// would delay the next entry by a whole round trip. If the message is lost, the next entry or heartbeat repeats
+    /// the index. The first request always waits, because it finds out which entries the peer has.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -317,8 +317,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         tokio::select! {
-            // The time limit is for each step and not for the whole: a large snapshot that makes progress has not
-            // failed.
+            // The timeout applies to each step, not to the whole: a large snapshot that makes progress has not failed.
             sent = self.send_snapshot(&vote, &snapshot, option.hard_ttl()) => sent.map(SnapshotResponse::new),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }

@@ -1,4 +1,4 @@
-//! The file of a snapshot that is being received.
+//! The file of a snapshot, complete or still being received.
 //!
 //! Invariants:
 //! * There is at most one incomplete file.
@@ -18,7 +18,7 @@ use crate::{
     wire::WireSnapshotMeta,
 };
 
-/// Beginning of the names of incomplete files.
+/// Prefix of the names of incomplete files.
 const PARTIAL: &str = "incoming-partial-";
 
 /// Path of a snapshot file, as openraft passes it around. A received file belongs to the code that gets its path, which
@@ -51,7 +51,7 @@ impl IncomingSnapshot {
         Ok(Self { path, file })
     }
 
-    /// Renames the complete file to a unique name and hands it on.
+    /// Renames the complete file to a unique name, and returns its path.
     pub fn whole(self) -> Result<SnapshotFile> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let path = self.path.with_file_name(format!("incoming-{}.tmp", COUNT.fetch_add(1, Ordering::Relaxed)));
@@ -60,7 +60,7 @@ impl IncomingSnapshot {
         Ok(SnapshotFile { path })
     }
 
-    /// Deletes the file, because no transfer may continue from it, and returns the reason as an error.
+    /// Deletes the file, because no transfer may resume from it, and returns the reason as an error.
     pub fn worthless(&self, why: impl std::fmt::Display) -> Error {
         _ = fs::remove_file(&self.path);
         Error::refused(why)

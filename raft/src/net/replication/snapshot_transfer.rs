@@ -1,4 +1,4 @@
-//! Transfer of snapshots: each goes as a file over a connection of its own, on the `bulk` lane.
+//! Resumable transfer of snapshots: each is sent as a file over a separate connection, on the `bulk` lane.
 //!
 //! ```text
 //! sender     Offer{vote, meta, length}  ──▶
@@ -9,11 +9,11 @@
 //!
 //! A cancelled or broken transfer shows as a closed connection. The receiver keeps what has arrived, even over a
 //! restart, until another snapshot is offered. If the same one is offered again, and the sender's file begins with the
-//! same bytes, the transfer continues there.
+//! same bytes, the transfer resumes there.
 //!
-//! Neither side has more than one chunk in memory. The sender keeps to the bandwidth of [`Transfers`], and TCP
-//! slows it down to the speed of the receiver. The receiver accepts one snapshot at a time, that of the newest leader,
-//! and hands it on only when it is complete, checked and synced.
+//! Neither side has more than one chunk in memory. The sender keeps to the rate limit of [`OutgoingSnapshots`], and TCP
+//! backpressure slows it down to the speed of the receiver. The receiver accepts one snapshot at a time, that of the
+//! newest leader, and installs it only when it is complete, checked and synced.
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
 
@@ -46,9 +46,9 @@ use crate::{
 const CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame on this lane: a chunk and its envelope.
 const FRAME_MAX: usize = CHUNK_BYTES + 4096;
-/// Longest silence of the sender before the receiver gives up.
+/// Timeout of the receiver for each read and write.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Pause between two messages of a receiver that is installing.
+/// Interval of the `Installing` messages of a receiver.
 const INSTALLING_EVERY: Duration = Duration::from_secs(2);
 
 /// A message of the transfer. It is sent, so variants may only be added at the end.
@@ -80,8 +80,8 @@ pub(crate) enum TransferPart {
     Installing,
 }
 
-/// Sends the file and waits until it is installed. Returns the other side's vote. `step` is the time limit for each
-/// chunk and each silence.
+/// Sends the file and waits until it is installed. Returns the other side's vote. `step_timeout` applies to each read
+/// and write.
 ///
 /// # Errors
 /// `Unavailable` when the connection or the other side has failed. Other errors may be the fault of the file: the other
@@ -130,8 +130,8 @@ pub(crate) async fn send(
     }
 }
 
-/// Offset at which the transfer continues, and the checksum of the file up to there. The other side has `bytes` bytes
-/// with the checksum `crc`: the transfer continues after them if the file begins with them, else at 0.
+/// Offset at which the transfer resumes, and the checksum of the file up to there. The other side has `bytes` bytes
+/// with the checksum `crc`: the transfer resumes after them if the file begins with them, else at 0.
 async fn agreed(file: &mut File, len: u64, bytes: u64, crc: u32) -> io::Result<(u64, crc32fast::Hasher)> {
     if bytes == 0 || bytes > len {
         return Ok((0, crc32fast::Hasher::new()));
@@ -161,7 +161,7 @@ pub(crate) struct Receiver {
     arrival: Arc<Arrival>,
     /// Held by the transfer that is running.
     turn: Mutex<()>,
-    /// Term and number of the newest offer. An older transfer gives way to it.
+    /// Term and number of the newest offer, which preempts an older transfer.
     newest: watch::Sender<(u64, u64)>,
 }
 
@@ -170,7 +170,7 @@ impl Receiver {
         Self { arrival, ..Self::default() }
     }
 
-    /// Receives one snapshot into `dir`, installs it through `consensus`, and answers the sender.
+    /// Receives one snapshot into `dir`, installs it through `consensus`, and responds to the sender.
     pub async fn receive(&self, stream: &mut Stream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
         let TransferPart::Offer { vote, meta, len } = read(stream, IDLE_MAX).await? else { return Err(unexpected()) };
         let mut mine = None;
@@ -187,7 +187,7 @@ impl Receiver {
         };
         let (part, result) = match outcome {
             Ok(vote) => (TransferPart::Installed { vote: (&vote).into() }, Ok(())),
-            // The connection is gone, so nobody can be told.
+            // The connection is gone, so the sender cannot be notified.
             Err(gone @ Error::Unavailable(_)) => return Err(gone),
             Err(e) => (TransferPart::Failed(e.to_string()), Err(e)),
         };
@@ -206,8 +206,8 @@ impl Receiver {
         let mut newest = self.newest.subscribe();
         let _turn = self.turn.lock().await;
         let arriving = self.arrival.begin();
-        // There must be room for twice the size: the file, and the checkpoint that is built from it beside the present
-        // one. An installation that fails would end the node.
+        // The disk needs free space for twice the size: the file, and the checkpoint that is built from it beside the
+        // present one. An installation that fails would end the node.
         check_room(dir, len.saturating_mul(2))
             .map_err(|e| Error::refused(format!("a snapshot is not accepted: {}", e.why())))?;
         let incoming = IncomingSnapshot::open(dir, &meta, len)?;

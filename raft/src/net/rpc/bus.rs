@@ -1,6 +1,6 @@
-//! The bus: frames for the layers above on other nodes, without an answer.
+//! The bus: one-way frames for the layers above on other nodes.
 //!
-//! Each peer has a queue and a task. Sending never waits, and a frame arrives once or not at all, in order.
+//! Each peer has a queue and a task. Sending never waits, and frames arrive at most once, in order.
 //!
 //! | frame | largest size | if a peer is far behind |
 //! | --- | --- | --- |
@@ -39,13 +39,13 @@ pub const VOLATILE_BYTES_MAX: usize = 64 << 10;
 pub const BROADCAST_BYTES_MAX: usize = 24 << 20;
 /// Size of a peer's queue above which volatile frames are dropped.
 const BUSY_BYTES: usize = 4 << 20;
-/// Size of a peer's queue above which it takes no frame.
+/// Size of a peer's queue above which it accepts no frame.
 const FULL_BYTES: usize = 64 << 20;
-/// Rough size of a frame's place in a queue.
+/// Approximate memory that a frame takes in a queue, in addition to its bytes.
 const PLACE_BYTES: usize = 64;
-/// Pause before a peer that was not reached is tried again.
+/// Delay before a peer that was not reached is dialed again.
 const RETRY: Duration = Duration::from_millis(250);
-/// A peer that takes no frame for this long gets a new connection, because the path may be broken.
+/// A peer that accepts no frame for this long gets a new connection, because the path may be broken.
 const STUCK_MAX: Duration = Duration::from_secs(5);
 
 /// The queues of all peers.
@@ -130,13 +130,13 @@ fn named(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator
 
 fn fits(frame: &Bytes, max: usize) -> Result<()> {
     match frame.len() {
-        bytes if bytes > max => Err(Error::refused(format!("it has {bytes} bytes, and nodes pass on at most {max}"))),
+        bytes if bytes > max => Err(Error::refused(format!("it has {bytes} bytes, and nodes forward at most {max}"))),
         _ => Ok(()),
     }
 }
 
-/// Sends the frames of one peer's queue. Frames that were waiting when an attempt began are dropped if it fails, because the peer
-/// was away at their time.
+/// Sends the frames of one peer's queue. If an attempt fails, the frames that were queued when it began are dropped,
+/// because the peer was unreachable at that time.
 async fn run(
     local: Arc<Local>,
     node: NodeId,

@@ -1,11 +1,11 @@
-//! A connection that carries many requests at a time.
+//! A connection that multiplexes concurrent requests.
 //!
-//! Each request has an id, its answer carries the same id, and answers arrive in any order.
+//! Each request has an id, its response carries the same id, and responses arrive in any order.
 //!
 //! Invariants:
-//! * A request ends by its deadline, with an answer or an error.
+//! * A request ends by its deadline, with a response or an error.
 //! * A request whose link closes ends at once.
-//! * A link is given up when an answer is overdue and nothing at all arrives, because TCP can keep a broken connection
+//! * A link is closed when a response is overdue and nothing at all arrives, because TCP can keep a broken connection
 //!   "open" for minutes.
 
 use std::{
@@ -40,12 +40,12 @@ use crate::{
 pub const QUEUE_FRAMES_MAX: usize = 1024;
 /// Bytes that may wait to be written to one connection. A larger frame waits until the queue is empty.
 pub const QUEUE_BYTES_MAX: usize = 8 << 20;
-/// Requests of one link that may wait for their answers. One more gets `unavailable`.
+/// Requests of one link that may wait for their responses. One more gets `unavailable`.
 pub const IN_FLIGHT_MAX: usize = 1024;
 /// A request that times out closes its link if nothing has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The writing end of a connection: a bounded queue that [`write_all`] works off.
+/// The writing end of a connection: a bounded queue that [`run_writer`] drains.
 #[derive(Clone)]
 pub(crate) struct Outbox {
     queue: mpsc::Sender<LinkPacket>,
@@ -63,7 +63,7 @@ impl Outbox {
         (Self { queue, room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, packets)
     }
 
-    /// Queues a frame, and waits for room if there is none.
+    /// Queues a frame, and waits for capacity if the queue is full (backpressure).
     pub(crate) async fn send(&self, frame: &Frame) -> Result<()> {
         let bytes = frame::encode(frame)?;
         let room = Arc::clone(&self.room).acquire_many_owned(permits(&bytes)).await;
@@ -71,7 +71,7 @@ impl Outbox {
         self.queue.send(LinkPacket { bytes, _room }).await.map_err(|_| closed())
     }
 
-    /// Queues a frame if there is room. Never waits; false when there was none.
+    /// Queues a frame without waiting; false if the queue is full.
     pub(crate) fn offer(&self, frame: &Frame) -> Result<bool> {
         let bytes = frame::encode(frame)?;
         let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(permits(&bytes)) else { return Ok(false) };
@@ -110,11 +110,11 @@ async fn write_frames(mut packets: mpsc::Receiver<LinkPacket>, to: &mut BoxWrite
 struct WaitingRequests {
     last_id: u64,
     answers: HashMap<u64, oneshot::Sender<FrameBody>>,
-    /// Time since which an answer is awaited and the other side is silent.
+    /// Time since which a response is awaited and the other side is silent.
     since: Option<Instant>,
 }
 
-/// The asking end of a connection. Its tasks end when it is dropped.
+/// The requesting end of a connection. Its tasks end when it is dropped.
 pub struct Link {
     out: Outbox,
     waiting: Arc<Mutex<WaitingRequests>>,
@@ -149,8 +149,8 @@ impl Link {
         Self { out, waiting, closed, ended, _tasks: tasks }
     }
 
-    /// True if the other side, or the path to it, ended the connection. False if this side gave it up because of its
-    /// silence.
+    /// True if the other side, or the path to it, ended the connection. False if this side closed it because the other
+    /// side was silent.
     pub fn was_ended(&self) -> bool {
         self.ended.load(Ordering::Acquire)
     }
@@ -159,10 +159,10 @@ impl Link {
         self.closed.is_cancelled()
     }
 
-    /// Sends a request and waits for the answer, for at most `within`.
+    /// Sends a request and waits for the response, for at most `within`.
     ///
     /// # Errors
-    /// `Unavailable` when the link is closed or full, or no answer came in time; the outcome is unknown then. Otherwise
+    /// `Unavailable` when the link is closed or full, or the request timed out; the outcome is unknown then. Otherwise
     /// the error of the other side.
     pub async fn request(&self, body: Bytes, within: Duration) -> Result<Bytes> {
         let (id, answer) = self.expect_answer()?;
@@ -180,22 +180,22 @@ impl Link {
             Ok(Ok(FrameBody::Failed(true, why))) => Err(Error::Unavailable(why)),
             Ok(Ok(FrameBody::Failed(false, why))) => Err(Error::Refused(why)),
             Ok(Ok(FrameBody::Request(_) | FrameBody::OneWay(_))) => {
-                Err(Error::refused("a request where an answer was awaited"))
+                Err(Error::refused("a request where a response was expected"))
             }
             Ok(Err(e)) => Err(e),
             Err(_) => {
                 self.give_up_if_silent();
-                Err(Error::unavailable(format!("no answer within {within:?}")))
+                Err(Error::unavailable(format!("no response within {within:?}")))
             }
         }
     }
 
-    /// Queues bytes that need no answer, and waits for room if there is none.
+    /// Queues bytes that need no response, and waits for capacity if the queue is full.
     pub async fn send(&self, body: Bytes) -> Result<()> {
         self.out.send(&Frame { id: NOT_AWAITED, what: FrameBody::OneWay(body) }).await
     }
 
-    /// Queues a request that needs no answer; false when there was no room for it.
+    /// Queues a request that needs no response; false if the queue is full.
     pub fn tell(&self, body: Bytes) -> Result<bool> {
         self.out.offer(&Frame { id: NOT_AWAITED, what: FrameBody::Request(body) })
     }
@@ -203,7 +203,7 @@ impl Link {
     fn expect_answer(&self) -> Result<(u64, oneshot::Receiver<FrameBody>)> {
         let mut waiting = self.waiting.lock();
         if waiting.answers.len() >= IN_FLIGHT_MAX {
-            return Err(Error::unavailable(format!("{IN_FLIGHT_MAX} requests are under way already")));
+            return Err(Error::unavailable(format!("{IN_FLIGHT_MAX} requests are in flight already")));
         }
         let (sender, answer) = oneshot::channel();
         waiting.last_id += 1;
@@ -220,7 +220,7 @@ impl Link {
     }
 }
 
-/// Forgets a request when it ends, also when its future is dropped.
+/// Removes a pending request when it ends, also when its future is dropped.
 struct Forget<'a> {
     id: u64,
     waiting: &'a Mutex<WaitingRequests>,

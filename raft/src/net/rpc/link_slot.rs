@@ -1,4 +1,4 @@
-//! The place of one connection, which is open, is being made, or does not exist.
+//! A shared link that is dialed on demand: it is open, is being dialed, or does not exist.
 //!
 //! Invariant: dialing continues when the caller stops waiting for it. Many requests live for a fraction of a second, and
 //! a handshake over a slow path takes longer. If each request began a new one, no handshake would ever finish.
@@ -31,11 +31,11 @@ impl Slot {
         self.0.try_lock().ok()?.link.clone().filter(|link| !link.is_closed())
     }
 
-    /// Returns the open link, or makes one within the time. `target` is missing if any node may answer.
+    /// Returns the open link, or dials one for at most `within`. `target` is `None` if any node may respond.
     ///
     /// # Errors
     /// `Unavailable` when there is none in time (dialing continues) or the other side cannot be reached. `Refused` when
-    /// the wrong node answers.
+    /// the wrong node responds.
     pub async fn link(
         &self,
         local: &Arc<Local>,
@@ -60,8 +60,8 @@ impl SlotState {
             if !link.is_closed() {
                 return Ok(Arc::clone(link));
             }
-            // Raft's connections are always in use, so their end is noticed at once. That of others may be long ago, and says nothing
-            // about the node now.
+            // Raft's connections are always in use, so their end is noticed at once. A call connection may have ended
+            // long ago, which says nothing about the node's liveness now.
             if let Some(node) = target.filter(|_| lane != Lane::Call && link.was_ended()) {
                 local.gone(node);
             }

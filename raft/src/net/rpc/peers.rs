@@ -1,4 +1,4 @@
-//! Requests of the layers above to other nodes, the bus, and tunnels.
+//! The client that the layers above use to reach other nodes: calls, the bus, and tunnels.
 //!
 //! `call` uses one connection for each peer, made when it is first needed and shared by all callers. A tunnel is a
 //! separate connection that the layers above use as they like, so its traffic delays nothing else.
@@ -41,7 +41,7 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Pause before a node is dialed again whose process is being replaced.
+/// Delay before a node that is upgrading in place is dialed again.
 const DIAL_AGAIN: Duration = Duration::from_millis(20);
 /// Connections for `call`. Closed ones are removed when there are more.
 const LINKS_MAX: usize = 256;
@@ -58,7 +58,7 @@ pub struct Peers {
     local: Arc<Local>,
     links: Mutex<HashMap<CallTarget, Arc<Slot>>>,
     bus: Bus,
-    /// Tasks that each carry the bytes of one encrypted tunnel. The layers above limit their number.
+    /// Tasks that each run one encrypted tunnel. The layers above limit their number.
     tunnels: Mutex<JoinSet<()>>,
 }
 
@@ -67,11 +67,11 @@ impl Peers {
         Self { local, links: Mutex::default(), bus: Bus::default(), tunnels: Mutex::default() }
     }
 
-    /// Sends a request to a node, which must be the one that answers at `addr`.
+    /// Sends a request to a node, which must be the one that listens at `addr`.
     ///
     /// # Errors
-    /// `Unavailable` when the node is not reached or does not answer in time; the outcome is unknown then. `Refused`
-    /// when another node answers, or the node refuses.
+    /// `Unavailable` when the node is not reached or does not respond in time; the outcome is unknown then. `Refused`
+    /// when another node responds, or the node refuses.
     pub async fn call(
         &self,
         node: NodeId,
@@ -82,7 +82,7 @@ impl Peers {
         self.ask(CallTarget { addr: addr.to_owned(), node: Some(node) }, request, within).await
     }
 
-    /// Sends a request to whichever node answers at `addr`.
+    /// Sends a request to whichever node listens at `addr`.
     pub async fn call_addr(&self, addr: &str, request: &CallRequest, within: Duration) -> Result<CallResponse> {
         self.ask(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
     }
@@ -96,10 +96,10 @@ impl Peers {
         codec::from_body(&answer)
     }
 
-    /// Opens a connection to a node for the layers above on both sides. Waits for a node whose process is being replaced.
+    /// Opens a connection to a node for the layers above on both sides. Waits for a node that is upgrading in place.
     ///
     /// # Errors
-    /// `Unavailable` when the node is not reached. `Refused` when another node answers, or the node refuses.
+    /// `Unavailable` when the node is not reached. `Refused` when another node responds, or the node refuses.
     pub async fn tunnel(&self, node: NodeId, addr: &str) -> Result<TcpStream> {
         let dialed = loop {
             match dial(&self.local, addr, Lane::Tunnel, Some(node)).await {
@@ -124,8 +124,8 @@ impl Peers {
         Ok(())
     }
 
-    /// [Parks](parking) the encrypted ones of these tunnels, and tells all `nodes` that this process is replaced. Returns the
-    /// tunnels that were parked within the time, and whether all nodes have answered.
+    /// [Parks](parking) the encrypted ones of these tunnels, and notifies all `nodes` of this node's upgrade in place.
+    /// Returns the tunnels that were parked in time, and whether all nodes have responded.
     pub(crate) async fn park_tunnels(
         &self,
         nodes: &[(NodeId, Peer)],
@@ -146,7 +146,7 @@ impl Peers {
         (parked, are_all_told)
     }
 
-    /// Connects a tunnel again that the process before this one has parked.
+    /// Reconnects a tunnel that the predecessor of this process has parked.
     ///
     /// # Errors
     /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
@@ -162,7 +162,7 @@ impl Peers {
         self.carry(node, id, there, here)
     }
 
-    /// Notes that a member has said, over its own connection, that it is at `addr`. That address is tried first from
+    /// Records that a member has announced the address `addr` over its own connection. That address is tried first from
     /// now on.
     pub fn has_moved(&self, node: NodeId, addr: &str) {
         self.local.moved.is_at(node, addr);

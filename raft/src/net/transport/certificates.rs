@@ -1,10 +1,11 @@
-//! Certificates of an operator's own authority, which nodes show each other beside the proof of the secret.
+//! Certificates from an operator's certificate authority, which nodes present in addition to the proof of the secret.
 //!
-//! A node shows its certificate as soon as it has one, and demands one of others as soon as it knows an authority. These are two
-//! steps, so that certificates can be introduced node by node: all nodes show theirs before the first one demands any.
+//! A node presents its certificate as soon as it has one, and requires one of others as soon as it knows an authority.
+//! These are two steps, so that certificates can be introduced node by node: all nodes present theirs before the first
+//! one requires any.
 //!
-//! Operators may list the names that certificates of nodes can have, because an authority often signs for other programs too.
-//! A certificate need not name the very node that shows it: the secret and the node's id identify a node.
+//! Operators may list the names that certificates of nodes can have, because an authority often signs for other
+//! programs too. A certificate need not name the node that presents it: the secret and the node's id identify a node.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use rustls::{
 
 use crate::error::{Error, Result};
 
-/// The certificates in use. Clones share a later change, which concerns new connections only.
+/// The certificates in use. Clones share a later change, which affects new connections only.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates(Arc<RwLock<Held>>);
 
@@ -28,12 +29,12 @@ pub struct Certificates(Arc<RwLock<Held>>);
 struct Held {
     own: Option<Arc<CertifiedKey>>,
     authorities: Option<Arc<RootCertStore>>,
-    /// Names of which each certificate has to have one. If empty, every name will do.
+    /// Each certificate must have one of these names. If empty, any name is accepted.
     names: Vec<ServerName<'static>>,
 }
 
 impl Certificates {
-    /// Demands from now on that each certificate has one of these names, if there are any.
+    /// Requires from now on that each certificate has one of these names, if there are any.
     pub fn set_names(&self, names: Vec<ServerName<'static>>) {
         self.0.write().names = names;
     }
@@ -58,12 +59,12 @@ impl Certificates {
         self.0.read().own.clone()
     }
 
-    /// True if other nodes have to show a certificate.
+    /// True if other nodes must present a certificate.
     pub(in crate::net) fn are_demanded(&self) -> bool {
         self.0.read().authorities.is_some()
     }
 
-    /// Checks the certificate that another node, here called `other`, has shown to the node `own`.
+    /// Checks the certificate that the node named `other` has presented to the node named `own`.
     pub(in crate::net) fn check(&self, own: &str, other: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<()> {
         let (authorities, names) = {
             let held = self.0.read();

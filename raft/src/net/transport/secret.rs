@@ -1,8 +1,8 @@
 //! The secret that all nodes of a cluster share, and the files that hold it.
 //!
-//! Several secrets exist while the secret is being changed: a node proves the first one and accepts all of them. So the
-//! new secret is added last on every node, then moved to the front on every node, and then the old one is dropped.
-//! Every node accepts at each moment the secret that the others prove.
+//! Several secrets exist during a rotation: a node proves the first one and accepts all of them. So the new secret is
+//! added last on every node, then moved to the front on every node, and then the old one is dropped. Every node accepts
+//! at each moment the secret that the others prove.
 
 use std::{
     fmt,
@@ -20,8 +20,8 @@ use crate::{
     user_file::{self, Content, FileWatcher, MARK},
 };
 
-/// Fewest characters of a secret with which a new cluster is formed. A node that dials proves its secret first, so a
-/// stranger who listens in place of the other node can try short secrets at leisure.
+/// Minimum length of the secret of a new cluster. A dialer sends its proof first, so an attacker who impersonates the
+/// listener can brute-force a short secret offline.
 pub const LENGTH_MIN: usize = 32;
 /// Interval at which the files are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -142,7 +142,7 @@ fn parse(files: &[PathBuf], contents: &[Content]) -> Result<Vec<Vec<u8>>> {
     files.iter().zip(contents).map(|(file, content)| parse_one(file, content)).collect()
 }
 
-/// Reads the secret in a file. It is used as it stands there, because released nodes compare it byte by byte.
+/// Reads the secret in a file. The secret is used verbatim, because released nodes compare it byte by byte.
 fn parse_one(file: &Path, content: &Content) -> Result<Vec<u8>> {
     let wrong = |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", shown(file)));
     let content = content.as_ref().map_err(|e| wrong(e))?;
@@ -172,12 +172,12 @@ fn is_public(secret: &[u8]) -> bool {
     pem.contains("BEGIN CERTIFICATE") || pem.contains("PUBLIC KEY")
 }
 
-/// All texts that stand for the same secret, the given one first. The file of another node may have been written by another
-/// program, so all of them are accepted.
+/// All encodings of the same secret, the given one first. Another program may have written the file of another node, so
+/// all of them are accepted.
 pub(in crate::net) fn forms(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::value(&text);
-    // A long secret does not become one that can be guessed.
+    // Decoding must not turn a long secret into one that can be guessed.
     if value.is_empty() || value.len() < LENGTH_MIN.min(secret.len() / 2) {
         return vec![secret.to_vec()];
     }
@@ -241,7 +241,7 @@ mod tests {
         assert!(reload().unwrap_err().why().contains("it is empty"));
         fs::write(&one, format!("{MARK}\r\n")).unwrap();
         assert!(reload().unwrap_err().why().contains("it is empty"));
-        assert_eq!(clone.all().len(), 2, "what was read before stays");
+        assert_eq!(clone.all().len(), 2, "the earlier secrets stay");
     }
 
     #[test]

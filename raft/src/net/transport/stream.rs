@@ -14,7 +14,7 @@ use tokio_rustls::TlsStream;
 
 use crate::error::{Error, Result};
 
-/// Label and length of `tls-exporter`, the binding that RFC 9266 defines.
+/// Label and length of `tls-exporter`, the channel binding that RFC 9266 defines.
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 const BINDING_BYTES: usize = 32;
 
@@ -28,8 +28,8 @@ pub(crate) type BoxReader = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type BoxWriter = Box<dyn AsyncWrite + Send + Unpin>;
 
 impl Stream {
-    /// Bytes that the two ends of this connection share and nobody else knows. Somebody who stands in between has two
-    /// connections, each with other bytes. Empty for a plain connection.
+    /// Channel binding: keying material that only the two ends of this connection can derive. A man in the middle has
+    /// two connections with different bindings. Empty for a plain connection.
     pub(in crate::net) fn binding(&self) -> Result<Vec<u8>> {
         let Self::Tls(stream) = self else { return Ok(Vec::new()) };
         let bytes = vec![0; BINDING_BYTES];
@@ -44,7 +44,7 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    /// The TCP connection beneath.
+    /// The underlying TCP connection.
     pub(in crate::net) fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(stream) => stream,
@@ -52,7 +52,7 @@ impl Stream {
         }
     }
 
-    /// The two directions, for two tasks.
+    /// Splits the stream into its two directions, for two tasks.
     pub(crate) fn into_split(self) -> (BoxReader, BoxWriter) {
         match self {
             Self::Plain(stream) => {

@@ -1,10 +1,11 @@
-//! Encryption of the connections between nodes: TLS 1.3, with a certificate that each process makes for itself, or one that an
+//! Encryption of the connections between nodes: TLS 1.3, with a self-signed certificate of the process, or one that an
 //! operator gave it.
 //!
-//! TLS itself accepts every certificate. The proof of the cluster's secret covers the [binding](Stream::binding) of the connection (see
-//! [`crate::net::connect::handshake`]). Somebody who stands in between and ends TLS on both sides has two connections with two bindings, so
-//! neither node accepts what the other one has proved. Operators' certificates are checked after the TLS handshake
-//! ([`super::certificates`]), because a refusal can then say what to do.
+//! TLS itself accepts every certificate. The proof of the cluster's secret covers the [channel
+//! binding](Stream::channel_binding) (see [`crate::net::connect::handshake`]). A man in the middle who terminates TLS
+//! on both sides has two connections with two bindings, so neither node accepts the other's proof. Operators'
+//! certificates are checked after the TLS handshake ([`super::certificates`]), because a refusal can then say what to
+//! do.
 
 use std::sync::Arc;
 
@@ -38,22 +39,23 @@ use crate::{
 
 /// First byte of every TLS connection. A plain connection between nodes begins with an `m`.
 pub(in crate::net) const FIRST_BYTE: u8 = 0x16;
-/// Name in the certificates. Nobody reads it.
+/// Name in the self-signed certificates. Nothing checks it.
 const NAME: &str = "moim";
 
-/// True if programs that know these levels also know TLS.
+/// True if programs with these levels support TLS.
 pub(in crate::net) fn is_known_to(levels: Levels) -> bool {
     levels.supports(level::PEER_TLS)
 }
 
-/// Both roles of this process in TLS.
+/// The TLS client and server of this process.
 pub(in crate::net) struct PeerTlsConfig {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
 }
 
 impl PeerTlsConfig {
-    /// Makes a certificate, which lives as long as the process and is shown while `certificates` has none.
+    /// Makes a self-signed certificate, which lives as long as the process and is presented while `certificates` has
+    /// none.
     pub fn new(certificates: Certificates) -> Result<Self> {
         let made = generate_simple_self_signed([NAME.to_owned()]).map_err(Error::fatal)?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
@@ -65,7 +67,7 @@ impl PeerTlsConfig {
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(Error::fatal)?.with_client_cert_verifier(any.clone());
         let mut server = server.with_cert_resolver(shown.clone());
-        // Every connection makes a whole handshake, so tickets for shorter ones would never be used.
+        // Every connection makes a full handshake, so session tickets would never be used.
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(any);
@@ -93,7 +95,7 @@ impl PeerTlsConfig {
     }
 }
 
-/// Certificates that the other side has shown; `None` if it has shown none.
+/// Certificate chain that the other side has presented, if any.
 pub(in crate::net) fn shown(stream: &TlsStream<TcpStream>) -> Option<&[CertificateDer<'static>]> {
     match stream {
         TlsStream::Client(stream) => stream.get_ref().1.peer_certificates(),
@@ -101,7 +103,7 @@ pub(in crate::net) fn shown(stream: &TlsStream<TcpStream>) -> Option<&[Certifica
     }
 }
 
-/// The certificate that this process shows.
+/// Chooses the certificate that this process presents.
 #[derive(Debug)]
 struct Shown {
     made: Arc<CertifiedKey>,

@@ -1,8 +1,8 @@
 //! Tunnels: connections to other nodes that the layers above use as plain TCP connections.
 //!
-//! The layers above rely on properties that only a TCP connection has: a descriptor, time limits of the kernel, a close
-//! that takes effect at once. So when the connection to the other node is encrypted, they get one end of a connection
-//! within this machine instead, and the bytes are carried between its other end and the other node.
+//! The layers above rely on properties that only a TCP connection has: a descriptor, kernel timeouts, a close that
+//! takes effect at once. So when the connection to the other node is encrypted, they get one end of a loopback
+//! connection instead, and a task copies bytes between its other end and the other node.
 //!
 //! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](parking).
 
@@ -27,15 +27,15 @@ use crate::{
     raft::NodeId,
 };
 
-/// Bytes that are carried at once.
+/// Bytes that are copied at once.
 const PUMP_BYTES: usize = 8 << 10;
 /// Time that one direction has left once the other one has ended.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(5);
-/// Pause between two probes of a silent connection, and number of them without an answer that end it.
+/// Interval of TCP keepalive probes, and the number of unacknowledged probes that ends the connection.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 const PROBES: u32 = 2;
 
-/// Both ends of a TCP connection within this machine.
+/// Returns both ends of a new loopback TCP connection.
 pub(in crate::net) async fn pair() -> Result<(TcpStream, TcpStream)> {
     let connected = async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -86,7 +86,7 @@ pub async fn pump(
     }
 }
 
-/// Carries bytes between `node` and the layers above until one of them closes.
+/// Copies bytes between `node` and the layers above until one of them closes.
 pub(in crate::net) async fn carry(
     tunnels: &Tunnels,
     node: NodeId,
@@ -110,8 +110,8 @@ pub(in crate::net) async fn carry(
     }
 }
 
-/// Carries bytes over one connection. Returns the order that has parked the tunnel, once both directions are empty, and
-/// `None` if the tunnel has ended.
+/// Copies bytes in both directions over one connection. Returns the command that has parked the tunnel, once both
+/// directions are drained, and `None` if the tunnel has ended.
 async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
     let ((mut from_there, mut to_there), (mut from_here, mut to_here)) = (there.into_split(), here.split());
     let (stop, never) = (CancellationToken::new(), CancellationToken::new());
@@ -124,7 +124,7 @@ async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<O
         tokio::select! {
             biased;
             Some(order) = orders.recv() => {
-                // The node that waits stops first. The one that leaves knows by that end that it was heard.
+                // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
                 if matches!(order, Order::Wait) {
                     stop.cancel();
                 }
@@ -144,7 +144,7 @@ async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<O
     None
 }
 
-/// Lets the kernel probe a silent connection, so that a node that vanished is noticed within a few seconds.
+/// Enables TCP keepalive, so that a node that vanished is noticed within a few seconds.
 pub(in crate::net) fn notice_death(stream: &TcpStream) -> Result<()> {
     let set = || {
         sockopt::set_socket_keepalive(stream, true)?;

@@ -1,4 +1,4 @@
-//! Certificates of an operator's authority, which nodes demand from each other beside the secret.
+//! Certificates from an operator's authority, which nodes require of each other in addition to the secret.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ async fn nodes<const N: usize>(temp: &TempDir) -> [Node; N] {
     nodes.try_into().unwrap_or_else(|_| unreachable!())
 }
 
-/// The steps in which certificates are introduced: every node gets its own, then every node demands one.
+/// The steps in which certificates are introduced: every node gets one, then every node requires one.
 #[tokio::test]
 async fn nodes_that_are_one_step_apart_reach_each_other_and_one_without_a_certificate_is_told_what_to_do() {
     let (temp, authority) = (folder::temporary(), Authority::new());
@@ -80,13 +80,13 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
         (Authority::new().sign(2100), "is of another authority", Lane::Raft),
         (authority.sign(2001), "has expired", Lane::Beat),
     ];
-    // Each case has its own lane, because a node that was refused waits before it tries the same lane again.
+    // Each case uses another lane, because a node that was refused backs off on that lane.
     for (shown, why, lane) in cases {
         b.local.certificates.set(Some(shown), None).unwrap();
         assert!(refusal(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains(why));
         assert!(refusal(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
     }
-    // A program that does not know TLS has no certificate to show.
+    // A program without TLS has no certificate to present.
     a.local.see(View(2, OLD));
     let mut old = TcpStream::connect(&a.addr).await.unwrap();
     let why = old_dialer(&mut old, SECRET, &hello(Lane::Raft, OLD)).await.unwrap_err();

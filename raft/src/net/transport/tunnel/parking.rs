@@ -1,20 +1,20 @@
-//! Parking: an encrypted tunnel outlives a process that is replaced in place.
+//! Parking: an encrypted tunnel survives an upgrade in place.
 //!
-//! The keys of a TLS connection end with their process, but the connection within the machine does not. So the two nodes
-//! empty the encrypted connection and close it, keep their own ends open, and the successor connects them again:
+//! The keys of a TLS connection end with their process, but the loopback connection does not. So the two nodes drain
+//! and close the encrypted connection, keep their loopback ends open, and the successor reconnects them:
 //!
 //! ```text
-//! node that leaves                          node that waits
+//! upgrading node                            waiting node
 //!   `ParkTunnels` with their ids     ──▶    stops reading its end, closes its direction
 //!   reads to the end, does the same  ◀─▶    reads to the end
 //!   (the successor runs)
-//!   lane `Resume`, the id            ──▶    answers one byte, and both carry bytes again
+//!   lane `Resume`, the id            ──▶    responds with one byte, and both copy bytes again
 //! ```
 //!
 //! Invariants:
 //! - No byte is lost or repeated. Each side parks only after a clean end of TLS in both directions, and unread bytes stay
 //!   in the kernel.
-//! - A tunnel that is not resumed within [`RESUMED_WITHIN`] is closed.
+//! - A tunnel that is not resumed within [`TUNNEL_RESUME_TIMEOUT`] is closed.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -37,15 +37,15 @@ use crate::{
     raft::NodeId,
 };
 
-/// Longest time for which a node waits for the successor of another.
+/// Timeout for the successor of another node's process to resume a tunnel.
 pub const RESUMED_WITHIN: Duration = Duration::from_secs(10);
-/// Answer to the id of a tunnel that is carried again.
+/// Response to the id of a tunnel: the tunnel is resumed.
 pub(super) const RESUMED: u8 = 1;
 
 /// Id of a tunnel. Both nodes derive it from the keys of its first connection.
 pub type TunnelId = [u8; 16];
 
-/// A tunnel as the layers above have it: the local address of their connection, and its peer address.
+/// A tunnel as the layers above identify it: the local address of their connection, and its peer address.
 pub type TunnelEnd = (SocketAddr, SocketAddr);
 
 /// A tunnel whose other node waits for this node's successor.
@@ -57,11 +57,11 @@ pub struct ParkedTunnel {
     pub end: OwnedFd,
 }
 
-/// Order to the task that carries a tunnel.
+/// Command to the task that runs a tunnel.
 pub(super) enum Order {
-    /// The other node leaves: empty the connection, and wait for its successor.
+    /// The other node upgrades in place: drain the connection, and wait for its successor.
     Wait,
-    /// This node leaves: empty the connection, and hand the own end over.
+    /// This node upgrades in place: drain the connection, and return the loopback end for the successor to inherit.
     Leave(oneshot::Sender<TcpStream>),
     /// The successor has connected.
     Resume(Stream),
@@ -71,7 +71,7 @@ pub(super) enum Order {
 #[derive(Default)]
 pub(crate) struct Tunnels {
     open: Mutex<HashMap<TunnelId, OpenTunnel>>,
-    /// Time at which each node said last that it is replaced. Bounded by the ids of the cluster.
+    /// Time at which each node last announced an upgrade in place. Bounded by the ids of the cluster.
     leaving: Mutex<HashMap<NodeId, Instant>>,
 }
 
@@ -81,7 +81,7 @@ struct OpenTunnel {
     orders: mpsc::Sender<Order>,
 }
 
-/// A tunnel that was told to park, with the receiver of its own end.
+/// A tunnel that is being parked. `end` receives its loopback end once it is drained.
 pub(in crate::net) struct Leaving {
     pub id: TunnelId,
     pub node: NodeId,
@@ -118,7 +118,7 @@ impl Tunnels {
         Ok((Listed(self, id), received))
     }
 
-    /// Tells these tunnels to park as soon as their other nodes do.
+    /// Commands these tunnels to park as soon as their other nodes do.
     pub(in crate::net) fn leave(&self, ends: &HashSet<TunnelEnd>) -> Vec<Leaving> {
         let open = self.open.lock();
         let leave = |(id, tunnel): (&TunnelId, &OpenTunnel)| {
@@ -129,7 +129,7 @@ impl Tunnels {
         open.iter().filter(|(_, tunnel)| ends.contains(&tunnel.end)).filter_map(leave).collect()
     }
 
-    /// Notes that `node` is replaced, and parks these of its tunnels.
+    /// Records that `node` is upgrading in place, and parks these of its tunnels.
     pub(crate) fn wait_for(&self, node: NodeId, ids: &[TunnelId]) {
         self.leaving.lock().insert(node, Instant::now());
         ids.iter().for_each(|id| self.order(node, id, Order::Wait));
@@ -140,12 +140,12 @@ impl Tunnels {
         self.order(node, id, Order::Resume(stream));
     }
 
-    /// True if `node` has said a moment ago that it is replaced. Its port is closed for a short time then.
+    /// True if `node` has recently announced an upgrade in place. Its port is closed for a short time then.
     pub(crate) fn is_replaced(&self, node: NodeId) -> bool {
         self.leaving.lock().get(&node).is_some_and(|since| since.elapsed() < RESUMED_WITHIN)
     }
 
-    /// Passes an order on to a tunnel of `node`. It is dropped if the tunnel has ended.
+    /// Sends a command to a tunnel of `node`. The command is dropped if the tunnel has ended.
     fn order(&self, node: NodeId, id: &TunnelId, order: Order) {
         if let Some(tunnel) = self.open.lock().get(id).filter(|tunnel| tunnel.node == node) {
             _ = tunnel.orders.try_send(order);
