@@ -1,8 +1,8 @@
-//! Access control: checks whether a caller may use a route, and writes a log line for each change.
+//! Access control: checks whether a caller may use a route, and writes an audit log line for each change.
 //!
 //! ```text
-//! request ─▶ no tokens are configured ─▶ `local` ───────────────┐
-//!         └▶ `Authorization: Bearer` ─▶ `operators` ─▶ its role ─┴▶ the role that the route needs ─▶ answer
+//! request ─▶ no tokens are configured ─▶ `loopback_guard` ──────┐
+//!         └▶ `Authorization: Bearer` ─▶ `operators` ─▶ its role ─┴▶ the role that the route needs ─▶ handler
 //! ```
 
 use std::{net::SocketAddr, sync::Arc};
@@ -20,20 +20,20 @@ use crate::{
     node::Node,
 };
 
-/// Name in the log of a caller that needed no token.
+/// Name in the audit log of a caller that needed no token.
 const NO_TOKEN: &str = "(no token)";
 
 /// Sender of a request.
 #[derive(Clone)]
 pub enum Caller {
-    /// A tool on this machine, while there are no tokens. It may do everything.
+    /// A tool on this machine, while no tokens are configured. It may do everything.
     Local,
     Operator(Operator),
     Nobody,
 }
 
 impl Caller {
-    /// Refuses a caller whose role is too small.
+    /// Refuses a caller whose role is insufficient.
     pub fn must_be(&self, needed: Role) -> Result<(), AdminFailure> {
         match self {
             Self::Local => Ok(()),
@@ -47,7 +47,7 @@ impl Caller {
         }
     }
 
-    /// True as long as the caller's token is valid. An answer without an end asks again before each part.
+    /// True as long as the caller's token is valid. An endless response checks this again before each chunk.
     pub fn is_valid(&self, node: &Node) -> bool {
         match self {
             Self::Operator(operator) => node.operators.have(operator),
@@ -55,7 +55,7 @@ impl Caller {
         }
     }
 
-    /// Role of a caller that was let in.
+    /// Role of an admitted caller.
     pub fn role(&self) -> Role {
         match self {
             Self::Operator(operator) => operator.role,
@@ -71,7 +71,7 @@ impl Caller {
     }
 }
 
-/// Checks every request before its route runs, also a request whose path is no route.
+/// Middleware that checks every request before its handler runs, also a request whose path matches no route.
 pub async fn guard(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let needed = routes::needed(request.method(), path);
@@ -108,7 +108,7 @@ pub async fn guard(State(node): State<Arc<Node>>, mut request: Request, next: Ne
     response
 }
 
-/// Identifies the sender of a request. `is_page` is true if it is a page of this cluster's dashboard.
+/// Identifies the sender of a request. `is_page` is true if the sender is a page of this cluster's dashboard.
 fn caller(node: &Node, request: &Request, is_page: bool) -> Result<Caller, &'static str> {
     if !node.operators.are_named() {
         return local::check(request.uri(), request.headers(), is_page).map(|()| Caller::Local);
@@ -123,7 +123,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// A request that changes something, as the log names it.
+/// A request that changes something, as the audit log records it.
 struct ChangeRequest {
     method: Method,
     path: String,
@@ -141,7 +141,7 @@ impl ChangeRequest {
         Some(Self { method: request.method().clone(), path, query, from })
     }
 
-    /// Writes the log line. The query of a refused request is left out, because it may contain a token by mistake.
+    /// Writes the audit log line. The query of a refused request is omitted, because it may contain a token by mistake.
     fn log(self, caller: &Caller, response: &Response) {
         let status = response.status();
         let from = self.from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());

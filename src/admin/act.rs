@@ -1,4 +1,4 @@
-//! Operators' commands to nodes: drain, undrain, upgrade in place, and move leadership.
+//! Operators' actions on nodes: drain, undrain, upgrade in place, settings check, and leadership transfer.
 
 use std::{
     collections::BTreeMap,
@@ -28,10 +28,10 @@ use crate::{
     peer::{PeerRequest, PeerResponse},
 };
 
-/// Longest wait for the log to take a change of the drain token. The request is answered then, the work goes on, and
+/// Timeout for committing a change of the drain token. After it the request gets its response, the work continues, and
 /// `/v1/cluster` shows the result.
 const LOG: Duration = Duration::from_millis(1400);
-/// Longest wait for a restarted node to give back its drain token. The node does that soon after it is ready.
+/// Timeout for a restarted node to release its drain token. The node does that soon after it is ready.
 const GIVEN_BACK: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -63,7 +63,7 @@ pub async fn undrain_node(State(node): State<Arc<Node>>, NameInPath(name): NameI
     tell(&node, id, PeerRequest::Undrain).await
 }
 
-/// `POST /v1/nodes/{name}/upgrade`: answers when the node's process is about to be replaced. `/v1/cluster` shows the
+/// `POST /v1/nodes/{name}/upgrade`: responds when the node's process is about to be replaced. `/v1/cluster` shows the
 /// result.
 pub async fn upgrade_node(
     State(node): State<Arc<Node>>,
@@ -80,16 +80,16 @@ pub async fn check_node(State(node): State<Arc<Node>>, NameInPath(name): NameInP
     tell(&node, id, PeerRequest::Check).await
 }
 
-/// Answer when a node's process is about to be replaced.
+/// Response when a node's process is about to be replaced.
 #[derive(Serialize, JsonSchema)]
 pub struct UpgradeBegun {
-    /// New address of the admin port of the node that answers, if its new settings change it.
+    /// New admin address of the responding node, if its new settings change it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     admin: Option<SocketAddr>,
 }
 
-/// Body of a request to move leadership. The most caught-up voter becomes leader if `node` is missing.
+/// Body of a request to transfer leadership. The most caught-up voter becomes leader if `node` is missing.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Leader {
@@ -100,7 +100,7 @@ impl RequestBody for Leader {
     const EXAMPLE: &'static str = r#"{ "node": "node2" }"#;
 }
 
-/// `POST /v1/cluster/leader`, with `{ node? }`: the leader gives leadership to that node, or to the most caught-up voter.
+/// `POST /v1/cluster/leader`, with `{ node? }`: transfers leadership to that node, or to the most caught-up voter.
 pub async fn hand_over(State(node): State<Arc<Node>>, Body(wanted): Body<Leader>) -> Result<Done, AdminFailure> {
     let to = wanted.node.map(|name| named(&node, &name)).transpose()?;
     let leader = health::leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
@@ -117,7 +117,7 @@ async fn tell(node: &Arc<Node>, id: NodeId, what: PeerRequest) -> Result<Done, A
     let within = peer::action_timeout(&what);
     let unknown = match what {
         PeerRequest::Upgrade => Err(needs_restart("its version cannot be upgraded in place")),
-        // An earlier version cannot check its settings, and is restarted as it always was.
+        // An earlier version cannot check its settings, so it is restarted without the check.
         PeerRequest::Check => Ok(Done::new(Nothing {})),
         _ => Err(AdminFailure::unavailable("that node does not know this request; it may run another version")),
     };
@@ -128,12 +128,12 @@ async fn tell(node: &Arc<Node>, id: NodeId, what: PeerRequest) -> Result<Done, A
         Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::unavailable(why)),
         Some(_) => unknown,
         None => {
-            Err(AdminFailure::unavailable("that node does not answer; GET /v1/cluster shows whether it has done it"))
+            Err(AdminFailure::unavailable("that node does not respond; GET /v1/cluster shows whether it has done it"))
         }
     }
 }
 
-/// Refuses an upgrade that is not possible at any other time either.
+/// Refuses an upgrade in place permanently: a retry would fail too.
 fn needs_restart(why: impl Into<String>) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "needs_restart", why)
 }
@@ -149,8 +149,8 @@ pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     outcome(node, async move { drain.ask(ready, force).await }).await
 }
 
-/// Waits a moment if the drain token belongs to a node that has restarted and is ready again. Such a node no longer
-/// needs the token, but gives it back only a moment after it reports ready.
+/// Waits briefly if the drain token belongs to a node that has restarted and is ready again. Such a node no longer
+/// needs the token, but releases it only a moment after it reports ready.
 async fn await_token(node: &Node, others: &BTreeMap<NodeId, AboutNode>) {
     let held_in_vain = || {
         let held = node.store.read(|state| state.drain());
@@ -164,7 +164,7 @@ async fn await_token(node: &Node, others: &BTreeMap<NodeId, AboutNode>) {
     }
 }
 
-/// Upgrades this node in place, if the others can do without it for a moment.
+/// Upgrades this node in place, if enough other voters are ready to cover its short absence.
 pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     let (me, status) = (node.store.node(), node.store.status());
     let voters = || status.voters.iter().copied().filter(|id| *id != me);
@@ -196,8 +196,9 @@ pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
     outcome(node, async move { drain.undo().await }).await
 }
 
-/// Runs the work as a task of the drain, and waits for it no longer than `LOG`. The task goes on after that, because
-/// half of the work must not be done: a token taken for a drain that never starts would block every other drain.
+/// Runs the work as a task of the drain, and waits for it up to [`DRAIN_COMMIT_TIMEOUT`]. The task continues after
+/// that, because it must not be cancelled half-way: a token taken for a drain that never starts would block every other
+/// drain.
 async fn outcome(
     node: &Node,
     work: impl Future<Output = Result<(), crate::node::drain::DrainRefused>> + Send + 'static,
@@ -213,7 +214,7 @@ async fn outcome(
     }
 }
 
-/// Hands leadership to the given voter, or else to the most caught-up one. Only the leader can do this.
+/// Transfers leadership to the given voter, or else to the most caught-up one. Only the leader can do this.
 pub async fn hand_over_self(node: &Node, to: Option<NodeId>) -> PeerResponse {
     let me = node.store.node();
     if node.store.status().leader != Some(me) {

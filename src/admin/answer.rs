@@ -1,6 +1,6 @@
-//! Code that all routes share: reading a request, and the form of an answer.
+//! Code that all routes share: extractors for requests, the format of responses, and pagination.
 //!
-//! The answer to a read contains its consistency and an index, taken together with the data. The data is at least as
+//! The response to a read contains its consistency and an index, taken together with the data. The data is at least as
 //! new as that index. Every error is `{ error: { code, message } }`.
 
 use std::{collections::HashMap, sync::Arc};
@@ -24,16 +24,17 @@ use crate::{chat::wire::names::main_namespace, node::Node, socketio::name_rule};
 /// Rows of a page if the request has no `limit`.
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1000;
-/// Largest number of rows that one read of the state looks at, because apply waits meanwhile.
+/// Largest number of rows that one read of the state scans, because apply waits meanwhile.
 pub const PART: usize = 100;
-/// Parts that a page looks at. One that reaches this is short, and its `next` says where to continue.
+/// Largest number of batches that one page scans. A page that reaches this is short, and its `next` says where to
+/// continue.
 const PARTS_MAX: usize = 100;
 
-/// An error answer.
+/// An error response.
 #[derive(Debug)]
 pub struct AdminFailure {
     pub status: StatusCode,
-    /// Stable word that programs can test.
+    /// Stable error code that programs can test.
     pub code: &'static str,
     pub message: String,
 }
@@ -77,7 +78,7 @@ impl IntoResponse for AdminFailure {
     }
 }
 
-/// Query of a request. [`super::query`] has already checked its keys.
+/// Query parameters of a request. [`super::query_guard`] has already checked their keys.
 pub struct Params(HashMap<String, String>);
 
 impl Params {
@@ -90,7 +91,7 @@ impl Params {
         self.0.get(key).map(String::as_str)
     }
 
-    /// The value under a key, read by `parse`. `form` describes what it has to be, for the error.
+    /// Parses the value of a key. `form` describes the expected format, for the error message.
     pub fn parsed<T>(
         &self,
         key: &str,
@@ -100,7 +101,7 @@ impl Params {
         self.read(key, parse, |text| format!("{key} has to be {form}, not {text:?}"))
     }
 
-    /// The name of a namespace, room or user under a key, made by `parse`.
+    /// Parses the value of a key as the name of a namespace, room or user.
     pub fn name<T>(&self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, AdminFailure> {
         self.read(key, parse, |text| name_rule(key, text))
     }
@@ -119,7 +120,7 @@ impl Params {
         Ok(self.name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
     }
 
-    /// The same, if clients can connect to it.
+    /// Like [`Self::ns`], but fails if the node does not serve the namespace.
     pub fn served_ns(&self, node: &Node) -> Result<Namespace, AdminFailure> {
         let ns = self.ns()?;
         must_be_served(node, &ns).map(|()| ns)
@@ -164,7 +165,8 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for NameInP
     }
 }
 
-/// A read request: its query, and the consistency that it asked for. The node's state is already that fresh.
+/// A read request: its query, and the requested consistency. The extractor has waited until the node's state is that
+/// fresh.
 pub struct ReadRequest {
     pub params: Params,
     pub node: Arc<Node>,
@@ -198,12 +200,12 @@ pub fn must_be_served(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     Err(AdminFailure::not_found(format!("there is no namespace {:?}; served are {served}", ns.as_str())))
 }
 
-/// The answer to a read.
+/// The response to a read.
 #[derive(Serialize, JsonSchema)]
 pub struct Answer<T> {
-    /// Index of the log up to which the data is current at least.
+    /// Log index that the data is at least as new as.
     pub applied: u64,
-    /// `local` or `linearizable`, as it was asked for.
+    /// `local` or `linearizable`, as requested.
     pub consistency: &'static str,
     #[serde(flatten)]
     pub data: T,
@@ -222,8 +224,8 @@ impl ReadRequest {
         self.at(applied, data)
     }
 
-    /// Reads a page of a list in parts, between which apply continues. `part` gets the name to continue after, and how many
-    /// rows it may return; [`page`] keeps its other limit.
+    /// Reads a page of a list in batches, between which apply continues. `part` gets the name to continue after, and
+    /// how many rows it may return; [`scan_page`] limits how many it scans.
     pub async fn page<T, Name>(
         &self,
         after: Option<Name>,
@@ -244,7 +246,7 @@ impl ReadRequest {
         found
     }
 
-    /// Makes the answer from data that was read at this index.
+    /// Builds the response for data that was read at this index.
     pub fn at<T>(&self, applied: u64, data: T) -> Answer<T> {
         Answer { applied, consistency: self.consistency, data }
     }
@@ -254,7 +256,7 @@ impl ReadRequest {
         self.params.served_ns(&self.node)
     }
 
-    /// The same as [`ReadRequest::state`], but answers 404 if `read` finds nothing.
+    /// Like [`ReadRequest::read_state`], but fails with status 404 if `read` finds nothing.
     pub fn found<T>(&self, what: &str, read: impl FnOnce(&State) -> Option<T>) -> Result<Answer<T>, AdminFailure> {
         let Answer { applied, consistency, data } = self.state(read);
         let data = data.ok_or_else(|| AdminFailure::not_found(format!("there is no such {what}")))?;
@@ -263,14 +265,14 @@ impl ReadRequest {
 }
 
 impl<T> Answer<T> {
-    /// The same index and consistency with other data.
+    /// Replaces the data, and keeps the index and consistency.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
         Answer { applied: self.applied, consistency: self.consistency, data: change(self.data) }
     }
 }
 
-/// Returns the first `limit` wanted rows among the next [`PART`] candidates. If there may be more, also returns the
-/// candidate to continue after.
+/// Returns the first `limit` wanted rows among the next [`SCAN_BATCH`] candidates. If there may be more, also returns
+/// the candidate to continue after.
 pub fn page<C, R>(
     candidates: impl Iterator<Item = C>,
     limit: usize,

@@ -1,5 +1,5 @@
-//! `GET /v1/backup`: everything that outlives sessions, as one file. It is written while it is sent, so the node's memory
-//! does not grow with it.
+//! `GET /v1/backup`: everything that outlives sessions, as one file. The file is streamed, so the node's memory does
+//! not grow with it.
 
 use std::{io, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::node::Node;
 
 const MEDIA: &str = "application/octet-stream";
 
-/// The file, as an answer.
+/// Response with the backup file.
 pub struct Sent(Response);
 
 impl IntoResponse for Sent {

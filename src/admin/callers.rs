@@ -1,12 +1,12 @@
-//! Connections of the admin port. When there are too many, the one that has been quiet for longest gives way. So nobody can
-//! keep operators out by opening connections.
+//! Connection limit of the admin port. At the limit, the connection that has been idle for longest is evicted, so
+//! nobody can lock operators out by opening connections.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Largest number of open connections. One more closes the quietest of them.
+/// Largest number of open connections. One more evicts the connection that has been idle for longest.
 const CONNECTIONS_MAX: usize = 256;
 
 /// All open connections. Cheap to clone.
@@ -15,7 +15,7 @@ pub struct Callers(Arc<Mutex<OpenCalls>>);
 
 #[derive(Debug, Default)]
 struct OpenCalls {
-    /// Number of the next connection or request.
+    /// Counter that orders connections and requests.
     next: u64,
     open: Vec<OpenCall>,
 }
@@ -23,17 +23,17 @@ struct OpenCalls {
 #[derive(Debug)]
 struct OpenCall {
     id: u64,
-    /// Number of its last request, or of the connection before the first one.
+    /// Sequence number of its last request, or of the connection itself before the first request.
     last: u64,
     gives_way: CancellationToken,
 }
 
-/// An open connection. It is removed when this is dropped.
+/// Registration of an open connection, which is removed on drop.
 #[derive(Debug)]
 pub struct Call {
     callers: Callers,
     id: u64,
-    /// Cancelled when the connection has to close as soon as its present answer is sent.
+    /// Cancelled when the connection is evicted: it has to close as soon as its current response is sent.
     pub gives_way: CancellationToken,
 }
 
@@ -41,7 +41,8 @@ impl Callers {
     pub fn enter(&self) -> Call {
         let mut calls = self.0.lock();
         if calls.open.len() >= CONNECTIONS_MAX {
-            // One that is still sending an answer stays open, so the next one gives way as well.
+            // An evicted connection stays open while it still sends a response, so it is skipped and the next one is
+            // evicted.
             let quiet = calls.open.iter().filter(|call| !call.gives_way.is_cancelled()).min_by_key(|call| call.last);
             quiet.inspect(|call| call.gives_way.cancel());
         }
@@ -59,7 +60,7 @@ impl OpenCalls {
 }
 
 impl Call {
-    /// Notes a request on this connection.
+    /// Records a request on this connection.
     pub fn asks(&self) {
         let mut calls = self.callers.0.lock();
         let now = calls.number();

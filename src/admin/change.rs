@@ -1,4 +1,4 @@
-//! Code that all changes share: reading a request's body, writing the command to the log, and the answer.
+//! Code that all mutating routes share: parsing the request's body, writing the command to the log, and the response.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use crate::{chat::external::change::NotDone, node::Node};
 
 /// Type of a request's body.
 pub trait RequestBody: DeserializeOwned + JsonSchema {
-    /// A valid body, for error messages and the description of the API.
+    /// A valid body, for error messages and the OpenAPI document.
     const EXAMPLE: &'static str;
 }
 
-/// Body of a request, in JSON. An empty body is an empty object, so it is enough for types whose fields may all be left
-/// out.
+/// Extractor for a JSON body. An empty body counts as an empty object, so it suffices for types whose fields are all
+/// optional.
 pub struct Body<T>(pub T);
 
 impl<T: RequestBody> FromRequest<Arc<Node>> for Body<T> {
@@ -37,7 +37,7 @@ impl<T: RequestBody> FromRequest<Arc<Node>> for Body<T> {
         let body = body.map_err(|e| AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", e.body_text()))?;
         let json = if body.is_empty() { b"{}" } else { body.trim_ascii() };
         let wrong = |why: String| AdminFailure::bad_request(format!("the body is, for example, {}: {why}", T::EXAMPLE));
-        // serde would take an array for an object whose names are left out.
+        // serde would accept an array as a struct with positional fields.
         if !json.starts_with(b"{") {
             return Err(wrong("this one is no JSON object".to_owned()));
         }
@@ -45,11 +45,11 @@ impl<T: RequestBody> FromRequest<Arc<Node>> for Body<T> {
     }
 }
 
-/// Details of a change that its path does not contain, for the log. They travel as an extension of the response.
+/// Details of a change that its path does not contain, for the audit log. They travel as an extension of the response.
 #[derive(Clone)]
 pub struct Detail(pub String);
 
-/// Answer to a change that was made: `{ ok: true, … }`.
+/// Response to a successful change: `{ ok: true, … }`.
 #[derive(Serialize, JsonSchema)]
 pub struct Done<T = Nothing> {
     /// Always true: an error has another form.
@@ -69,7 +69,7 @@ impl<T> Done<T> {
         Self { ok: true, data, detail: String::new() }
     }
 
-    /// Adds details for the log.
+    /// Adds details for the audit log.
     pub fn detail(self, detail: impl Into<String>) -> Self {
         Self { detail: detail.into(), ..self }
     }
@@ -82,7 +82,7 @@ impl<T: Serialize> IntoResponse for Done<T> {
     }
 }
 
-/// Refuses a change that would not be safe or has no object.
+/// Refuses a change that would not be safe or has no target.
 pub fn refused(why: impl Into<String>) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "refused", why)
 }

@@ -1,6 +1,6 @@
 //! Deletion of whole rooms and users. Each takes several commands, so that apply never waits for long.
 //!
-//! A request that broke off half-way can be made again: it goes on with what is left.
+//! A request that was interrupted can be retried: it deletes what is left.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::node::Node;
 
-/// Number of entries of rooms that one read looks at, because apply waits meanwhile.
+/// Number of room entries that one read scans, because apply waits meanwhile.
 const LOOK: usize = 500;
 /// Note on copies of the deleted texts that are removed later, or never.
 const REMAINS: &str = "The log and the snapshots of each node still have the texts until two newer snapshots are written \
@@ -99,7 +99,8 @@ async fn finish(node: &Node, command: Command) -> Result<(), AdminFailure> {
     Ok(())
 }
 
-/// Searches all rooms in parts, and carries out one command for the positions that a part has in a room. Returns their number.
+/// Scans all rooms in batches, and executes one command per batch and room for the positions found. Returns their
+/// number.
 async fn delete_found(
     node: &Node,
     mut find: impl FnMut(&Replicated, Option<&EntryPlace>) -> (Vec<(RoomName, Position)>, Option<EntryPlace>),

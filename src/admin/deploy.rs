@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 pub struct Deploy {
     /// Names of the nodes in the order of their restarts.
     nodes: Vec<String>,
-    /// Time of its beginning, in milliseconds since the Unix epoch.
+    /// Start time, in milliseconds since the Unix epoch.
     at: Stamp,
     took_ms: u64,
     /// True while one of the nodes is draining or restarting.
     running: bool,
-    /// Sessions that lost their connection because of it: `recovered` + `lost` + `away`.
+    /// Sessions that lost their connection because of the deploy: `recovered` + `lost` + `away`.
     moved: u64,
     recovered: u64,
     lost: u64,

@@ -1,6 +1,6 @@
-//! The cluster and its nodes, as the admin port describes them and the commands read them.
+//! JSON types for the status of the cluster and its nodes. The admin port writes them, and the CLI reads them.
 //!
-//! A node of another version may leave fields out. Then they have their default value.
+//! A node of another version may omit fields, which then have their default value.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -14,19 +14,19 @@ use crate::node::handover::Outcome;
 #[serde(default)]
 #[schemars(!default, rename = "Cluster")]
 pub struct ClusterStatus {
-    /// Name of the node that answers.
+    /// Name of the responding node.
     pub node: String,
     /// Id of the cluster. `null` before the cluster is formed.
     pub cluster: Option<String>,
-    /// Name of the leader. `null` if this node has not heard from one lately.
+    /// Name of the leader. `null` if this node has had no recent contact with one.
     pub leader: Option<String>,
     pub term: u64,
-    /// Highest committed index that any answering node knows.
+    /// Highest committed index that any responding node knows.
     pub committed: u64,
     /// Position of the state in the order of all commands.
     pub position: u64,
     pub drain: Option<DrainHolder>,
-    /// Role of the operator who asks. The dashboard offers only the actions of this role.
+    /// Role of the requesting operator. The dashboard offers only the actions of this role.
     pub role: Cow<'static, str>,
     /// Format level that every node understands. It rises when the last node runs a version that knows a higher one.
     /// `null` before it is first set.
@@ -36,7 +36,7 @@ pub struct ClusterStatus {
     /// The last planned restarts, as clients noticed them. `null` before the first one.
     pub deploy: Option<Deploy>,
     pub nodes: Vec<NodeStatus>,
-    /// Index of the answer that this came in. The answer itself has the field.
+    /// Index of the enclosing response. Not serialized, because that response has the field itself.
     #[serde(skip_serializing)]
     #[schemars(skip)]
     pub applied: u64,
@@ -62,7 +62,7 @@ pub struct DrainHolder {
     pub incarnation: u64,
 }
 
-/// One node. Fields that only the node itself knows are `null` if it does not answer.
+/// One node. Fields that only the node itself knows are `null` if it does not respond.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, rename = "Node")]
@@ -77,7 +77,7 @@ pub struct NodeStatus {
     pub role: Cow<'static, str>,
     pub leader: bool,
     pub version: Option<String>,
-    /// Highest format level that its version understands, as it said when it last started.
+    /// Highest format level that its version understands, as announced at its last start.
     pub max_level: Option<u16>,
     pub incarnation: Option<u64>,
     pub applied: Option<u64>,
@@ -91,9 +91,9 @@ pub struct NodeStatus {
     /// Reason why the node is still a learner.
     pub note: Option<String>,
     pub vitals: Option<Vitals>,
-    /// Problems that the node still works with.
+    /// Problems that do not stop the node from working.
     pub warnings: Option<Vec<String>>,
-    /// Effect of the upgrade in place with which the node's process began: connections that were kept and closed.
+    /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
     pub upgraded: Option<Outcome>,
 }
 
@@ -117,7 +117,8 @@ pub struct ListedNode {
     pub peer: String,
     pub role: Cow<'static, str>,
     pub leader: bool,
-    /// True if the leader has heard the node lately. `null` if there is no leader, as are `silent_ms` and `lag`.
+    /// True if the leader has had recent contact with the node. `null` if there is no leader, as are `silent_ms` and
+    /// `lag`.
     pub up: Option<bool>,
     /// True while the node is being taken out of service.
     pub draining: bool,

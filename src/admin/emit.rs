@@ -13,16 +13,16 @@ use crate::{
     node::Node,
 };
 
-/// Largest request. A socket's queue would not take more anyway.
+/// Largest request body. A socket's queue would not hold more anyway.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
 impl RequestBody for Emit {
     const EXAMPLE: &'static str = r#"{ "rooms": ["lobby"], "event": "notice", "args": [{ "in": 60 }] }"#;
 }
 
-/// `POST /v1/emit`: answers with the number of sockets that the event was sent to, and the nodes that did not answer.
+/// `POST /v1/emit`: responds with the number of sockets that the event was sent to, and the nodes that did not respond.
 pub async fn emit(State(node): State<Arc<Node>>, Body(emit): Body<Emit>) -> Result<Done<Emitted>, AdminFailure> {
-    // A wrong request is refused before its namespace is looked for.
+    // An invalid request is refused before its namespace is checked.
     emit.check()?;
     must_be_served(&node, emit.ns())?;
     Ok(Done::new(emit.send(&node.chat).await?))

@@ -35,18 +35,18 @@ use crate::{
 
 /// Number of events that are encoded at once.
 const CHUNK: usize = 256;
-/// Longest silence. Then the reader gets its present place, which also keeps the connection open.
+/// Idle time after which the reader is sent its current cursor, which also keeps the connection open.
 const SILENCE: Duration = Duration::from_secs(10);
 const ID: &str = "last-event-id";
 
-/// A reader and its place.
+/// State of one event stream, with its cursor.
 struct EventReader {
     node: Arc<Node>,
     caller: Caller,
     news: watch::Receiver<u64>,
     place: Cursor,
     types: Vec<String>,
-    /// False if the answer ends with what is known now.
+    /// False if the response ends after the events that are known now.
     follow: bool,
     /// Written before anything else.
     first: Option<String>,
@@ -71,11 +71,11 @@ pub async fn events(
         AdminFailure::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
-            "this node has too many readers of events; ask another one",
+            "this node has too many readers of events; use another one",
         )
     })?;
     if !node.records.events.has_begun() {
-        return Err(AdminFailure::unavailable("this node is starting, and knows no events yet; ask another one"));
+        return Err(AdminFailure::unavailable("this node is starting, and knows no events yet; use another one"));
     }
     let news = node.records.events.news();
     let (place, missed) = match asked {
@@ -97,7 +97,7 @@ pub async fn events(
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
-        // nginx would hold the events back otherwise.
+        // nginx would buffer the events otherwise.
         (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     Ok(EventStream((headers, body).into_response()))
@@ -116,8 +116,9 @@ fn types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
     }
 }
 
-/// Finds the place behind a position. This node may be behind the one that the reader comes from. A position that is
-/// ahead of the whole cluster is another cluster's, so the reader begins with what comes now.
+/// Returns the cursor after a position, and whether events were missed. This node may lag behind the one that the
+/// reader comes from. A position that is ahead of the whole cluster belongs to another cluster, so the reader gets only
+/// new events.
 async fn place_after(node: &Node, scope: Scope, position: Position) -> (Cursor, bool) {
     let known = || node.store.read(|state| state.position());
     if position > known() && node.store.linearizable().await.is_ok() && position > known() {
@@ -130,7 +131,7 @@ async fn place_after(node: &Node, scope: Scope, position: Position) -> (Cursor, 
 }
 
 impl EventReader {
-    /// Waits for the next events and encodes them. Ends when the node does, or the caller's token is not valid any more.
+    /// Waits for the next events and encodes them. Ends when the node stops, or the caller's token is no longer valid.
     async fn next(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
         if let Some(first) = self.first.take() {
             return Some((Ok(first.into()), self));
@@ -235,7 +236,7 @@ fn data(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
     }
 }
 
-/// Party that closed a session, as the field `by` has it. `None` if the session was not closed.
+/// Party that closed a session, for the field `by`. `None` if the session was not closed.
 fn ended_by(why: Unseated) -> Option<&'static str> {
     match why {
         Unseated::Closed => Some("client"),

@@ -1,4 +1,4 @@
-//! Contents of the state: namespaces, and rooms with their users.
+//! Queries for namespaces, and for rooms with their users.
 
 use std::collections::HashMap;
 
@@ -32,7 +32,7 @@ struct NamespaceRow {
     sockets: usize,
 }
 
-/// `GET /v1/namespaces`. The counts are made in parts, so some may be slightly newer than `applied`.
+/// `GET /v1/namespaces`. Counting is done in batches, so some counts may be slightly newer than `applied`.
 pub async fn namespaces(read: ReadRequest) -> Answer<Namespaces> {
     let store = &read.node.store;
     let found = read.state(|state| (state.namespaces(), state.lost_sessions()));
@@ -57,7 +57,7 @@ pub async fn namespaces(read: ReadRequest) -> Answer<Namespaces> {
     found.map(|_| Namespaces { namespaces })
 }
 
-/// Counts in parts, so that apply can continue between them. Each part returns the name after which the next one
+/// Counts in batches, so that apply can continue between them. Each batch returns the name after which the next one
 /// begins.
 async fn in_parts(store: &Store, mut part: impl FnMut(&State, Option<&str>) -> (usize, Option<String>)) -> usize {
     let (mut count, mut next) = store.read(|state| part(state, None));
@@ -103,7 +103,7 @@ impl RoomRow {
     }
 }
 
-/// `GET /v1/rooms?ns=&prefix=&limit=&after=`: rooms by name. The sessions of a room are counted in parts, so some
+/// `GET /v1/rooms?ns=&prefix=&limit=&after=`: rooms by name. The sessions of a room are counted in batches, so some
 /// counts may be slightly newer than `applied`.
 pub async fn rooms(read: ReadRequest) -> FoundAnswer<Rooms> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
@@ -128,7 +128,7 @@ pub struct OneRoom {
     row: RoomRow,
     ns: Namespace,
     users: Vec<Present>,
-    /// Sessions of these users. The first page also has the sessions that entered the room for themselves.
+    /// Sessions of these users. The first page also has the sessions that entered the room individually.
     sids: Vec<Place>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
@@ -169,7 +169,7 @@ pub async fn room(NameInPath(name): NameInPath, read: ReadRequest) -> FoundAnswe
     let found = read.found("room", |state| {
         let room = state.room_meant(&ns, Room::new(name)?);
         let record = state.room(&ns, &room)?;
-        // The first page alone has these.
+        // Only the first page lists the sessions that entered individually.
         let entered = if after.is_none() { state.sids_entered(&ns, &room, None, limit) } else { Vec::new() };
         Some((room, record, entered))
     })?;

@@ -1,10 +1,10 @@
-//! Check of requests that need no token: they must come from a tool on this machine, and not from a web page of another
-//! site.
+//! Guard for requests that need no token: they must come from a tool on this machine, and not from a web page of
+//! another site.
 //!
-//! The port listens on loopback alone if there are no tokens (the configuration is checked for that). A browser on this
-//! machine could still send requests of a foreign page there. So the `Host` must be a loopback name, because an attacker
-//! can point any other name at 127.0.0.1. Requests whose headers name another origin or site are refused too, unless a
-//! node of the same cluster served the page.
+//! The port listens only on loopback if there are no tokens (the configuration is checked for that). A browser on this
+//! machine could still send requests of a foreign page there. So the `Host` must be a loopback name, because an
+//! attacker can point any other name at 127.0.0.1 (DNS rebinding). Requests whose headers name another origin or site
+//! are refused too (CSRF), unless a node of the same cluster served the page.
 
 use http::{HeaderMap, Uri, header};
 
@@ -15,16 +15,16 @@ pub fn check(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'stat
     let named = uri.authority().map(http::uri::Authority::as_str);
     let hosts: Vec<&str> = text(header::HOST).chain(named).collect();
     if hosts.is_empty() || !hosts.iter().all(|host| is_loopback(host)) {
-        return Err("without a token the admin port is asked by a loopback name: 127.0.0.1, [::1] or localhost");
+        return Err("without a token the admin port needs a loopback name as Host: 127.0.0.1, [::1] or localhost");
     }
     if is_page && text(header::ORIGIN).all(|origin| authority(origin).is_some_and(is_loopback)) {
         return Ok(());
     }
     if !text(header::ORIGIN).all(|origin| is_own(origin, &hosts)) {
-        return Err("a page of another origin may not ask the admin port");
+        return Err("a page of another origin may not send requests to the admin port");
     }
     if text(header::HeaderName::from_static("sec-fetch-site")).any(|site| site.eq_ignore_ascii_case("cross-site")) {
-        return Err("a page of another site may not ask the admin port");
+        return Err("a page of another site may not send requests to the admin port");
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ mod tests {
         for bad in bad {
             assert!(!allowed("/", &[("host", bad)]), "{bad}");
         }
-        assert!(!allowed("/", &[]), "a request says whom it asks");
+        assert!(!allowed("/", &[]), "a request must name its host");
         assert!(!allowed("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
         assert!(!allowed("http://moim.example/", &[("host", "localhost")]), "also the one in the request line");
     }

@@ -1,4 +1,4 @@
-//! Messages of a room: reading them, and posting and deleting them from outside.
+//! Messages of a room: reading, posting and deleting them through the admin port.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -35,7 +35,7 @@ pub struct History {
     next: Option<String>,
 }
 
-/// An entry of a room: a message, a join or leave, or the note that a message was deleted.
+/// An entry of a room: a message, a join or leave, or the record that a message was deleted.
 #[derive(Serialize, JsonSchema)]
 pub struct Entry {
     id: String,
@@ -94,7 +94,7 @@ impl From<(RoomEntry, Reactions)> for Entry {
     }
 }
 
-/// Form of a message's id.
+/// Expected format of a message's id, for error messages.
 const ID: &str = "the id of a message";
 
 /// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=`: the room's history, oldest first, including joins and
@@ -134,7 +134,8 @@ pub struct Post {
     user: Option<SentName>,
     /// Object with other members of the message, which are delivered beside its text.
     fields: Option<Box<RawValue>>,
-    /// Id of up to 64 characters, unique for the sender. A repeated request with the same `mid` makes no second message.
+    /// Idempotency key of up to 64 characters, unique for the sender. A retry with the same `mid` makes no second
+    /// message.
     mid: Option<String>,
 }
 
@@ -177,7 +178,8 @@ impl From<Refused> for AdminFailure {
     }
 }
 
-/// `DELETE /v1/rooms/{room}/messages/{id}?ns=`: clients that show the message are told, also those that are away now.
+/// `DELETE /v1/rooms/{room}/messages/{id}?ns=`: clients that show the message are notified, also those that are
+/// disconnected now.
 pub async fn delete(
     State(node): State<Arc<Node>>,
     NameInPath((name, id)): NameInPath<(String, String)>,

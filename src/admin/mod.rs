@@ -1,11 +1,10 @@
-//! Admin HTTP interface of a node, for operators, scripts and balancers: questions about the cluster, and commands to
-//! it.
+//! Admin HTTP interface of a node, for operators, scripts and balancers: queries about the cluster, and commands to it.
 //!
 //! ```text
-//! request ─▶ access (token and role) ─▶ routes ─▶ answer (state, other nodes) ─▶ JSON
+//! request ─▶ access (token and role) ─▶ routes ─▶ handler (state, other nodes) ─▶ JSON
 //! ```
 //!
-//! Requests and their answers:
+//! Requests and their responses:
 #![doc = include_str!("README.md")]
 
 mod access;

@@ -1,7 +1,7 @@
 //! Management of the cluster's nodes: list, promote, replace and remove them.
 //!
 //! Requests identify a node by its name, or by its id if two nodes have the same name, as after a lost disk. Any node
-//! can be asked. The leader decides and makes the change; if it refuses, the answer is 409 with the reason.
+//! accepts them. The leader decides and makes the change; if it refuses, the response has status 409 and the reason.
 
 use std::{sync::Arc, time::Duration};
 
@@ -43,7 +43,7 @@ pub async fn one(NameInPath(name): NameInPath, read: ReadRequest) -> Result<Answ
     match (rows.pop(), rows.is_empty()) {
         (Some(row), true) => Ok(read.state(|_| OneNode { row })),
         (Some(_), false) => {
-            Err(ambiguous(format!("more than one node has the name {name:?}; ask by id: GET /v1/nodes")))
+            Err(ambiguous(format!("more than one node has the name {name:?}; use its id: GET /v1/nodes")))
         }
         (None, _) => Err(unknown(&name)),
     }
@@ -96,7 +96,7 @@ async fn members(node: &Node) -> (Vec<Member>, Option<NodeId>) {
 }
 
 /// Returns the members as the leader sees them, for a request that changes them. Waits for an election if there is no
-/// leader. That wait and the change together take less time than the command line waits.
+/// leader. That wait and the change together stay below the CLI's timeout.
 async fn led(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     let until = Instant::now() + READY_WITHIN;
     loop {
@@ -108,7 +108,7 @@ async fn led(node: &Node) -> Result<Vec<Member>, AdminFailure> {
     }
 }
 
-/// Request to give a node a vote. The node takes the place of the voter `replace`, if that is given.
+/// Request to promote a node to voter. The node replaces the voter `replace`, if that is given.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Wanted {
@@ -143,8 +143,8 @@ impl Changed {
     }
 }
 
-/// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: gives a node a vote. Nodes join by
-/// themselves, as learners.
+/// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: promotes a node to voter. Nodes join
+/// by themselves, as learners.
 pub async fn post(State(node): State<Arc<Node>>, Body(wanted): Body<Wanted>) -> Result<Done<Changed>, AdminFailure> {
     let new = match (&wanted.name, &wanted.id) {
         (Some(one), None) | (None, Some(one)) => one,
@@ -172,7 +172,7 @@ pub async fn post(State(node): State<Arc<Node>>, Body(wanted): Body<Wanted>) -> 
     Ok(Done::new(Changed::of(learner, Some("voter"))).detail(format!("{wanted:?}")))
 }
 
-/// `DELETE /v1/nodes/{name}`: removes a node for good. Its id is never used again.
+/// `DELETE /v1/nodes/{name}`: removes a node permanently. Its id is never used again.
 pub async fn remove(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
@@ -200,7 +200,7 @@ fn newcomer<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFa
         Ok(found) if !found.voter => Ok(found),
         Err(e) if e.status == StatusCode::CONFLICT => Err(e),
         _ => Err(refused(format!(
-            "there is no new node {name:?} that could take its place: stop the old one, start a node with --name {name}, \
+            "there is no new node {name:?} that could replace it: stop the old one, start a node with --name {name}, \
              --join and an empty data folder, and repeat the command when it has joined"
         ))),
     }

@@ -3,7 +3,7 @@
 //! ```text
 //! routes (table) ─▶ paths, query keys, roles ──┐
 //! handlers' types ─▶ JSON schemas ─────────────┼─▶ document
-//! manual (README.md) ─▶ examples of answers ───┘
+//! manual (README.md) ─▶ example responses ─────┘
 //! ```
 
 use std::sync::LazyLock;
@@ -25,7 +25,7 @@ use crate::auth::operators::Role;
 /// The manual, whose examples are tested against a node.
 const MANUAL: &str = include_str!("README.md");
 
-/// Names in paths, with an example and what they are.
+/// Path parameters: name, example and description.
 const NAMES: [(&str, &str, &str); 5] = [
     ("room", "lobby", "A room. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
     ("user", "ada", "A user. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
@@ -34,25 +34,25 @@ const NAMES: [(&str, &str, &str); 5] = [
     ("id", "00000000007", "Id of a message."),
 ];
 
-/// Query keys, with their type and what they do.
+/// Query parameters: name, type and description.
 const KEYS: [(&str, &str, &str); 14] = [
-    ("after", "string", "The list continues after this name, sid, id or position: `next` of the page before."),
+    ("after", "string", "The list continues after this name, sid, id or position: `next` of the previous page."),
     ("before", "string", "Only entries before the message with this id."),
-    ("consistency", "string", "`linearizable` waits until the answer is as new as everything acknowledged before."),
-    ("follow", "boolean", "False ends the answer behind what is known now. The default is true."),
+    ("consistency", "string", "`linearizable` waits until the response is as new as everything acknowledged before."),
+    ("follow", "boolean", "False ends the response after the events that are known now. The default is true."),
     ("force", "boolean", "Drains although another node does, or the quorum would be lost."),
     ("index", "integer", "An index of the log."),
     ("limit", "integer", "Largest number of rows, from 1 to 1000. The default is 100."),
     ("node", "string", "Only sessions on this node."),
     ("ns", "string", "Socket.IO namespace. The default is `/`."),
     ("prefix", "string", "Only names that begin with this text."),
-    ("stale", "boolean", "Takes what the asked node has, although it has no quorum."),
+    ("stale", "boolean", "Uses the state of the responding node, even if it has no quorum."),
     ("type", "string", "Only events of these types, separated by commas."),
     ("user", "string", "Only sessions of this user."),
     ("verbose", "boolean", "One line for each reason."),
 ];
 
-/// An error answer that several routes have in common.
+/// An error response that several routes have in common.
 struct CommonError {
     status: &'static str,
     codes: &'static [&'static str],
@@ -87,8 +87,8 @@ const ERRORS: [CommonError; 7] = [
     CommonError {
         status: "409",
         codes: &["refused", "needs_restart", "ambiguous", "mid_reused"],
-        about: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, a name has two \
-                bearers, or the `mid` belongs to another message. The message says what to do.",
+        about: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, two nodes have \
+                the name, or the `mid` belongs to another message. The message says what to do.",
         applies: |route| route.role == Some(Role::Operate) || route.path.contains("{name}"),
     },
     CommonError {
@@ -100,12 +100,12 @@ const ERRORS: [CommonError; 7] = [
     CommonError {
         status: "503",
         codes: &["unavailable"],
-        about: "There is no quorum, or a node does not answer. It may work later.",
+        about: "There is no quorum, or a node does not respond. A retry may succeed.",
         applies: |route| route.role == Some(Role::Operate) || route.keys().contains(&"consistency"),
     },
 ];
 
-/// The description, ready to be sent.
+/// Response with the OpenAPI document.
 pub struct Description(Response);
 
 impl IntoResponse for Description {
@@ -136,7 +136,7 @@ fn document() -> Value {
         });
         settings.into_generator()
     };
-    // A field may be optional in a request and always there in an answer. So requests share no schemas with answers.
+    // A field may be optional in a request and always present in a response, so the two share no schemas.
     let (mut requests, mut answers) = (settings(Contract::Deserialize, true), settings(Contract::Serialize, false));
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
@@ -145,8 +145,8 @@ fn document() -> Value {
         methods[route.method.as_str().to_ascii_lowercase()] = operation;
     }
     let errors: Map<String, Value> = ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
-    let about = "Every node answers on its admin port for the whole cluster. Each answer to a read has `applied`, the index \
-                 of the log up to which it is current at least, and `consistency`.";
+    let about = "Every node serves the whole cluster on its admin port. Each response to a read has `applied`, the log \
+                 index that it is at least as new as, and `consistency`.";
     json!({
         "openapi": "3.1.0",
         "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": license() },
@@ -217,7 +217,7 @@ impl CommonError {
     }
 }
 
-/// Parts of a route's path, without the version.
+/// Segments of a route's path, without the version.
 fn parts(route: &Route) -> impl Iterator<Item = &str> {
     route.path.split(['/', '.']).filter(|part| !["", "v1"].contains(part))
 }
@@ -247,7 +247,7 @@ fn parameters(route: &Route) -> Vec<Value> {
     in_path.chain(in_query).collect()
 }
 
-/// An answer that the manual shows.
+/// An example response from the manual.
 struct Example {
     method: &'static str,
     path: &'static str,
@@ -271,7 +271,7 @@ impl Example {
         self.method == route.method.as_str()
             && parts.clone().count() == pattern.clone().count()
             && parts.zip(pattern).all(|(part, pattern)| part == pattern || pattern.starts_with('{'))
-            // A path without names is no example of one with them: `/v1/state/hash` is no session.
+            // A route's literal path is no example for a route with parameters: `/v1/state/hash` is no session.
             && !ROUTES.iter().any(|other| other.path == self.path && other.path != route.path)
     }
 }

@@ -1,8 +1,8 @@
-//! The dashboard, and the check of pages that ask this port from another address.
+//! The dashboard page, and CORS for its requests to other nodes.
 //!
-//! A node of the cluster serves the page, and the page asks the other nodes when that one is away. A browser then needs
-//! the port's permission (CORS). The port gives it only to pages that come from the admin address of a node of its own
-//! cluster.
+//! One node serves the page, and the page sends its requests to the other nodes when that one is down. The browser then
+//! needs the port's permission (CORS). The port gives it only to pages that come from the admin address of a node of
+//! its own cluster.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::{node::Node, web::dashboard};
 /// `GET /`
 pub async fn dashboard(State(node): State<Arc<Node>>) -> BuiltPage {
     let addresses = addresses(&node);
-    // The policy gets only plain addresses: other characters could end it, and browsers do not accept IPv6 in it.
+    // The content security policy gets only plain addresses: other characters could end it, and browsers do not accept
+    // IPv6 in it.
     let is_plain =
         |address: &&String| address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':'));
     let others: Vec<&str> = addresses.iter().filter(is_plain).map(String::as_str).collect();
@@ -36,7 +37,7 @@ pub fn origin_in_cluster(node: &Node, headers: &HeaderMap) -> Option<HeaderValue
     addresses(node).iter().any(|known| known.eq_ignore_ascii_case(&address)).then(|| origin.clone())
 }
 
-/// `host:port` of an origin. `None` if it is none, or if it is not encrypted and has to be.
+/// `host:port` of an origin. `None` if the text is no HTTP origin, or if it is not encrypted and has to be.
 fn address_of(origin: &str, must_be_secure: bool) -> Option<String> {
     let (rest, port) = match origin.strip_prefix("https://") {
         Some(rest) => (rest, 443),
@@ -47,19 +48,19 @@ fn address_of(origin: &str, must_be_secure: bool) -> Option<String> {
     Some(if has_port { rest.to_owned() } else { format!("{rest}:{port}") })
 }
 
-/// True for a preflight request, by which a browser asks whether a page may send another request.
+/// True for a CORS preflight request, with which a browser checks whether a page may send another request.
 pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
     *method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// Lets the page read this answer.
+/// Allows pages of `origin` to read this response.
 pub fn allow(response: &mut Response, origin: HeaderValue) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
 }
 
-/// The answer to a browser that asks on behalf of a page of this cluster.
+/// The response to a preflight request for a page of this cluster.
 pub fn preflight(origin: HeaderValue) -> Response {
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;

@@ -1,10 +1,10 @@
-//! Names that cannot stand in a path. HTTP clients take the parts `.` and `..` out of a path, also when they are encoded.
-//! Such a name is given as `?name=`, and the path has `-` in its place: `/v1/rooms/-?name=..`.
+//! Path rewriting for names that a path cannot contain. HTTP clients remove the segments `.` and `..` from a path, also
+//! when they are encoded. Such a name is given as `?name=`, and the path has `-` instead: `/v1/rooms/-?name=..`.
 
 use axum::extract::{Query, Request};
 use http::{Uri, uri::PathAndQuery};
 
-/// Puts a name from the query into the path.
+/// Substitutes the name from the query for the `-` in the path.
 pub async fn fill_in(mut request: Request) -> Request {
     if let Some(filled) = filled(request.uri()) {
         *request.uri_mut() = filled;
@@ -12,7 +12,7 @@ pub async fn fill_in(mut request: Request) -> Request {
     request
 }
 
-/// Returns `None` if the request stays as it is.
+/// Returns the URI with the name substituted, or `None` if the request stays as it is.
 fn filled(uri: &Uri) -> Option<Uri> {
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
     let (_, name) = pairs.into_iter().find(|(key, _)| key == "name")?;

@@ -19,9 +19,9 @@ use crate::{
     peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
 };
 
-/// Time limit for the start or end of a drain. The node also asks other nodes and writes to the log in this time.
+/// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
 const ACT: Duration = Duration::from_millis(2500);
-/// Time limit for an upgrade to begin. The new program is checked in this time, and every client comes to rest.
+/// Timeout for an upgrade to begin. It covers checking the new program and pausing every client.
 const UPGRADE: Duration = Duration::from_secs(9);
 
 /// Timeout of a request with which an operator acts on a node.
@@ -29,14 +29,14 @@ pub fn action_timeout(request: &PeerRequest) -> Duration {
     if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE } else { ACT }
 }
 
-/// Information that only the node itself has.
+/// A node's report of the state that only it knows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AboutNode {
     pub committed: u64,
     pub applied: u64,
     pub incarnation: Incarnation,
     pub sockets: usize,
-    /// Number of WebSockets of other nodes' clients that pass through this node.
+    /// Number of WebSockets that this node proxies to other nodes.
     #[serde(default)]
     pub relayed: usize,
     pub version: String,
@@ -52,10 +52,10 @@ pub struct AboutNode {
     /// `None` from a node whose version does not report them.
     #[serde(default)]
     pub vitals: Option<Vitals>,
-    /// Problems that the node still works with.
+    /// Problems that do not stop the node from working.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Effect of the upgrade in place with which the node's process began.
+    /// Outcome of the upgrade in place that started the node's process.
     #[serde(default)]
     pub upgraded: Option<Outcome>,
 }
@@ -110,7 +110,7 @@ impl AboutNode {
     }
 }
 
-/// Problems that the node still works with.
+/// Problems that do not stop the node from working.
 fn warnings(node: &Node, status: &Status) -> Vec<String> {
     let certificates = node.certificates.iter().filter_map(|PortCertificate { port, expiry }| {
         expiry.warning().map(|warning| format!("{port} port: {warning}"))
@@ -144,16 +144,16 @@ async fn answer(node: &Arc<Node>, question: PeerRequest) -> PeerResponse {
     }
 }
 
-/// Asks a node, which may be this one. Returns `None` if no answer came in time.
+/// Sends a request to a node, which may be this one. Returns `None` if no response came in time.
 pub async fn ask(node: &Arc<Node>, id: NodeId, question: PeerRequest, within: Duration) -> Option<PeerResponse> {
     if id == node.store.node() {
-        // Boxed, because answering one question may include asking others.
+        // Boxed because of recursion: handling one request may send others.
         return Some(Box::pin(answer(node, question)).await);
     }
     peer::request(&node.store, id, &question, within).await
 }
 
-/// Asks all these nodes about themselves at the same time. Nodes that do not answer are left out.
+/// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
 pub async fn about(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, AboutNode> {
     let asked = ids.into_iter().map(|id| async move {
         match ask(node, id, PeerRequest::About, QUERY_TIMEOUT).await {

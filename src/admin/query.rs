@@ -1,5 +1,5 @@
-//! Check of the keys in a query. A misspelt key is refused: if it were ignored, the caller would get the answer to
-//! another question and not notice.
+//! Guard for the keys of a query. A misspelt key is refused: if it were ignored, the caller would get the result of a
+//! different query and not notice.
 
 use axum::{
     extract::{MatchedPath, Query, Request},

@@ -1,5 +1,5 @@
-//! Table of the admin routes. The router, the check of roles and query keys, and the description of the API
-//! ([`super::openapi`]) are made from it.
+//! Table of the admin routes. The router, the checks of roles and query keys, and the OpenAPI document
+//! ([`super::openapi`]) are generated from it.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ use crate::{auth::operators::Role, node::Node};
 /// One method of one path.
 pub struct Route {
     pub method: Method,
-    /// Path in axum's form: `{name}` stands for one part.
+    /// Path in axum's form: `{name}` stands for one segment.
     pub path: &'static str,
-    /// Role that a token needs. `None` if everybody who can reach the port may ask.
+    /// Role that a token needs. `None` if the route is open to everybody who can reach the port.
     pub role: Option<Role>,
     /// Keys that the query may have. `None` allows any key, because balancers and scrapers add their own.
     pub(super) query: Option<&'static [&'static str]>,
-    /// A sentence on what the route is for.
+    /// One sentence on the route's purpose, for the OpenAPI document.
     pub(super) about: &'static str,
     handler: fn() -> Typed,
 }
@@ -44,7 +44,7 @@ const fn read(path: &'static str, query: Keys, about: &'static str, handler: fn(
     Route { method: Method::GET, path, role: Some(Role::Read), query: Some(query), about, handler }
 }
 
-/// A read for operators alone.
+/// A read route that needs the role `operate`.
 const fn export(path: &'static str, query: Keys, about: &'static str, handler: fn() -> Typed) -> Route {
     Route { method: Method::GET, path, role: Some(Role::Operate), query: Some(query), about, handler }
 }
@@ -58,7 +58,7 @@ impl Route {
         (self.handler)()
     }
 
-    /// Keys that the query may have, as far as they are known.
+    /// Allowed query keys. Empty for a route that allows any key.
     pub(super) fn keys(&self) -> &'static [&'static str] {
         self.query.unwrap_or_default()
     }
@@ -67,13 +67,14 @@ impl Route {
 const POST: Method = Method::POST;
 const DELETE: Method = Method::DELETE;
 
-/// Every route of the admin port. The description of the API takes types from the handler and an example of the answer from
-/// `README.md`, so a new route needs one there.
+/// Every route of the admin port. The OpenAPI document takes the types from the handler and an example response from
+/// `README.md`, so a new route needs an example there.
 #[rustfmt::skip]
 pub static ROUTES: &[Route] = &[
     probe("/", None, "The dashboard, a page for browsers.", || get(page::dashboard)),
-    probe("/livez", None, "Answers while the process is worth keeping.", || get(status::livez)),
-    probe("/readyz", None, "Says whether the node may get clients, or in a word why not.", || get(status::readyz)),
+    probe("/livez", None, "Liveness probe: succeeds while the process should keep running.", || get(status::livez)),
+    probe("/readyz", None, "Readiness probe: whether the node may get clients, or in a word why not.",
+        || get(status::readyz)),
     probe("/metrics", Some(Role::Metrics), "Metrics for Prometheus.", || get(status::metrics)),
     read("/openapi.json", &[], "This description.", || get(openapi::openapi)),
     read("/v1/cluster", &["consistency"], "The cluster and each of its nodes.", || get(status::cluster)),
@@ -95,7 +96,7 @@ pub static ROUTES: &[Route] = &[
     change(POST, "/v1/rooms/{room}/messages", &["ns"], "Posts a message, as the server or for a user.",
         || post(messages::post)),
     read("/v1/rooms/{room}/messages/{id}", &["ns", "consistency"], "A message.", || get(messages::one)),
-    change(DELETE, "/v1/rooms/{room}/messages/{id}", &["ns"], "Deletes a message, and tells clients that show it.",
+    change(DELETE, "/v1/rooms/{room}/messages/{id}", &["ns"], "Deletes a message, and notifies clients that show it.",
         || delete(messages::delete)),
     read("/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get(who::sids)),
     read("/v1/sids/{sid}", &["consistency"], "A session.", || get(who::sid)),
@@ -106,7 +107,7 @@ pub static ROUTES: &[Route] = &[
         || delete(deletion::user)),
     change(POST, "/v1/users/{user}/disconnect", &[], "Ends the user's sessions, or only cuts their connections.",
         || post(users::disconnect)),
-    change(POST, "/v1/users/{user}/ban", &[], "Ends the user's sessions and lets the user in no more.",
+    change(POST, "/v1/users/{user}/ban", &[], "Ends the user's sessions and refuses new ones.",
         || post(users::ban)),
     change(POST, "/v1/users/{user}/unban", &[], "Ends a ban.", || post(users::unban)),
     change(POST, "/v1/users/{user}/join", &["ns"], "Makes the user a member of a room.", || post(users::join)),
@@ -124,14 +125,14 @@ pub static ROUTES: &[Route] = &[
     read("/v1/nodes", &["consistency"], "The cluster's members, as the leader sees them.", || get(nodes::list)),
     change(POST, "/v1/nodes", &[], "Gives a node a vote.", || post(nodes::post)),
     read("/v1/nodes/{name}", &["consistency"], "One of the cluster's members.", || get(nodes::one)),
-    change(DELETE, "/v1/nodes/{name}", &[], "Removes a node for good.", || delete(nodes::remove)),
+    change(DELETE, "/v1/nodes/{name}", &[], "Removes a node permanently.", || delete(nodes::remove)),
     change(POST, "/v1/nodes/{name}/drain", &["force"], "Takes a node out of service.", || post(act::drain_node)),
     change(POST, "/v1/nodes/{name}/undrain", &[], "Takes a node back into service.", || post(act::undrain_node)),
     change(POST, "/v1/nodes/{name}/upgrade", &[], "Replaces a node's program; its clients stay connected.",
         || post(act::upgrade_node)),
     change(POST, "/v1/nodes/{name}/check", &[], "Checks the settings with which a restart would start a node.",
         || post(act::check_node)),
-    change(POST, "/v1/cluster/leader", &[], "Hands leadership over.", || post(act::hand_over)),
+    change(POST, "/v1/cluster/leader", &[], "Transfers leadership.", || post(act::hand_over)),
 ];
 
 /// Finds the route of a request.
@@ -156,12 +157,12 @@ pub(super) fn router(node: Arc<Node>) -> Router {
         .fallback(async || AdminFailure::not_found("there is no such route; GET /openapi.json describes all"))
         .method_not_allowed_fallback(async |path: MatchedPath| {
             let methods = ROUTES.iter().filter(|route| route.path == path.as_str()).map(|route| route.method.as_str());
-            let message = format!("this route is asked with {}", methods.collect::<Vec<_>>().join(" or "));
+            let message = format!("this route accepts {}", methods.collect::<Vec<_>>().join(" or "));
             AdminFailure::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
         })
         // Added last, so that the access check runs before everything else.
         .layer(from_fn_with_state(node.clone(), access::guard))
         .with_state(node);
-    // A layer of the router above would run after it has chosen the route.
+    // The path is rewritten in an outer router, because a layer of the inner one would run after routing.
     Router::new().fallback_service(routes).layer(map_request(path::fill_in))
 }

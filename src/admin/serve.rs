@@ -1,9 +1,10 @@
-//! The admin listener. It limits the number of connections ([`callers`](super::callers)), and ends promptly when the node does.
+//! The admin listener. It limits the number of connections ([`connection_limit`](super::connection_limit)), and shuts
+//! down promptly with the node.
 //!
 //! Invariants:
 //! - Each connection belongs to a task that `serve` waits for.
-//! - A connection is closed if its caller sends no request within [`HEADER`].
-//! - A slow caller delays the end of the node by at most [`LAST_ANSWERS`].
+//! - A connection is closed if its caller sends no request within [`HEADER_TIMEOUT`].
+//! - A slow caller delays the node's shutdown by at most [`SHUTDOWN_TIMEOUT`].
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -28,9 +29,9 @@ use super::{
 };
 use crate::{node::Node, tls::Tls};
 
-/// Longest time from the start of a connection, or the end of an answer, to the end of the next request's header.
+/// Timeout from the start of a connection, or the end of a response, to the end of the next request's header.
 const HEADER: Duration = Duration::from_secs(10);
-/// Time that answers get to finish when the node ends.
+/// Time that responses in flight get to finish when the node shuts down.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// Serves until `token` is cancelled.
@@ -39,7 +40,7 @@ pub async fn serve(listener: TcpListener, tls: Option<Tls>, node: Arc<Node>, tok
     let callers = Callers::default();
     let tasks = TaskTracker::new();
     while let Some((tcp, from)) = token.run_until_cancelled(accept(&listener)).await {
-        // Each request carries its caller's address, for the log line of a change.
+        // Each request carries its caller's address, for the audit log.
         let routes = routes.clone().layer(Extension(ConnectInfo(from)));
         tasks.spawn(arrive(tcp, tls.clone(), routes, callers.enter(), token.clone()));
     }

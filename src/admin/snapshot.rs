@@ -1,4 +1,4 @@
-//! `POST /v1/snapshot`: writes a snapshot of the state on the node that is asked.
+//! `POST /v1/snapshot`: writes a snapshot of the state on the node that receives the request.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::node::Node;
 
 #[derive(Serialize, JsonSchema)]
 pub struct Snapshot {
-    /// Index of the log up to which the snapshot has everything.
+    /// Last log index that the snapshot includes.
     index: u64,
     /// Size of its file.
     bytes: u64,

@@ -26,7 +26,7 @@ use crate::{
     observe::{health, metrics::CurrentValues, report::Attachment},
 };
 
-/// Number of starts within [`LATELY_MS`] that is worth a warning. Two upgrades have fewer.
+/// Number of starts within [`RESTART_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
 const RESTARTS_MIN: usize = 4;
 const LATELY_MS: u64 = 10 * 60 * 1000;
 
@@ -46,7 +46,7 @@ pub async fn cluster(Extension(caller): Extension<Caller>, read: ReadRequest) ->
     })
 }
 
-/// Warns of a node that starts again and again. Each start may look well by itself.
+/// Warns of a node in a crash loop. Each start may seem healthy by itself.
 fn warn_of_restarts(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
     if count >= RESTARTS_MIN {
@@ -55,7 +55,7 @@ fn warn_of_restarts(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     }
 }
 
-/// Returns the members by id, with name and peer address. Includes this node (`own`) even before it is a member.
+/// Returns the members by id, with name and peer address. Includes this node even before it is a member.
 fn members(status: &Status, own: Peer) -> BTreeMap<NodeId, Peer> {
     let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
     members.entry(status.node).or_insert(own);
@@ -194,8 +194,8 @@ pub async fn livez() -> &'static str {
     "live"
 }
 
-/// `GET /readyz`: answers with one word. `?verbose` lists every reason, one on each line, and says why a learner has no
-/// vote. Reasons contain paths and addresses, so `?verbose` needs the role `read`.
+/// `GET /readyz`: responds with one word. `?verbose` lists every reason, one on each line, and says why a learner has
+/// no vote. Reasons contain paths and addresses, so `?verbose` needs the role `read`.
 pub async fn readyz(
     State(node): State<Arc<Node>>,
     Extension(caller): Extension<Caller>,

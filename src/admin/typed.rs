@@ -1,5 +1,5 @@
-//! Typed handlers: each handler of a route, with the types of its request and its answer. The description of the API
-//! ([`super::openapi`]) is made from these types, so it always agrees with the code.
+//! Typed handlers: the handler of each route, with the types of its request and response. The OpenAPI document
+//! ([`super::openapi`]) is generated from these types, so it always agrees with the code.
 
 use std::sync::Arc;
 
@@ -22,18 +22,18 @@ use crate::node::Node;
 /// A handler and the schemas of its types.
 pub struct Typed {
     pub router: MethodRouter<Arc<Node>>,
-    /// Body that it takes, if it takes one.
+    /// Describes the request's body, if the handler takes one.
     pub body: fn(&mut SchemaGenerator) -> Option<Content>,
-    /// Answer that it gives when all is well.
+    /// Describes the successful response.
     pub answer: fn(&mut SchemaGenerator) -> Content,
 }
 
-/// Content of a request or an answer.
+/// Description of the body of a request or response.
 pub struct Content {
     pub media: &'static str,
     /// `None` for text, which has no structure.
     pub schema: Option<Schema>,
-    /// A valid example, as JSON. Only requests have it here: the examples of answers are those of the manual.
+    /// A valid example, as JSON. Only requests have one here: example responses come from the manual.
     pub example: Option<&'static str>,
 }
 
@@ -70,7 +70,7 @@ pub fn delete<H: Handler<M, Arc<Node>> + Types<A>, M: 'static, A>(handler: H) ->
     Typed::new::<H, A>(routing::delete(handler))
 }
 
-/// Types of a handler with the arguments `A`.
+/// Request and response types of a handler with the arguments `A`.
 pub trait Types<A> {
     fn body(schemas: &mut SchemaGenerator) -> Option<Content>;
     fn answer(schemas: &mut SchemaGenerator) -> Content;
@@ -78,10 +78,10 @@ pub trait Types<A> {
 
 macro_rules! types {
     ($($argument:ident),*) => {
-        impl<F, Answered, $($argument),*> Types<($($argument,)*)> for F
+        impl<F, Fut, $($argument),*> Types<($($argument,)*)> for F
         where
-            F: Fn($($argument),*) -> Answered,
-            Answered: Future<Output: Gives>,
+            F: Fn($($argument),*) -> Fut,
+            Fut: Future<Output: Gives>,
             $($argument: Takes,)*
         {
             fn body(_schemas: &mut SchemaGenerator) -> Option<Content> {
@@ -90,7 +90,7 @@ macro_rules! types {
             }
 
             fn answer(schemas: &mut SchemaGenerator) -> Content {
-                Answered::Output::content(schemas)
+                Fut::Output::content(schemas)
             }
         }
     };
@@ -123,7 +123,7 @@ impl<T: RequestBody> Takes for Body<T> {
     }
 }
 
-/// Answer of a handler.
+/// Return type of a handler.
 pub trait Gives {
     fn content(schemas: &mut SchemaGenerator) -> Content;
 }
@@ -180,7 +180,7 @@ impl Gives for BuiltPage {
     }
 }
 
-/// An answer of server-sent events.
+/// A response with server-sent events.
 pub struct EventStream(pub Response);
 
 impl IntoResponse for EventStream {

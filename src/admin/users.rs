@@ -26,7 +26,7 @@ const REASON_BYTES_MAX: usize = 1024;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Disconnect {
-    /// If true, the clients come back by themselves and go on in their sessions.
+    /// If true, the clients reconnect by themselves and resume their sessions.
     #[serde(default)]
     reconnect: bool,
 }
@@ -184,7 +184,7 @@ struct BanRow {
     ban: Banned,
 }
 
-/// A ban, as it appears in answers.
+/// A ban, as it appears in responses.
 #[derive(Serialize, JsonSchema)]
 pub struct Banned {
     /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
@@ -193,8 +193,8 @@ pub struct Banned {
 }
 
 impl Banned {
-    /// `None` for a ban that is over at this time of day. The state notices that with the next command, which may take long in a
-    /// quiet cluster.
+    /// Returns `None` for a ban that has expired at `now`. The state notices the expiry only with the next command,
+    /// which may take long in a quiet cluster.
     pub fn at(now: Stamp, ban: moim_raft::state::Ban, state: &moim_raft::state::State) -> Option<Self> {
         state.holds(&ban, now).then_some(Self { until: ban.until, reason: ban.reason })
     }

@@ -1,4 +1,4 @@
-//! Sessions and users: lists and details.
+//! Queries for sessions and users: lists and details.
 
 use moim_raft::{
     command::{Namespace, Room, Sid, Stamp, User},
@@ -69,7 +69,7 @@ pub struct OneSid {
     #[serde(flatten)]
     row: SidRow,
     rooms: Vec<Room>,
-    /// `websocket` or `polling`, as reported by the session's node. `null` if that node does not answer.
+    /// `websocket` or `polling`, as reported by the session's node. `null` if that node does not respond.
     transport: Option<String>,
 }
 

@@ -1,7 +1,7 @@
-//! Whole state: the maps of a namespace, and the state hash, which is equal on all nodes.
+//! State dump: the maps of a namespace, and the state hash, which is equal on all nodes.
 //!
-//! A small namespace is read at once. A larger one is read in parts while its answer is sent: so apply waits for one part
-//! at most, and no more than one room's sessions are in memory.
+//! A small namespace is read at once. A larger one is read in batches while the response is streamed, so apply waits
+//! for one batch at most, and no more than one room's sessions are in memory.
 
 use std::{
     cell::Cell,
@@ -38,10 +38,10 @@ use super::{
 const SMALL: usize = 1000;
 /// Shortest pause between two reads.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Callers that get a large answer at the same time. Each may have a large room's sessions in memory, 24 bytes each.
+/// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
 static READERS: Semaphore = Semaphore::const_new(2);
 
-/// The whole state as JSON.
+/// Response with the maps of a namespace as JSON.
 pub struct Whole(Response);
 
 impl IntoResponse for Whole {
@@ -67,7 +67,7 @@ pub async fn state(read: ReadRequest) -> Result<Whole, AdminFailure> {
         return Ok(Whole(answer));
     }
     let permit = READERS.try_acquire().map_err(|_| {
-        AdminFailure::unavailable("this node is sending the whole state to others; ask again later, or another node")
+        AdminFailure::unavailable("this node is sending the whole state to others; retry later, or use another node")
     })?;
     let body = written::body("the state", move |out| {
         let _permit = permit;
@@ -81,7 +81,7 @@ pub async fn state(read: ReadRequest) -> Result<Whole, AdminFailure> {
     Ok(Whole(([(CONTENT_TYPE, "application/json")], body).into_response()))
 }
 
-/// Socket.IO's two maps and the members of rooms, for one namespace. They are read while they are written.
+/// Socket.IO's two maps and the members of rooms, for one namespace. They are read while they are serialized.
 #[derive(Serialize, JsonSchema)]
 struct Maps<'a> {
     /// Rooms of every session, also of sessions in no room.
@@ -147,9 +147,10 @@ impl Until<'_> {
 
 /// Source of the rows that a [`MapReader`] reads.
 enum RowSource<'a> {
-    /// All of it at one moment, this many names at a time.
+    /// The state, locked for the whole dump, and the batch size.
     Held(&'a State, usize),
-    /// [`PART`] names at a time. Apply continues between them, and has the state for half of the time.
+    /// The store, read in batches of [`SCAN_BATCH`] names. Apply continues between them, and has the state for half of
+    /// the time.
     Shared(&'a Store),
 }
 
@@ -174,7 +175,7 @@ impl<'a> MapReader<'a> {
         Maps { sids: RoomsOfSids(self), rooms: SidsOfRooms(self), members: RoomMembers(self), until: Until(self) }
     }
 
-    /// Reads one part after another. `read` gets the name to continue after, and how many names it may look at.
+    /// Reads one batch after another. `read` gets the name to continue after, and how many names it may scan.
     fn parts<T, Name>(
         &self,
         read: impl Fn(&State, Option<&Name>, usize) -> ListPart<T, Name>,
@@ -189,8 +190,8 @@ impl<'a> MapReader<'a> {
                         self.last.set(applied);
                         state.kv().in_passing(|| read(state, after, PART))
                     });
-                    // The pause lets apply lock the state. Otherwise this thread would usually lock it again first. Short reads
-                    // share one, because the system cannot sleep for less than its own clock's step.
+                    // The pause lets apply lock the state. Otherwise this thread would usually lock it again first.
+                    // Short reads share one pause, because the system cannot sleep for less than its timer resolution.
                     let read_for = self.read_for.get() + begun.elapsed();
                     let is_due = read_for >= PAUSE_MIN;
                     self.read_for.set(if is_due { Duration::ZERO } else { read_for });
@@ -211,7 +212,7 @@ impl<'a> MapReader<'a> {
         })
     }
 
-    /// Sessions that receive in the room, in order.
+    /// Sessions that receive the room's messages, sorted.
     fn sids_in(&self, room: &Room) -> Vec<Sid> {
         let members = self.parts(|state, after, look| state.sids_of_members(self.ns, room, after, look));
         let entered = self.parts(|state, after, look| part(state.sids_entered(self.ns, room, after, look), look));

@@ -1,4 +1,4 @@
-//! Long answers that are written while they are sent, so that the node's memory does not grow with them.
+//! Streaming bodies for long responses, so that the node's memory does not grow with them.
 
 use std::{
     io::{self, BufWriter, Write},
@@ -9,14 +9,15 @@ use axum::body::{Body, Bytes};
 use futures_util::stream;
 use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 
-/// Bytes of one piece, and the number of pieces that may wait for the caller.
+/// Size of one chunk, and the number of chunks that may be queued for the caller.
 const PIECE_BYTES: usize = 256 << 10;
 const PIECES_MAX: usize = 4;
-/// Longest time in which a caller may take nothing. The answer is cut off then.
+/// Timeout for a caller that reads nothing. The response is aborted then.
 const TAKEN_WITHIN: Duration = Duration::from_secs(60);
 
-/// The body that `write` writes on a thread of its own. The thread waits while the caller reads slowly, and ends when
-/// the caller has everything or is gone. `what` names the answer in the log if it is cut off.
+/// Returns a body that `write` produces on a blocking thread. The thread waits while the caller reads slowly
+/// (backpressure), and ends when the caller has everything or is gone. `what` names the response in the log if it is
+/// aborted.
 pub fn body(what: &'static str, write: impl FnOnce(&mut BufWriter<Pieces>) -> io::Result<()> + Send + 'static) -> Body {
     let (pieces, sent) = mpsc::channel(PIECES_MAX);
     let out = Pieces { pieces: pieces.clone(), runtime: Handle::current() };
@@ -24,14 +25,14 @@ pub fn body(what: &'static str, write: impl FnOnce(&mut BufWriter<Pieces>) -> io
         let mut out = BufWriter::with_capacity(PIECE_BYTES, out);
         if let Err(e) = write(&mut out).and_then(|()| out.flush()) {
             tracing::warn!("{what} was not sent completely: {e}");
-            // Cuts the answer off, so that nobody takes it for a whole one.
+            // Aborts the response, so that nobody mistakes it for a complete one.
             _ = pieces.blocking_send(Err(e));
         }
     });
     Body::from_stream(stream::unfold(sent, async |mut sent| Some((sent.recv().await?, sent))))
 }
 
-/// Passes written bytes on to the caller, and waits while the caller reads slowly.
+/// Sends written bytes to the caller, and blocks while the caller reads slowly.
 pub struct Pieces {
     pieces: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,
@@ -43,7 +44,7 @@ impl Write for Pieces {
         match self.runtime.block_on(timeout(TAKEN_WITHIN, send)) {
             Ok(Ok(())) => Ok(bytes.len()),
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the caller is gone")),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the caller takes nothing any more")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the caller has stopped reading")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Claims of a token, and the check that decides whether they let a client in (RFC 7519, 4.1).
+//! Claims of a token, and the check that decides whether they admit a client (RFC 7519, 4.1).
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +20,13 @@ pub struct Rules {
     pub audiences: Vec<String>,
     /// Largest accepted difference between two clocks.
     pub leeway: Duration,
-    /// Default rights, for all that a token does not say.
+    /// Default rights, for each right that a token does not claim.
     pub rights: Arc<Rights>,
     pub names: ClaimNames,
 }
 
-/// Names of the claims that a login service may not be able to choose.
+/// Names of the claims that moim reads. They are configurable, because a login service may not let its users choose
+/// them.
 #[derive(Clone, Debug)]
 pub struct ClaimNames {
     pub user: String,
@@ -47,9 +48,10 @@ impl Default for ClaimNames {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedClaims {
     pub json: Vec<u8>,
-    /// True if the key was read from an address. A login service publishes it, and may sign tokens for many programs with it.
+    /// True if the key was fetched from a URL. A login service publishes it, and may sign tokens for many applications
+    /// with it.
     pub is_of_service: bool,
-    /// The key that has signed them, if it stands in a file.
+    /// The signing key, if it comes from a file.
     pub key: Option<KeyPrint>,
 }
 
@@ -57,11 +59,11 @@ pub struct SignedClaims {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub user: User,
-    /// Time at which the token, or the backend's answer, expires, since the beginning of 1970. `None` if there is no
-    /// such time, as for a client without a token.
+    /// Expiry of the token or of the backend's response, since the Unix epoch. `None` if there is none, as for a client
+    /// without a token.
     pub expires: Option<Duration>,
     pub rights: Arc<Rights>,
-    /// The key that has signed the token, if it stands in a file.
+    /// The key that has signed the token, if it comes from a file.
     pub key: Option<KeyPrint>,
     /// JSON that other users may see.
     pub info: Option<String>,
@@ -84,8 +86,8 @@ impl Claims<'_> {
         }
     }
 
-    /// The claim with the rights `name`. Some login services drop claims whose names are no addresses, so an address that ends in
-    /// this name counts as the name.
+    /// The claim with the rights `name`. Some login services drop claims whose names are not URLs, so a URL that ends
+    /// in this name counts as the name.
     fn right(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         let is_address = |other: &str| {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
@@ -99,20 +101,21 @@ impl Claims<'_> {
         }
     }
 
-    /// The same as [`Claims::given`] for a claim that does not count if it is `null`.
+    /// Like [`Claims::get_nullable`], but `null` counts as missing.
     fn get(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         Ok(self.given(name)?.filter(|claim| !claim.is_null()))
     }
 }
 
 impl Rules {
-    /// Reads the claims of a token whose signature was checked, at the time `now` since the beginning of 1970.
+    /// Validates the claims of a token whose signature was checked. `now` is the time since the Unix epoch.
     pub fn check(&self, claims: &[u8], now: Duration) -> Result<Identity, TokenRefusal> {
         self.check_signed(&SignedClaims { json: claims.to_vec(), is_of_service: false, key: None }, now)
     }
 
-    /// The same with two clocks, of which the first one decides. The token is refused because of its time only if both say so:
-    /// that refusal is final for a stock client, and clocks are wrong now and then.
+    /// Like [`ClaimRules::check_signed`] with two clocks, of which the first one decides. The token is refused as
+    /// expired or early only if both agree: that refusal is permanent for a stock client, and clocks are sometimes
+    /// wrong.
     pub fn check_by_two(
         &self,
         signed: &SignedClaims,
@@ -126,7 +129,7 @@ impl Rules {
         })
     }
 
-    /// The same as [`Rules::check`] for claims of which the source of the key is known.
+    /// Like [`ClaimRules::check`], for claims whose key has a known source.
     pub fn check_signed(&self, signed: &SignedClaims, now: Duration) -> Result<Identity, TokenRefusal> {
         let SignedClaims { json, is_of_service, key } = signed;
         let claims = std::str::from_utf8(json).ok().and_then(Object::read);
@@ -148,7 +151,7 @@ impl Rules {
             return Err(TokenRefusal::Issuer);
         }
         let aud = claims.get("aud")?;
-        // Some login services leave `aud` out, and name the program that the token was made for like this.
+        // Some login services omit `aud`, and name the token's application in `client_id` or `azp`.
         let program = match aud {
             None if *is_of_service || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
             _ => None,
@@ -182,11 +185,11 @@ impl Rules {
     }
 }
 
-/// Smallest number that is read as milliseconds. Read as seconds, it would lie 30,000 years ahead. So a token whose time was
-/// made with JavaScript's `Date.now()` would never expire.
+/// Smallest timestamp that is read as milliseconds. Read as seconds, it would lie 30,000 years ahead, so a token whose
+/// time was made with JavaScript's `Date.now()` would never expire.
 const MILLISECONDS_FROM: f64 = 1e12;
 
-/// Reads a number of seconds since the beginning of 1970. A negative number counts as 0, which has passed too. A number
+/// Parses a number of seconds since the Unix epoch. A negative number counts as 0, which is in the past too. A number
 /// that is too large counts as the largest possible time, which never comes.
 pub fn time(value: &Value) -> Option<Duration> {
     let number = value.as_f64()?.max(0.0);
@@ -194,8 +197,8 @@ pub fn time(value: &Value) -> Option<Duration> {
     Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
 }
 
-/// Reads the member `name` as the data that others may see of a user: an object or a text. Any other value counts as none, because
-/// a picture or a status must not keep its user out.
+/// Reads the member `name` as the data that others may see of a user: an object or a string. Any other value counts as
+/// none, because an invalid picture or status must not lock its user out.
 pub fn info(of: &Object, name: Option<&str>) -> Option<String> {
     let info = json::shortest(of.given(name?)?);
     (info.starts_with(['{', '"']) && info.len() <= INFO_BYTES_MAX && !json::is_too_deep(&info)).then_some(info)

@@ -1,14 +1,13 @@
-//! `auth = "hook"`: the team's own backend says who a client is.
+//! `auth = "hook"`: the application's backend authenticates clients.
 //!
 //! Invariants:
-//! - Only an answer of the backend lets a new client in. Only its status 401 or 403 refuses a client for good, and only if
-//!   the answer is one of a program: a firewall in front of the backend answers with a page or a text.
-//! - The answer is stored with the client's session, and ends with it. A client that sends the same data within
-//!   `hook.keep` comes back without a new question. Later, the stored answer lets it in only if the backend is away
-//!   (`Failure`). No answer is used after its `expires`.
-//! - A failure of one question says nothing about other clients: somebody may have caused it.
-//! - The number of simultaneous questions to the backend is limited, and so is the time for each. No address can take all
-//!   of them.
+//! - Only a response of the backend admits a new client. Only status 401 or 403 refuses a client permanently, and only
+//!   if the response comes from an application: a firewall in front of the backend responds with a page or plain text.
+//! - The response is cached in the client's session, and ends with it. A client that sends the same data within
+//!   `hook.keep` is admitted without a new request. After that, the cached response admits it only if the backend is
+//!   down (`BackendFailure`). No response is used after its `expires`.
+//! - One failed request says nothing about other clients: somebody may have caused it.
+//! - Requests to the backend have a concurrency limit and a timeout. No client address can take all slots.
 
 use std::{
     net::IpAddr,
@@ -41,19 +40,19 @@ use crate::{
     },
 };
 
-/// Largest number of questions that a node asks the backend at once. Further clients wait.
+/// Largest number of concurrent requests from one node to the backend. Further clients wait.
 const QUESTIONS_MAX: usize = 64;
-/// Largest size of an answer, in bytes. All of it may be stored with a session.
+/// Largest size of a response, in bytes. All of it may be stored with a session.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
-/// Largest number of characters of the backend's `message` that a refused client is told.
+/// Largest number of characters of the backend's `message` that a refused client gets.
 const MESSAGE_MAX: usize = 200;
-/// Time for which the backend counts as away after it has answered nobody. Clients whose earlier answer is known need not
-/// wait for it then.
+/// Time for which the backend counts as down after the last failure of an outage. Clients with a cached response need
+/// not wait for it then.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Shortest time between two log lines about the same failure.
+/// Shortest interval between two log lines about the same failure.
 const REPEAT: Duration = Duration::from_secs(60);
 
-/// The team's backend, as the settings `hook.…` name it.
+/// Client for the application's backend, configured by the settings `hook.…`.
 pub struct Backend {
     url: Uri,
     headers: Vec<HeaderName>,
@@ -65,31 +64,31 @@ pub struct Backend {
     client: HttpClient,
     slots: Shares,
     silence: Mutex<Silence>,
-    /// Log lines about its answers.
+    /// Throttles log lines about failed requests.
     told: Seldom,
 }
 
-/// Questions that the backend has not answered since its last answer to anybody.
+/// Requests that have failed since the backend's last response to anybody.
 #[derive(Debug, Default)]
 struct Silence {
-    /// Addresses of the clients. Two are enough, and one is not: a single client may have caused it.
+    /// Addresses of the affected clients. Two are enough, and one is not: a single client may have caused the failure.
     about: Vec<IpAddr>,
     last: Option<Instant>,
     answered: Option<Instant>,
 }
 
-/// Reason why there is no valid answer about a client.
+/// Reason why there is no valid response about a client.
 #[derive(Debug)]
 enum Failure {
-    /// There is no answer: no connection, nothing in time, or a balancer says so.
+    /// There is no response: the connection failed, the request timed out, or a balancer reports that.
     Away(String),
-    /// The backend has failed (status 500). It may be ill, or fail for this client alone.
+    /// The backend has failed (status 500). It may be unhealthy, or fail only for this client.
     Broken(String),
-    /// The backend has answered, and the answer does not say who the client is.
+    /// The backend is up, but has not identified the client: its response is unusable, or no slot became free.
     Unclear(String),
 }
 
-/// A question to the backend about a client.
+/// A request to the backend about a client.
 pub struct HookQuestion<'a> {
     pub namespace: &'a str,
     /// The client's `auth` as a JSON object, without the members that only moim needs.
@@ -99,23 +98,23 @@ pub struct HookQuestion<'a> {
     pub headers: &'a HeaderMap,
 }
 
-/// A client that the backend has let in.
+/// A client that the backend has admitted.
 pub struct Admitted {
     pub identity: Identity,
     /// Note that has to be stored with the client's session. `None` if the session has it already.
     pub note: Option<Vec<u8>>,
 }
 
-/// Reason why a client is not let in.
+/// Reason why a client is not admitted.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Denied {
-    /// The backend has refused the client for good, with this reason.
+    /// The backend has refused the client permanently, with this reason.
     Final(String),
-    /// A temporary failure: the backend has given no valid answer. The client should try again.
+    /// A transient failure: the backend has given no valid response. The client should retry.
     Passing,
 }
 
-/// Outcome of a question, as the metric counts it.
+/// Outcome of a request, as the metric counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookOutcome {
     LetIn,
@@ -156,10 +155,10 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D:
     Value::deserialize(deserializer).map(Some)
 }
 
-/// An answer as it is stored with a session.
+/// A response as it is cached in a session.
 #[derive(Serialize, Deserialize)]
 struct KeptAnswer {
-    /// Time at which the backend gave it, in seconds since the beginning of 1970.
+    /// Time of the response, in seconds since the Unix epoch.
     at: u64,
     /// Hash of the data that the client had sent.
     of: Vec<u8>,
@@ -185,11 +184,11 @@ impl Backend {
         })
     }
 
-    /// Decides whether a client is let in. `note` is the note of its earlier session. If the backend is asked,
-    /// `observe` gets the outcome and the time that it took. `now` is the cluster's time.
+    /// Decides whether a client is admitted. `note` is the note of its earlier session. If a request is sent to the
+    /// backend, `observe` gets its outcome and duration. `now` is the cluster's time.
     ///
     /// # Errors
-    /// If the client is not let in.
+    /// If the client is not admitted.
     pub async fn admit(
         &self,
         question: &HookQuestion<'_>,
@@ -234,7 +233,7 @@ impl Backend {
         }
     }
 
-    /// Asks the backend, and returns its answer or its refusal.
+    /// Sends a request to the backend, and returns the identity with the response, or the reason for a refusal.
     async fn ask(
         &self,
         body: Value,
@@ -242,12 +241,12 @@ impl Backend {
         now: Duration,
     ) -> Result<Result<(Identity, HookAnswer), String>, Failure> {
         let slot = timeout(self.timeout, self.slots.wait(address)).await;
-        // The backend is not away: it is busy with other clients.
-        let _slot = slot.map_err(|_| Failure::Unclear("it has too many questions to answer".to_owned()))?;
+        // The backend is not down: it is busy with other clients.
+        let _slot = slot.map_err(|_| Failure::Unclear("it has too many requests in flight".to_owned()))?;
         let answered = match timeout(self.timeout, self.exchange(body, address)).await {
             Ok(Ok((status, body))) => self.read(status, &body, now),
             Ok(Err(why)) => Err(Failure::Away(why)),
-            Err(_) => Err(Failure::Away(format!("no answer within {} ms", self.timeout.as_millis()))),
+            Err(_) => Err(Failure::Away(format!("no response within {} ms", self.timeout.as_millis()))),
         };
         self.note(&answered, address);
         answered
@@ -273,20 +272,20 @@ impl Backend {
     ) -> Result<Result<(Identity, HookAnswer), String>, Failure> {
         let status = code.as_u16();
         match code {
-            // Some frameworks answer every POST with 201.
+            // Some frameworks respond to every POST with 201.
             StatusCode::OK | StatusCode::CREATED => {
                 let unclear = |why: String| Failure::Unclear(format!("status {status} {why}"));
                 let mut answer: HookAnswer = serde_json::from_slice(body)
-                    .map_err(|_| unclear("without { \"user\": … } lets nobody in".to_owned()))?;
+                    .map_err(|_| unclear("without { \"user\": … } admits nobody".to_owned()))?;
                 let fields = std::str::from_utf8(body).ok().and_then(Object::read);
                 answer.info = fields.and_then(|fields| info(&fields, self.info.as_deref()));
-                let identity = self.identity(&answer, now).map_err(|why| unclear(format!("lets nobody in: {why}")))?;
+                let identity = self.identity(&answer, now).map_err(|why| unclear(format!("admits nobody: {why}")))?;
                 Ok(Ok((identity, answer)))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_of_program(code, body) => Ok(Err(reason(body))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Failure::Unclear(format!(
-                "status {status} with a page or a text, as a firewall or a check against forged forms (CSRF) answers. To \
-                 refuse a client for good, answer with JSON such as {{ \"message\": \"log in first\" }}"
+                "status {status} with a page or a text, as from a firewall or a check against forged forms (CSRF). To \
+                 refuse a client permanently, respond with JSON such as {{ \"message\": \"log in first\" }}"
             ))),
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
                 Err(Failure::Away(format!("status {status}")))
@@ -296,8 +295,8 @@ impl Backend {
         }
     }
 
-    /// Builds the question for the backend, but without the client's address. The address may be another one when the
-    /// client comes back, so it must not be part of the hash that identifies the question.
+    /// Builds the request's body, but without the client's address. The address may differ when the client reconnects,
+    /// so it must not be part of the hash that identifies the request.
     fn body(&self, question: &HookQuestion<'_>) -> Value {
         let headers = self.headers.iter().filter_map(|name| {
             let values = question.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
@@ -310,7 +309,7 @@ impl Backend {
         json!({ "namespace": question.namespace, "auth": auth, "headers": headers })
     }
 
-    /// Returns the identity that an answer names.
+    /// Returns the identity that a response names.
     fn identity(&self, answer: &HookAnswer, now: Duration) -> Result<Identity, &'static str> {
         let expires = match &answer.expires {
             None | Some(Value::Null) => None,
@@ -328,15 +327,15 @@ impl Backend {
         Ok(Identity { user, expires, rights, key: None, info: answer.info.clone() })
     }
 
-    /// True if the backend has answered nobody lately, about clients of two addresses or more.
+    /// True if requests for two or more client addresses have failed recently, with no response to anybody since.
     fn is_away(&self) -> bool {
         let silence = self.silence.lock();
         silence.about.len() > 1 && silence.last.is_some_and(|last| last.elapsed() < PAUSE)
     }
 
-    /// True if another client got an answer meanwhile, so that the backend is not away.
+    /// True if another client got a response meanwhile, so that the backend is not down.
     fn has_answered_since(&self, begun: Instant) -> bool {
-        self.silence.lock().answered.is_some_and(|answered| answered >= begun)
+        self.silence.lock().answered.is_some_and(|at| at >= begun)
     }
 
     fn note<T>(&self, answered: &Result<T, Failure>, address: IpAddr) {
@@ -359,15 +358,15 @@ impl Backend {
         drop(silence);
         if self.told.is_due(why) {
             tracing::error!(
-                "hook.url: {why}. New clients try again until your backend answers; those that were let in before come back \
-                 while it is away"
+                "hook.url: {why}. New clients retry until your backend responds; those that were admitted before can \
+                 reconnect while it is down"
             );
         }
     }
 }
 
-/// True if a refusal is the answer of a program: JSON, nothing, or the status in words. Others than the team's backend may
-/// answer for it, such as a firewall.
+/// True if a refusal comes from an application: its body is JSON, empty, or the status in words. Something else may
+/// respond instead of the application's backend, such as a firewall.
 fn is_of_program(code: StatusCode, body: &[u8]) -> bool {
     let body = body.trim_ascii();
     let words = code.canonical_reason().unwrap_or_default();

@@ -43,7 +43,7 @@ struct Jwk {
 
 /// Reads a set, an array of keys, a single key, or an object with a certificate for each `kid`. Keys of other kinds or for
 /// other uses are left out, because a set may hold them beside the keys for tokens. So are keys that cannot be used
-/// (RFC 7517, 5): login services add new ones while the others stay good.
+/// (RFC 7517, 5): login services add new ones while the others stay valid.
 pub fn read(text: &str) -> Result<Vec<TokenKey>, String> {
     let json: Value = serde_json::from_str(text).map_err(|error| {
         format!("it begins like JSON, but is invalid from line {}, column {}", error.line(), error.column())
@@ -92,7 +92,7 @@ fn by_id(certificates: Map<String, Value>) -> Result<Vec<TokenKey>, String> {
     if all.is_empty() { Err("there is no key in it".to_owned()) } else { Ok(all) }
 }
 
-/// The name of an algorithm as [`TokenKey::algorithm`] has it. `Ed25519` is the newer name of the same one (RFC 9864).
+/// The name of an algorithm as [`TokenKey::algorithm`] returns it. `Ed25519` is the newer name of `EdDSA` (RFC 9864).
 pub fn standard(algorithm: &str) -> &str {
     if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
@@ -100,14 +100,14 @@ pub fn standard(algorithm: &str) -> &str {
 /// Converts a JWK to a key. Returns `None` if the JWK is not for tokens, or its algorithm is not supported.
 fn key_of(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
     let field = |name: &str, value: &Option<String>| {
-        // People paste secrets in the older alphabet of base 64, whose last two characters differ.
+        // People paste secrets in the standard alphabet of base 64, whose last two characters differ.
         let bytes = value.as_ref().and_then(|value| BASE64.decode(value.replace('+', "-").replace('/', "_")).ok());
         bytes.ok_or_else(|| format!("a key in it has no usable \"{name}\""))
     };
     if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") {
         return Ok(None);
     }
-    // The algorithm may be one that is not known, and its key another one than this server reads.
+    // The key of an unknown algorithm may have a format that this server cannot read.
     let is_known = |alg: &String| ALGORITHMS.contains(&standard(alg));
     if !jwk.alg.as_ref().is_none_or(is_known) {
         return Ok(None);

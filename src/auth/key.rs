@@ -1,4 +1,4 @@
-//! A key for tokens: its algorithm, the check of signatures, and signing if its private half is known.
+//! A key for tokens: its algorithms, signature verification, and signing if the private key is known.
 
 use ring::{
     digest::{SHA256, digest},
@@ -15,7 +15,7 @@ const RSA_BITS_MIN: usize = 2048;
 /// Algorithms of secrets. Java's jjwt chooses one by the length of the secret.
 const WITH_SECRET: [(&str, hmac::Algorithm); 3] =
     [("HS256", hmac::HMAC_SHA256), ("HS384", hmac::HMAC_SHA384), ("HS512", hmac::HMAC_SHA512)];
-/// Algorithms of RSA keys: name, check and signature.
+/// Algorithms of RSA keys: name, parameters for verifying, and encoding for signing.
 const WITH_RSA: [(&str, &signature::RsaParameters, &dyn signature::RsaEncoding); 6] = [
     ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256, &signature::RSA_PKCS1_SHA256),
     ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384, &signature::RSA_PKCS1_SHA384),
@@ -25,18 +25,18 @@ const WITH_RSA: [(&str, &signature::RsaParameters, &dyn signature::RsaEncoding);
     ("PS512", &signature::RSA_PSS_2048_8192_SHA512, &signature::RSA_PSS_SHA512),
 ];
 
-/// Beginning of a key's fingerprint, by which the key of a client's token is found again.
+/// First 8 bytes of a key's fingerprint, which identify the key of a client's token later.
 pub type KeyPrint = u64;
 
-/// A key that checks tokens. The kind of key decides between secrets and public keys, and never the token. Otherwise
-/// anybody could sign tokens with the bytes of a public key as the secret, because everybody knows them.
+/// A key that verifies tokens. The kind of key decides between HMAC and public-key algorithms, never the token.
+/// Otherwise anybody could sign tokens with the bytes of a public key as the secret (algorithm confusion).
 pub struct TokenKey {
     /// The `kid` by which tokens name it. Only a JWK has one.
     pub id: Option<String>,
     fingerprint: Vec<u8>,
-    /// True if an address publishes it. A login service may sign tokens for many programs with it.
+    /// True if the key is published at a URL. A login service may sign tokens for many applications with it.
     pub is_published: bool,
-    /// The only algorithm that it is for. `None` if every one of its kind is taken.
+    /// The only algorithm that the key is for. `None` if it accepts every algorithm of its kind.
     only: Option<&'static str>,
     public: Public,
     private: Option<Private>,
@@ -120,7 +120,7 @@ impl TokenKey {
         Self { id, ..self }
     }
 
-    /// The same key for one of its algorithms alone. Returns `None` if that is not for this kind of key.
+    /// Restricts the key to one of its algorithms. Returns `None` if the algorithm is not for this kind of key.
     pub fn limited_to(self, algorithm: &str) -> Option<Self> {
         let only = self.algorithms().find(|name| *name == algorithm)?;
         Some(Self { only: Some(only), ..self })
@@ -143,7 +143,7 @@ impl TokenKey {
         self.algorithms().next().unwrap_or_default()
     }
 
-    /// True if it checks tokens with this algorithm.
+    /// True if the key verifies tokens with this algorithm.
     pub fn takes(&self, algorithm: &str) -> bool {
         self.algorithms().any(|name| name == algorithm)
     }
@@ -197,7 +197,7 @@ impl TokenKey {
 
 fn fingerprint(public: &Public) -> Vec<u8> {
     match public {
-        // No token has this text, so the result signs none.
+        // No token has this text, so the result is not the signature of any token.
         Public::Secret(secret) => {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"fingerprint").as_ref().to_vec()
         }
@@ -215,7 +215,7 @@ fn rsa(algorithm: &str) -> (&'static str, &'static signature::RsaParameters, &'s
     WITH_RSA.into_iter().find(|(name, ..)| *name == algorithm).unwrap_or(WITH_RSA[0])
 }
 
-/// A pair on P-256 from PKCS #8.
+/// Parses a P-256 key pair from PKCS #8.
 pub fn p256_pair(pkcs8: &[u8]) -> Result<Private, ring::error::KeyRejected> {
     EcdsaKeyPair::from_pkcs8(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &SystemRandom::new())
         .map(Private::P256)

@@ -1,6 +1,6 @@
 //! Reads files with keys. A file holds an HMAC secret, PEM, a JWK, or a set of them.
 //!
-//! Text that looks like the beginning, the end or the inside of a key is read as a key or refused. Such text is never
+//! Text that resembles the beginning, the end or the inside of a key is read as a key or refused. Such text is never
 //! used as a secret, because everybody knows public keys.
 
 use moim_raft::user_file;

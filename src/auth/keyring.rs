@@ -1,9 +1,9 @@
-//! Keys from all files and addresses that `jwt.keys` names. They are read again when they change.
+//! Keys from all files and URLs that `jwt.keys` names. They are reloaded when they change.
 //!
 //! Invariants:
-//! - Keys stay in use until there are new ones. A broken file, or an address that does not answer, removes none.
-//! - The rate at which addresses are read is limited, whatever tokens clients send.
-//! - A token that names an unknown key is refused for good only if all addresses were read after the token arrived.
+//! - Keys stay in use until there are new ones. A broken file, or a URL that does not respond, removes none.
+//! - Fetches of URLs are rate-limited, whatever tokens clients send.
+//! - A token that names an unknown key is refused permanently only if all URLs were fetched after the token arrived.
 
 use std::time::Duration;
 
@@ -26,49 +26,49 @@ use super::{
 };
 use crate::{config::service, http_client::HttpClient};
 
-/// Interval at which the files are polled, and the age of the keys from addresses is checked.
+/// Interval at which the files are polled, and the age of the keys from URLs is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two reads of the addresses, unless a token names an unknown key.
+/// Interval between two fetches of the URLs, unless a token names an unknown key.
 const REFRESH: Duration = Duration::from_secs(300);
-/// Time between two reads of the addresses after one of them has failed.
+/// Delay before the next fetch after one of the URLs has failed.
 const RETRY: Duration = Duration::from_secs(30);
-/// Shortest time between two reads that tokens cause, whatever keys they name.
+/// Rate limit: shortest interval between two fetches that tokens cause, whatever keys they name.
 const PACE: Duration = Duration::from_secs(10);
-/// Longest time that an address may take to answer.
+/// Timeout of one fetch.
 const ANSWER: Duration = Duration::from_secs(5);
-/// Largest size of an address's answer, in bytes.
+/// Largest size of a response, in bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// All files and addresses, with their keys.
+/// All files and URLs, with their keys.
 #[derive(Default)]
 pub struct Keyring {
-    /// The files, then the addresses.
+    /// The files, then the URLs.
     sources: RwLock<Vec<KeySource>>,
     watcher: FileWatcher,
-    /// Addresses, each with its index in `sources`.
+    /// The URLs, each with its index in `sources`.
     addresses: Vec<(usize, Address)>,
-    /// State of the last read of the addresses. The lock is held while they are read.
+    /// State of the last fetch of the URLs. The lock is held during a fetch.
     reading: Mutex<LastRead>,
-    /// Told when a key was taken out of its file.
+    /// Notified when a key is removed from its file.
     lost_key: Notify,
 }
 
-/// State of the last read of the addresses.
+/// State of the last fetch of the URLs.
 #[derive(Default)]
 struct LastRead {
     begun: Option<Instant>,
-    /// Time at which a token last caused a read.
+    /// Time at which a token last caused a fetch.
     caused: Option<Instant>,
     has_failed: bool,
 }
 
-/// A file or an address, and the keys that it held last.
+/// A file or a URL, and the keys that it held last.
 struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
     /// Result of the last check, so that each change is applied and logged once.
     found: FoundKeys,
-    /// Whether that check found usable keys.
+    /// True if that check found usable keys.
     is_usable: bool,
 }
 
@@ -84,13 +84,13 @@ enum FoundKeys {
 }
 
 impl Keyring {
-    /// `plain_http` allows addresses that begin with `http://`.
+    /// Loads the key files and checks the URLs. `plain_http` allows URLs that begin with `http://`.
     ///
     /// # Errors
-    /// If a file holds no usable key, or an address is invalid. The text names it, and says what to do.
+    /// If a file holds no usable key, or a URL is invalid. The text names it, and says what to do.
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
         let (mut sources, mut addresses) = (Vec::new(), Vec::new());
-        // Files come first, because a key that stands in a file too counts as the file's.
+        // Files come first, because a key that is also in a file counts as the file's.
         let (uris, files): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), POLL_INTERVAL);
         for (name, content) in files.into_iter().zip(watcher.contents()) {
@@ -108,8 +108,8 @@ impl Keyring {
         Ok(Self { sources: RwLock::new(sources), watcher, addresses, ..Self::default() })
     }
 
-    /// Returns the claims of a token that one of the keys has signed. If none has, the addresses are read first, because they
-    /// may have new keys. A new key may have no `kid`, so a wrong signature can be a sign of one too.
+    /// Returns the claims of a token that one of the keys has signed. If none has, the URLs are fetched first, because
+    /// they may have new keys. A new key may have no `kid`, so a wrong signature can indicate one too.
     pub async fn claims(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
         match self.known(token) {
             Err(why) if may_be_of_new_key(&why) && !self.addresses.is_empty() => {
@@ -128,20 +128,20 @@ impl Keyring {
         Ok(SignedClaims { json, is_of_service: key.is_published, key: (!key.is_published).then(|| key.print()) })
     }
 
-    /// Waits until a key was taken out of its file.
+    /// Waits until a key is removed from its file.
     pub async fn lost_key(&self) {
         self.lost_key.notified().await;
     }
 
-    /// The keys in all files.
+    /// Short fingerprints of the keys in all files.
     pub fn prints(&self) -> Vec<KeyPrint> {
         let sources = self.sources();
         let keys = sources.iter().flat_map(|source| &source.keys);
         keys.filter(|key| !key.is_published).map(TokenKey::print).collect()
     }
 
-    /// Text that is the same on two nodes with the same keys in their files and the same addresses. The keys of addresses are
-    /// left out, because the nodes read them at different times.
+    /// Fingerprint that is equal on nodes with the same keys in their files and the same URLs. Keys from URLs are left
+    /// out, because the nodes fetch them at different times.
     pub fn fingerprint(&self) -> String {
         let sources = self.sources();
         let is_file = |index: usize| self.addresses.iter().all(|(of, _)| *of != index);
@@ -158,7 +158,7 @@ impl Keyring {
         digest(&SHA256, &all.concat()).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Keeps the keys up to date. Never returns.
+    /// Reloads the files and refreshes the keys from URLs. Never returns.
     pub async fn watch(&self) {
         // Each source logs its own errors, because a broken file must not hold back the others.
         let reload = |contents: &[Content]| {
@@ -168,7 +168,7 @@ impl Keyring {
         tokio::join!(self.watcher.clone().run(reload), self.refresh_addresses());
     }
 
-    /// Reads the addresses whenever their keys are too old. Returns if there is no address.
+    /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
     async fn refresh_addresses(&self) {
         while !self.addresses.is_empty() {
             let LastRead { begun, has_failed, .. } = *self.reading.lock().await;
@@ -179,7 +179,7 @@ impl Keyring {
         }
     }
 
-    /// Uses the keys of those files that have changed.
+    /// Reloads the keys of those files that have changed.
     pub(super) fn reload(&self, contents: &[Content]) {
         let before = self.prints();
         for (index, content) in contents.iter().enumerate() {
@@ -191,8 +191,8 @@ impl Keyring {
         }
     }
 
-    /// Reads the addresses, unless another task has begun to do so since `wanted`. Returns true if all of them have
-    /// answered with keys.
+    /// Fetches the URLs, unless another task has begun to do so since `wanted`. Returns true if all of them have
+    /// responded with keys.
     async fn read_addresses(&self, wanted: Instant, for_token: bool) -> bool {
         let mut last = self.reading.lock().await;
         if last.begun.is_none_or(|begun| begun < wanted) {
@@ -226,7 +226,7 @@ fn may_be_of_new_key(why: &TokenRefusal) -> bool {
 }
 
 impl KeySource {
-    /// Takes over the keys in `content`, if it has changed and can be used. Returns true if it holds usable keys.
+    /// Loads the keys in `content`, if it has changed and can be used. Returns true if it holds usable keys.
     fn renew(&mut self, content: Result<Vec<u8>, String>) -> bool {
         let found = FoundKeys::of(&content);
         if found == self.found {
@@ -252,7 +252,7 @@ impl KeySource {
     }
 }
 
-/// An address as the log may have it. The query can hold a password.
+/// Strips the query from a URL for the log, because it can hold a password.
 fn without_query(name: &str) -> &str {
     match name.split_once('?') {
         Some((address, _)) if name.contains("://") => address,
@@ -265,7 +265,7 @@ impl Address {
         let uri = service::address(text).map_err(|why| format!("it {why}"))?;
         if !service::is_private(&uri) && !plain_http {
             return Err(
-                "an answer over http:// can be changed on its way, and have keys of somebody else: write https://, or set \
+                "a response over http:// can be changed in transit, and have keys of somebody else: write https://, or set \
                  jwt.plain-http in a network that nobody else can change"
                     .to_owned(),
             );
@@ -276,11 +276,10 @@ impl Address {
     async fn read(&self) -> Result<Vec<u8>, String> {
         let request = Request::get(&self.uri).body(Full::new(Bytes::new())).map_err(|error| error.to_string())?;
         let answer = timeout(ANSWER, self.client.fetch(request, ANSWER_BYTES_MAX)).await;
-        match answer.map_err(|_| format!("no answer within {} s", ANSWER.as_secs()))?? {
-            // Everybody can read a page at this address. If it were taken for a secret, anybody could sign tokens with
-            // it.
+        match answer.map_err(|_| format!("no response within {} s", ANSWER.as_secs()))?? {
+            // Everybody can read the page at this URL. If it were used as a secret, anybody could sign tokens with it.
             (StatusCode::OK, body) if !key_file::is_public_form(&body) => {
-                Err("its answer is neither a JWKS nor PEM".to_owned())
+                Err("its response is neither a JWKS nor PEM".to_owned())
             }
             (StatusCode::OK, body) => Ok(body.to_vec()),
             (status, _) => Err(format!("status {}", status.as_u16())),
@@ -301,7 +300,7 @@ impl FoundKeys {
 fn read(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String> {
     let mut keys = key_file::read(content)?;
     if name.contains("://") {
-        // Everybody can read what an address publishes, and could sign tokens with a secret in it.
+        // Everybody can read what a URL publishes, and could sign tokens with a secret in it.
         keys.retain(|key| !key.is_secret());
         keys.iter_mut().for_each(|key| key.is_published = true);
         if keys.is_empty() {

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! jwt.keys ─▶ key_file, jwk, secret ─▶ key ─▶ keyring ┐
-//!                                                     ├─▶ Tokens::admit ─▶ Identity, or a Refusal
+//!                                                     ├─▶ TokenVerifier::admit ─▶ Identity, or a TokenRefusal
 //! { token } ─▶ token ─▶ claims ───────────────────────┘
 //! ```
 //!
@@ -53,7 +53,7 @@ use crate::{
 /// Decides who the clients of a node are, and what they may do.
 pub struct Authenticator {
     pub mode: Mode,
-    /// Default rights: for clients without a token, and for all that a token does not say.
+    /// Default rights: for clients without a token, and for each right that a token does not claim.
     pub rights: Arc<Rights>,
     /// Name of the claim or field that other users may see. `None` if nothing is published about users.
     pub info: Option<String>,
@@ -63,22 +63,22 @@ pub struct Authenticator {
 
 /// Method by which a node identifies its clients.
 pub enum Mode {
-    /// Clients are believed without proof.
+    /// Clients are trusted without proof.
     Open,
     Tokens(Box<Tokens>),
-    /// The team's backend identifies the clients.
+    /// The application's backend identifies the clients.
     Hook(Box<Backend>),
 }
 
-/// Keys and rules that decide which tokens let a client in.
+/// Keys and rules that decide which tokens admit a client.
 pub struct Tokens {
     keys: Keyring,
     rules: Rules,
-    /// True if a client without a token is let in as a guest.
+    /// True if a client without a token is admitted as a guest.
     guests: bool,
     /// True if pages of every origin may connect.
     any_page: bool,
-    /// Log lines about refused clients, whose developers often see no more than `unauthorized`.
+    /// Throttles log lines about refused clients, whose developers often see no more than `unauthorized`.
     refusals: Seldom,
 }
 
@@ -95,7 +95,7 @@ impl Authenticator {
         });
         let mode = match config.auth {
             Some(Auth::Open) => Mode::Open,
-            // Tokens are the safe default: if the setting `auth` is missing, no client is believed without proof.
+            // Tokens are the safe default: if the setting `auth` is missing, no client is trusted without proof.
             Some(Auth::Jwt) | None => Mode::Tokens(Box::new(Tokens::open(config, rights.clone())?)),
             Some(Auth::Hook) => Mode::Hook(Box::new(Backend::open(config, rights.clone())?)),
         };
@@ -103,12 +103,12 @@ impl Authenticator {
         Ok(Self { mode, rights, info: config.user_info.clone(), leeway })
     }
 
-    /// Identity of a client without a token: one that is believed, or a guest.
+    /// Identity of a client without a token: one that is trusted without proof, or a guest.
     pub fn without_token(&self, user: User) -> Identity {
         Identity { user, expires: None, rights: self.rights.clone(), key: None, info: None }
     }
 
-    /// Time from `now` until a client is refused whose token, or whose answer from the backend, expires at `expires`.
+    /// Time from `now` until a client is refused, if its token or the backend's response expires at `expires`.
     pub fn time_left(&self, expires: Duration, now: Duration) -> Duration {
         expires.saturating_add(self.leeway).saturating_sub(now)
     }
@@ -118,7 +118,7 @@ impl Authenticator {
         matches!(&self.mode, Mode::Tokens(tokens) if tokens.keys.prints().contains(&key))
     }
 
-    /// Waits until a key was taken out of its file.
+    /// Waits until a key is removed from its file.
     pub async fn lost_key(&self) {
         match &self.mode {
             Mode::Open | Mode::Hook(_) => std::future::pending().await,
@@ -126,7 +126,7 @@ impl Authenticator {
         }
     }
 
-    /// Text that is the same on two nodes whose keys for tokens are the same; empty without such keys.
+    /// Fingerprint that is equal on nodes with the same token keys. Empty without such keys.
     pub fn fingerprint(&self) -> String {
         match &self.mode {
             Mode::Open | Mode::Hook(_) => String::new(),
@@ -134,7 +134,7 @@ impl Authenticator {
         }
     }
 
-    /// Keeps the keys up to date. Never ends.
+    /// Reloads the keys when they change. Never returns.
     pub async fn watch(&self) {
         match &self.mode {
             Mode::Open | Mode::Hook(_) => std::future::pending().await,
@@ -181,7 +181,7 @@ impl Tokens {
     /// token is refused, and never becomes a guest. `time` is the cluster's.
     ///
     /// # Errors
-    /// If the client is not let in, with the check that failed.
+    /// If the client is refused, with the check that failed.
     pub async fn admit(&self, token: Option<&str>, time: Duration) -> Result<Option<Identity>, TokenRefusal> {
         let admitted = match token {
             Some(token) => self.check(token, time).await.map(Some),
@@ -190,7 +190,7 @@ impl Tokens {
         };
         admitted.inspect_err(|why| {
             let (is_logged, why) = (*why == TokenRefusal::NoKeys, why.to_string());
-            // The keyring has logged already that there are no keys, and the client tries again.
+            // The keyring has already logged that there are no keys, and the client retries.
             if !is_logged && self.refusals.is_due(&why) {
                 tracing::info!("a client is refused: {why}. Others with the same reason are not logged for an hour");
             }
@@ -201,15 +201,15 @@ impl Tokens {
     /// waits for keys.
     ///
     /// # Errors
-    /// If the token lets nobody in, with the check that failed.
+    /// If the token is refused, with the check that failed.
     pub async fn check(&self, token: &str, time: Duration) -> Result<Identity, TokenRefusal> {
         let wall = now();
         self.rules.check_by_two(&self.keys.claims(token).await?, [time, wall])
     }
 }
 
-/// Wall clock of this machine, since the beginning of 1970, as tokens count time. A node uses the cluster's time, which does not
-/// leap.
+/// Wall clock of this machine since the Unix epoch, as tokens count time. A node uses the cluster's time, which does
+/// not jump.
 pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

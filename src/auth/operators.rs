@@ -4,7 +4,8 @@
 //! admin-tokens-file:   ada operate sha256:9f86d081884c7d659a2feaa0c55ad015…
 //! ```
 //!
-//! Tokens are 32 random bytes, so nobody can find one by trying, even with its hash. A plain hash is enough to store them.
+//! Tokens are 32 random bytes, so nobody can find one by brute force, even with its hash. A plain hash is enough to
+//! store them.
 
 use std::{fmt, path::Path, str::FromStr, time::Duration};
 
@@ -23,7 +24,7 @@ const HASH: &str = "sha256:";
 /// Rights of an operator. Each role includes the rights of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// `GET /metrics` alone.
+    /// Only `GET /metrics`.
     Metrics,
     /// Every `GET`.
     Read,
@@ -72,7 +73,7 @@ impl Operator {
         Self { name: name.to_owned(), role, hash: Sha256::digest(token).into() }
     }
 
-    /// Compares all 32 bytes, so that the time taken reveals nothing about the hash.
+    /// Compares in constant time, so that the time taken reveals nothing about the hash.
     fn has(&self, hash: &[u8; 32]) -> bool {
         self.hash.iter().zip(hash).fold(0, |differing, (a, b)| differing | (a ^ b)) == 0
     }
@@ -109,7 +110,7 @@ fn read_hash(text: &str) -> Option<[u8; 32]> {
 /// The operators of `admin-tokens-file`.
 #[derive(Debug, Default)]
 pub struct Operators {
-    /// Has no file if the port requires no tokens.
+    /// Watches no file if the port requires no tokens.
     watcher: FileWatcher,
     known: RwLock<Vec<Operator>>,
     changed: Notify,
@@ -147,7 +148,7 @@ impl Operators {
         self.known.read().contains(operator)
     }
 
-    /// Waits until the file names others.
+    /// Waits until the list of operators changes.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -163,7 +164,7 @@ impl Operators {
         self.watcher.clone().run(reload).await;
     }
 
-    /// Uses the operators that the file names now. An invalid text changes nothing.
+    /// Replaces the operators with those in the file's new text. An invalid text changes nothing.
     fn take(&self, text: &str) -> Result<(), String> {
         let read = parse(text)?;
         let mut known = self.known.write();

@@ -1,5 +1,5 @@
-//! Rights of a session: where it may go, read and write. Membership belongs to the user, but rights belong to the
-//! session. So a session gets those rooms of its user that its own rights cover.
+//! Rights of a session: which namespaces it may connect to, and which rooms it may read and write. Membership belongs
+//! to the user, but rights belong to the session. So a session gets those rooms of its user that its own rights cover.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use crate::protocol::Right;
 
-/// Patterns for names. `*` stands for any number of characters, or none.
+/// Glob patterns for names. `*` stands for any number of characters, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patterns(Vec<String>);
 
-/// Rights that a token names. The configuration decides about all that the token does not say.
+/// Rights that a token grants. The configuration supplies each right that the token does not claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rights {
     pub namespaces: Patterns,
@@ -83,7 +83,7 @@ impl Patterns {
         Self(patterns.into_iter().map(Into::into).map(|pattern| usual(&pattern).unwrap_or(pattern)).collect())
     }
 
-    /// An array of strings; `None` for any other JSON. `null` is an empty array, as Go writes it.
+    /// Parses an array of strings; `None` for any other JSON. `null` is an empty array, as Go writes it.
     pub fn read(json: &Value) -> Option<Self> {
         if json.is_null() {
             return Some(Self::default());
@@ -103,7 +103,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
     let Some(mut name) = name.strip_prefix(begin) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    // Each part is matched at the first place where it fits, which leaves most of the name for the parts after it.
+    // Each part is matched at its first occurrence, which leaves most of the name for the parts after it.
     for part in middle.split('*') {
         let Some((_, behind)) = name.split_once(part) else { return false };
         name = behind;

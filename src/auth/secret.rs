@@ -1,7 +1,7 @@
-//! Secrets for tokens, and texts that must not be taken for one.
+//! HMAC secrets for tokens, and texts that must not be mistaken for one.
 //!
-//! Whoever knows a secret can sign tokens. So a text that is public, or stands for something else, is refused: people write a
-//! public key, its address or its fingerprint into the file in many forms.
+//! Anybody who knows a secret can sign tokens. So a text that is public, or stands for something else, is refused:
+//! people write a public key, its URL or its fingerprint into the file in many forms.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true);
 const ALPHABETS: [GeneralPurpose; 2] =
     [GeneralPurpose::new(&STANDARD, LENIENT), GeneralPurpose::new(&URL_SAFE, LENIENT)];
-/// Endings of file names. Secrets in base 64 have no full stop.
+/// Extensions of file names. Secrets in base 64 contain no dot.
 const ENDINGS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
 /// Prime numbers that divide most random numbers, but no modulus.
 const PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
@@ -79,13 +79,13 @@ fn public(text: &str) -> Option<&'static str> {
     }
 }
 
-/// A hash with its name before it, or in pairs of digits.
+/// True for a hash with its algorithm's name in front, or in pairs of hex digits.
 fn is_fingerprint(text: &str) -> bool {
     let is_pair = |pair: &str| pair.len() == 2 && pair.chars().all(|c| c.is_ascii_hexdigit());
     text.starts_with("SHA256:") || text.contains(':') && text.split(':').all(is_pair)
 }
 
-/// Bytes that a text may stand for. The end may be missing.
+/// Decodes a text as hex and as base 64, and returns each result. The text may be truncated.
 fn decoded(text: &str) -> impl Iterator<Item = Vec<u8>> {
     let whole = text.trim_end_matches('=');
     let from_base64 = ALPHABETS.iter().filter_map(move |alphabet| {
@@ -109,8 +109,8 @@ fn encoded(bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// True if these bytes are probably the modulus of an RSA key. A random secret of the same length is taken for one with a
-/// chance of 7 %.
+/// True if these bytes are probably the modulus of an RSA key. A random secret of the same length is mistaken for one
+/// with a chance of 7 %.
 fn is_modulus(bytes: &[u8]) -> bool {
     let divides = |prime: &u32| bytes.iter().fold(0, |rest, byte| (rest << 8 | u32::from(*byte)) % prime) == 0;
     matches!(bytes, [0x80..=0xff, .., last] if last % 2 == 1)

@@ -14,7 +14,7 @@ use super::{claims::SignedClaims, *};
 const SECRET: &str = "a secret of more than thirty-two bytes";
 const NOW: u64 = 1_767_225_600;
 
-/// A private key on P-256 and one of Ed25519, as PEM.
+/// Generates a P-256 and an Ed25519 private key, as PEM.
 fn pairs() -> [String; 2] {
     let random = SystemRandom::new();
     let p256 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
@@ -27,7 +27,7 @@ fn keys(file: &str) -> Vec<TokenKey> {
 }
 
 fn why_not(file: impl AsRef<[u8]>) -> String {
-    key_file::read(file.as_ref()).err().unwrap_or_else(|| panic!("it was taken as a key"))
+    key_file::read(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
 }
 
 /// The public half of an Ed25519 key in the form of SubjectPublicKeyInfo.
@@ -120,7 +120,7 @@ fn public_text_is_never_taken_for_a_secret() {
             TokenKey::secret(text.as_bytes()).map(|key| token::create(&key, &json!({ "sub": "eve" })).unwrap());
         match (key_file::read(text.as_bytes()), forged) {
             (Ok(keys), Ok(forged)) => assert!(token::open(&forged, keys.iter()).is_err(), "{text}"),
-            (Ok(_), Err(_)) => panic!("a short text was taken: {text}"),
+            (Ok(_), Err(_)) => panic!("a short text was accepted: {text}"),
             (Err(why), _) => assert!(!why.contains(&text), "{why}"),
         }
     }
@@ -149,7 +149,7 @@ fn a_secret_is_taken_in_the_form_of_each_program() {
     }
 }
 
-/// Login services publish keys that this server does not know beside those that sign tokens, and each in a form of its own.
+/// Login services publish unsupported keys beside those that sign tokens, and each service uses its own format.
 #[test]
 fn keys_are_taken_as_login_services_publish_them() {
     let [_, pair] = pairs();
@@ -365,7 +365,7 @@ fn claims_let_in_whom_they_should() {
     let renamed = Rules { names: ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() }, ..any.clone() };
     let claims = json!({ "user_id": 7, "sub": "ada", "exp": NOW + 9 }).to_string();
     assert_eq!(renamed.check(claims.as_bytes(), Duration::from_secs(NOW)).unwrap().user.as_str(), "7");
-    // A login service signs tokens for many programs with one key, and may name the program without `aud`.
+    // A login service signs tokens for many applications with one key, and may name the application without `aud`.
     let of = |program: &str| SignedClaims {
         json: json!({ "sub": "ada", "exp": NOW + 9, "iss": "login", program: "shop" }).to_string().into_bytes(),
         is_of_service: true,

@@ -13,14 +13,14 @@ use super::{jwk, key::TokenKey};
 pub enum TokenRefusal {
     Missing,
     Malformed,
-    /// A page or an error message stands in the place of the token. This is not final, because the server that makes tokens
-    /// may only be away for a moment.
+    /// The client sent a page or an error message instead of a token. This is transient, because the server that issues
+    /// tokens may be down only for a moment.
     NoToken,
-    /// The clocks disagree whether the token is valid now. This is not final.
+    /// The clocks disagree whether the token is valid now. This is transient.
     Clocks,
     Algorithm,
     UnknownKey,
-    /// The address that may have the token's key does not answer. This is not final, because it may answer later.
+    /// The URL that may have the token's key does not respond. This is transient, because it may respond later.
     NoKeys,
     Signature,
     Expired,
@@ -57,7 +57,7 @@ impl fmt::Display for TokenRefusal {
 }
 
 impl TokenRefusal {
-    /// True if the same client may be let in when it tries again.
+    /// True if the same client may be admitted on a retry.
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::NoKeys | Self::NoToken | Self::Clocks)
     }
@@ -79,12 +79,12 @@ pub fn open<'k>(token: &str, keys: impl Iterator<Item = &'k TokenKey>) -> Result
     open_with(token, keys).map(|(claims, _)| claims)
 }
 
-/// The same as [`open`], with the key that has signed the token.
+/// Like [`verify`], but also returns the key that has signed the token.
 pub fn open_with<'k>(
     token: &str,
     keys: impl Iterator<Item = &'k TokenKey>,
 ) -> Result<(Vec<u8>, &'k TokenKey), TokenRefusal> {
-    // Many examples for Socket.IO put the form of the header into `auth`.
+    // Many examples for Socket.IO put `Bearer TOKEN` into `auth`, as in the header.
     let token = token.trim();
     let token = match token.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),

@@ -1,4 +1,4 @@
-//! Relations between settings.
+//! Validation of the relations between settings.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::{Auth, Config, Problem, keys::KEYS, service, value};
 use crate::{client, protocol::reserved, socketio::namespaces::ServedNamespaces};
 
 impl Config {
-    /// Settings that are allowed, and that few people mean like this.
+    /// Warnings about settings that are allowed, but rarely intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut found = Vec::new();
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
@@ -100,7 +100,7 @@ impl Config {
         rule(
             self.node.isolation > self.node.timeout,
             format!(
-                "node.isolation ({}) must be longer than node.timeout ({}), or nodes let clients go before anybody misses them",
+                "node.isolation ({}) must be longer than node.timeout ({}), or nodes disconnect clients before they are declared down",
                 shown(&self.node.isolation),
                 shown(&self.node.timeout)
             ),

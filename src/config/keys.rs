@@ -43,7 +43,7 @@ impl Key {
     }
 }
 
-/// Names that other programs have for settings, and the names here. They are too different to count as typing errors.
+/// Names that other programs have for settings, and the names here. They are too different to count as typos.
 const ELSEWHERE: [(&str, &str); 9] = [
     ("log", "log.filter"),
     ("log.level", "log.filter"),
@@ -82,8 +82,8 @@ fn variable(name: &str) -> String {
     format!("MOIM_{}", name.replace(['.', '-'], "_").to_uppercase())
 }
 
-/// The candidate with the fewest typing errors, of which capitals are none. The last part of a name is also compared
-/// alone, so that a right name in the wrong section is found.
+/// The candidate with the smallest edit distance, ignoring case. The last part of a name is also compared alone, so
+/// that a right name in the wrong section is found.
 fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> &'a str {
     let last = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
     let errors = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
@@ -123,13 +123,13 @@ keys! {
     "auth" = "", auth as auth "open|jwt|hook": "Way to identify users: by the client's own claim (open), by a signed token (jwt), or by your backend (hook)";
     "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…": "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat stands for up to 1000";
     "origins" = "*", origins as list "ORIGIN,…": "Origins whose pages may connect, such as https://chat.example; * allows all, without cookies [default with --auth hook: the server's own]";
-    "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…": "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are believed";
+    "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…": "Balancers in front, such as 10.0.0.0/8, whose reports of a client's address are trusted";
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME": "Header to which these balancers add a client's address";
     "proxy-protocol" = "false", proxy_protocol as switch "true|false": "True if connections from trusted proxies begin with a PROXY header (version 1 or 2)";
-    "relay" = "", relay as list "EVENT,…": "Events that are passed on to a room unchanged and are not stored";
+    "relay" = "", relay as list "EVENT,…": "Events that are relayed to a room unchanged and are not stored";
     "can" = "react,read", can as abilities "WORD,…": "Further things that clients may do: some of edit, delete, react, read and direct, or none";
-    "user-info" = "", user_info as claim_or_none "NAME": "Claim of a token, or field of your backend's answer, that other members may see; they then also see when the user was last online";
-    "tls.cert" = "", tls.cert as path_or_none "FILE": "Certificate of the client port in PEM, with those that signed it; read again when it changes";
+    "user-info" = "", user_info as claim_or_none "NAME": "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
+    "tls.cert" = "", tls.cert as path_or_none "FILE": "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";
     "tls.key" = "", tls.key as path_or_none "FILE": "Its private key";
     "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE": "Certificate of the admin port";
     "admin-tls.key" = "", admin_tls.key as path_or_none "FILE": "Its private key";
@@ -138,7 +138,7 @@ keys! {
     "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE": "Authorities that must have signed the certificates of other nodes; set it once all nodes have theirs";
     "peer-tls.names" = "", peer_tls.names as list "NAME,…": "Names of which each node's certificate must have one, where the authority signs those of other programs too";
 
-    "jwt.keys" = "", jwt.keys as list "FILE,…": "Files with an HMAC secret, PEM public keys or a JWKS; read again when they change";
+    "jwt.keys" = "", jwt.keys as list "FILE,…": "Files with an HMAC secret, PEM public keys or a JWKS; reloaded when they change";
     "jwt.plain-http" = "false", jwt.plain_http as switch "true|false": "True if keys may come from http:// addresses, in a network that nobody else can change";
     "jwt.issuer" = "", jwt.issuer as list "NAME,…": "Accepted issuers of tokens (iss) [default: any that has the key]";
     "jwt.audience" = "", jwt.audience as list "NAME,…": "Accepted audiences of tokens (aud) [default: tokens that name an audience are refused]";
@@ -147,19 +147,19 @@ keys! {
     "jwt.rooms-claim" = "rooms", jwt.rooms_claim as claim "NAME": "Claim with the rooms to read and write, such as https://chat.example/rooms";
     "jwt.read-claim" = "read", jwt.read_claim as claim "NAME": "Claim with further rooms to read";
     "jwt.namespaces-claim" = "namespaces", jwt.namespaces_claim as claim "NAME": "Claim with the namespaces to connect to";
-    "jwt.guests" = "false", jwt.guests as switch "true|false": "True if clients without a token are let in as guests";
-    "hook.url" = "", hook.url as text "URL": "Address of your backend, which is asked for the user of each client";
+    "jwt.guests" = "false", jwt.guests as switch "true|false": "True if clients without a token are admitted as guests";
+    "hook.url" = "", hook.url as text "URL": "Address of your backend, which identifies the user of each client";
     "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…": "Headers of a client that your backend gets";
-    "hook.timeout" = "3s", hook.timeout as duration "TIME": "Longest time that your backend may take to answer";
-    "hook.keep" = "5m", hook.keep as duration "TIME": "Time in which a client comes back without another question to your backend";
+    "hook.timeout" = "3s", hook.timeout as duration "TIME": "Timeout of a request to your backend";
+    "hook.keep" = "5m", hook.keep as duration "TIME": "Time in which a client reconnects without another request to your backend";
     "rights.namespaces" = "", rights.namespaces as list "PATTERN,…": "Namespaces for clients whose token names none [default: all]";
     "rights.rooms" = "*", rights.rooms as list "PATTERN,…": "Rooms to read and write for clients whose token names none";
     "rights.read" = "", rights.read as list "PATTERN,…": "Further rooms that they may read only";
     "session.ttl" = "120s", session.ttl as duration "TIME": "Time for which a session is kept without a connection";
     "node.timeout" = "5s", node.timeout as duration "TIME": "Time after which a silent node is declared down; a third of it for one that was killed";
-    "node.isolation" = "10s", node.isolation as duration "TIME": "Time after which a node without a leader lets its clients go";
-    "node.replace-after" = "10m", node.replace_after as duration "TIME": "Time after which an empty node may take a dead one's place by itself";
-    "drain.delay" = "1s", drain.delay as duration "TIME": "Time for the balancer to notice, before the first client is moved; longer while one asks /readyz every 2s or less";
+    "node.isolation" = "10s", node.isolation as duration "TIME": "Time after which a node without a leader disconnects its clients";
+    "node.replace-after" = "10m", node.replace_after as duration "TIME": "Time after which an empty node may replace a dead one automatically";
+    "drain.delay" = "1s", drain.delay as duration "TIME": "Time for the balancer to notice, before the first client is moved; longer while one polls /readyz every 2s or less";
     "drain.window" = "10s", drain.window as duration "TIME": "Time over which clients are moved";
     "drain.deadline" = "30s", drain.deadline as duration "TIME": "Time from the start of a drain to the end of the process";
     "history.size" = "1000", history.size as count "N": "Messages kept of each room";
@@ -170,17 +170,17 @@ keys! {
     "mid.window" = "10m", mid.window as duration "TIME": "Time for which a retried message is recognised";
     "mid.per-user" = "1024", mid.per_user as count "N": "Messages of one user that a retry is compared with";
     "presence.grace" = "20s", presence.grace as duration "TIME": "Time after which a user without a connection counts as offline";
-    "presence.limit" = "1000", presence.limit as count "N": "Rooms with more members are not told who comes, goes, joins and leaves";
-    "ping.interval" = "25s", ping.interval as duration "TIME": "Time between two pings to a client; must be below the balancer's idle time-out";
-    "ping.timeout" = "20s", ping.timeout as duration "TIME": "Longest time that a client may take to answer a ping";
+    "presence.limit" = "1000", presence.limit as count "N": "Rooms with more members are not notified of who comes, goes, joins and leaves";
+    "ping.interval" = "25s", ping.interval as duration "TIME": "Interval between two pings to a client; must be below the balancer's idle timeout";
+    "ping.timeout" = "20s", ping.timeout as duration "TIME": "Timeout for a client's response to a ping";
     "limits.text" = "64KiB", limits.text as bytes "SIZE": "Size of one message: its text and other fields, as JSON";
     "limits.packet" = "", limits.packet as bytes_or_none "SIZE": "Size of one packet of a client, like maxHttpBufferSize; if not set, 1MB or as much as limits.text needs";
     "limits.rooms-per-user" = "1000", limits.rooms_per_user as count "N": "Rooms that one user is a member of; direct conversations do not count";
     "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N": "Sessions of one user that wait for a client to come back; if there are more, the oldest ends";
     "limits.connections-per-user" = "1000", limits.connections_per_user as count "N": "Connections of one user to one namespace; further ones are refused";
-    "limits.connections" = "20000", limits.connections as count "N": "Connections to one node; further clients are turned away";
+    "limits.connections" = "20000", limits.connections as count "N": "Connections to one node; further clients are rejected";
     "limits.connections-per-address" = "12000", limits.connections_per_address as count "N": "Connections of one client address to one node; IPv6 addresses count by /64";
-    "limits.handshakes" = "5000", limits.handshakes as count "N": "Clients that connect to one node a second; further ones wait for their turn";
+    "limits.handshakes" = "5000", limits.handshakes as count "N": "Clients that connect to one node a second; further ones are queued";
     "limits.events" = "1000", limits.events as count "N": "Events of one connection a second; ten seconds' worth, or 1000, may come at once";
     "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE": "Bytes that are read from one connection a second";
     "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE": "Bytes by which one user may make histories grow in an hour, on one node";
@@ -266,7 +266,7 @@ pub(super) fn defaults() -> Config {
     config
 }
 
-/// Sets `key`. An error names `place`, where the value was written.
+/// Sets `key`. An error names `origin`, where the value was written.
 pub(super) fn set(config: &mut Config, key: &Key, text: &str, place: &str) -> Result<(), Problem> {
     (key.set)(config, text).map_err(|why| Problem::new(format!("{place}: {why}")))
 }

@@ -1,7 +1,8 @@
 //! Every setting of a node, as one value.
 //!
-//! Settings come from four places, each overriding the one before: defaults, a TOML file, `MOIM_…` variables, flags.
-//! [`keys::KEYS`] is the one table behind all of them, so a setting cannot exist in one place and be missing in another.
+//! Settings come from four sources, each overriding the one before: defaults, a TOML file, `MOIM_…` variables, flags.
+//! [`keys::KEYS`] is the one table behind all of them, so a setting cannot exist in one source and be missing in
+//! another.
 //! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
@@ -44,8 +45,8 @@ pub struct Config {
     pub peer: SocketAddr,
     /// `host:port` under which other nodes reach `peer`, if it differs from that address.
     pub advertise_peer: Option<String>,
-    /// `host:port` of nodes through which to find the cluster; this node's own may be among them. Empty: the node looks
-    /// for no other.
+    /// `host:port` of nodes through which to find the cluster; this node's own may be among them. Empty: the node
+    /// contacts no other.
     pub join: Vec<String>,
     /// Number of empty nodes that must have found each other before they form a new cluster. `None`: never form one,
     /// only join.
@@ -53,23 +54,23 @@ pub struct Config {
     /// File with the secret that every node of the cluster knows. Needed if `peer` is not loopback. May name several files
     /// with commas between them: the first secret is proved to other nodes, all are accepted.
     pub cluster_secret_file: Option<PathBuf>,
-    /// Way in which users are identified. `None` only if the node does not serve (`moim dev` and `serve` set it).
+    /// Authentication mode. `None` only if the node does not serve (`moim dev` and `serve` set it).
     pub auth: Option<Auth>,
-    /// Namespaces that clients may connect to; `{…}` stands for one part of a path.
+    /// Namespaces that clients may connect to; `{…}` stands for one segment of a path.
     pub namespaces: Vec<String>,
-    /// Names of events that are passed on to a room unchanged and are not stored.
+    /// Names of events that are relayed to a room unchanged and are not stored.
     pub relay: Vec<String>,
     /// Parts of the chat that clients may use besides rooms and messages.
     pub can: Vec<Ability>,
-    /// Name of the claim, or of the field in the backend's answer, that other members of a room may see. `None`: nothing is
-    /// published about a user, not even when it was last seen.
+    /// Name of the claim, or of the field in the backend's response, that other members of a room may see. `None`:
+    /// nothing is published about a user, not even when it was last seen.
     pub user_info: Option<String>,
     pub jwt: Jwt,
     pub hook: Hook,
     pub rights: Rights,
     /// Origins whose pages may connect; `*` for all.
     pub origins: Vec<String>,
-    /// Balancers whose reports of a client's address are believed.
+    /// Balancers whose reports of a client's address are trusted.
     pub trusted_proxies: Vec<IpNet>,
     /// Header in which these balancers report it.
     pub forwarded_header: String,
@@ -94,14 +95,14 @@ pub struct Config {
     pub log: Log,
 }
 
-/// Way in which a client proves its user.
+/// Authentication mode: how a client proves which user it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Auth {
-    /// The client's claim is believed. Meant for development and tests.
+    /// The client's claim is trusted without proof. Meant for development and tests.
     Open,
     /// The client has a signed token, whose `sub` is the user.
     Jwt,
-    /// The team's own backend identifies the client.
+    /// The application's backend identifies the client.
     Hook,
 }
 
@@ -116,9 +117,9 @@ pub struct Jwt {
     pub issuer: Vec<String>,
     /// Accepted values of `aud`. Empty: tokens that have an `aud` are refused.
     pub audience: Vec<String>,
-    /// Largest difference allowed between the clocks of nodes and of those who make tokens.
+    /// Largest clock skew allowed between nodes and token issuers.
     pub leeway: Duration,
-    /// True if a client without a token is let in as a guest.
+    /// True if a client without a token is admitted as a guest.
     pub guests: bool,
     /// Name of the claim with the user.
     pub user_claim: String,
@@ -135,9 +136,9 @@ pub struct Hook {
     pub url: String,
     /// Headers of a client's first request that the backend gets.
     pub headers: Vec<String>,
-    /// Longest time that the backend may take to answer.
+    /// Timeout of a request to the backend.
     pub timeout: Duration,
-    /// Time in which an answer lets the same client in again without another question.
+    /// Time for which a cached response admits the same client again without another request.
     pub keep: Duration,
 }
 
@@ -160,11 +161,11 @@ pub struct Session {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// Time after which a node that is not heard is declared down.
+    /// Time after which a silent node is declared down.
     pub timeout: Duration,
-    /// Time after which a node without a leader lets its clients go.
+    /// Time after which a node without a leader disconnects its clients.
     pub isolation: Duration,
-    /// Time after which an empty node of the same name may take a dead one's place by itself.
+    /// Time after which an empty node of the same name may replace a dead one automatically.
     pub replace_after: Duration,
 }
 
@@ -180,8 +181,8 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Longest time for which a client is kept because the team's handlers work for it. The rest of the deadline is needed to
-    /// close its connection and to call its disconnect handlers.
+    /// Timeout for application handlers that still work for a client; the client stays connected until then. The rest
+    /// of the deadline is needed to close its connection and to call its disconnect handlers.
     pub(crate) fn for_work(&self) -> Duration {
         self.deadline - self.deadline / 10
     }
@@ -204,7 +205,7 @@ pub struct Replay {
     pub bytes: usize,
 }
 
-/// Limits within which a retried message is recognised. A retry beyond them is a new message.
+/// Limits within which a retry of a message is idempotent. A retry beyond them is a new message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Mid {
     pub window: Duration,
@@ -220,7 +221,7 @@ pub struct Presence {
     pub limit: usize,
 }
 
-/// Engine.IO's heartbeat, told to each client at its handshake.
+/// Engine.IO's heartbeat, sent to each client in its handshake.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ping {
     pub interval: Duration,
@@ -229,43 +230,44 @@ pub struct Ping {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limits {
-    /// Largest size of one message in bytes, its text and its other fields as JSON. A larger one is answered
+    /// Largest size of one message in bytes, its text and its other fields as JSON. A larger one gets the error
     /// `too_large`.
     pub text: usize,
     /// Largest size of one packet of a client in bytes, with its attachments. The connection is closed with the reason if
     /// one is larger. `None`: see [`Limits::packet_bytes`].
     pub packet: Option<usize>,
-    /// Largest number of rooms that one user is a member of. One more join is answered `too_many_rooms`.
+    /// Largest number of rooms that one user is a member of. One more join gets the error `too_many_rooms`.
     pub rooms_per_user: usize,
     /// Largest number of recoverable sessions of one user, which have lost their connection. The oldest ends if there
     /// are more.
     pub sessions_per_user: usize,
     /// Largest number of connections of one user. A further one is closed with `too_many_sessions`.
     pub connections_per_user: usize,
-    /// Largest number of connections to one node. Further ones are turned away.
+    /// Largest number of connections to one node. Further ones are rejected.
     pub connections: usize,
     /// Connections of one client address to this node; further ones are refused.
     pub connections_per_address: usize,
-    /// Clients that connect to this node a second; further ones wait for their turn.
+    /// Rate limit for clients that connect to this node, per second; further ones are queued.
     pub handshakes: usize,
-    /// Events of one connection a second. One that sends more is read more slowly, and then answered `rate_limited`.
-    pub events: usize,
-    /// Bytes of one connection a second. One that sends more is read more slowly.
-    pub bytes: usize,
-    /// Bytes by which one user may make histories grow in an hour, on this node. Further messages are answered
+    /// Rate limit for events of one connection, per second. One that sends more is throttled, and then gets the error
     /// `rate_limited`.
+    pub events: usize,
+    /// Rate limit for bytes of one connection, per second. One that sends more is throttled.
+    pub bytes: usize,
+    /// Quota of bytes by which one user may make histories grow in an hour, on this node. Further messages get the
+    /// error `rate_limited`.
     pub history_per_user: usize,
-    /// Time for which a connection without a request is kept.
+    /// Idle timeout of a connection without a request.
     pub idle: Duration,
-    /// Largest number of bytes that wait for one socket. The socket is cut off if there are more, and its client
+    /// Largest number of bytes that are queued for one socket. The socket is cut off if there are more, and its client
     /// recovers.
     pub queue_bytes: usize,
 }
 
 impl Limits {
-    /// Largest packet that a client may send. The default is at least that of Socket.IO, so that a text that is too large still
-    /// gets an answer. It grows with the text limit: some libraries escape every character outside ASCII, which makes a text up to
-    /// three times as long.
+    /// Largest packet that a client may send. The default is at least that of Socket.IO, so that a text that is too
+    /// large still gets an error response. It grows with the text limit: some libraries escape every character outside
+    /// ASCII, which makes a text up to three times as long.
     pub fn packet_bytes(&self) -> usize {
         /// Bytes of a packet that are not the message's text: names, a token, other fields.
         const BESIDE_TEXT: usize = 64 << 10;
@@ -278,7 +280,7 @@ impl Limits {
 pub struct Disk {
     /// Percentage above which the operator is warned.
     pub warn: u64,
-    /// Percentage above which the node takes no clients.
+    /// Percentage above which the node admits no clients.
     pub stop: u64,
 }
 
@@ -319,7 +321,7 @@ pub struct PeerTlsFiles {
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub ca: Option<PathBuf>,
-    /// Names of which the certificate of each node must have one. Empty: any certificate of `ca` will do.
+    /// Names of which the certificate of each node must have one. Empty: any certificate of `ca` is accepted.
     pub names: Vec<String>,
 }
 
@@ -339,7 +341,7 @@ impl Config {
         self.advertise_peer.clone().unwrap_or_else(|| self.peer.to_string())
     }
 
-    /// Networks of proxies whose statement of a client's address is believed.
+    /// Networks of proxies whose report of a client's address is trusted.
     ///
     /// # Errors
     /// If these settings contradict each other.

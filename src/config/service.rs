@@ -1,4 +1,4 @@
-//! The team's own services: their addresses, and the check of the settings `hook`.
+//! Endpoints of the application's services: parsing their URLs, and checking the settings `hook`.
 
 use std::net::IpAddr;
 
@@ -7,10 +7,10 @@ use http::{HeaderName, Uri, header, uri::Scheme};
 use super::Config;
 use crate::client::AllowedOrigins;
 
-/// Reads an address from a setting.
+/// Parses a URL from a setting.
 ///
 /// # Errors
-/// Describes what is wrong with the address, as the end of a sentence that begins with the setting.
+/// Describes what is wrong with the URL, as the end of a sentence that begins with the setting.
 pub fn address(text: &str) -> Result<Uri, String> {
     let uri: Uri = text.parse().map_err(|_| "is no address; write https://HOST/PATH".to_owned())?;
     let is_http = uri.scheme() == Some(&Scheme::HTTP) || uri.scheme() == Some(&Scheme::HTTPS);
@@ -26,7 +26,7 @@ pub fn address(text: &str) -> Result<Uri, String> {
     }
 }
 
-/// Checks the settings, and returns the backend's address and the names of the headers that it gets.
+/// Checks the settings, and returns the backend's URL and the names of the headers that it gets.
 ///
 /// # Errors
 /// Describes what is wrong with the settings, and what to do.
@@ -52,7 +52,7 @@ pub fn hook(config: &Config) -> Result<(Uri, Vec<HeaderName>), String> {
     }
 }
 
-/// True if nobody can read a request to this address on its way: it is encrypted, or stays on this machine.
+/// True if nobody can read a request to this URL in transit: it is encrypted, or stays on this machine.
 pub fn is_private(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());

@@ -31,7 +31,7 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
-/// Place that a value came from.
+/// Source that a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Default,
@@ -57,8 +57,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A configuration that is being put together. Call the sources from the weakest to the strongest: file, environment,
-/// flags.
+/// Builder of a configuration. Call the sources in order of rising precedence: file, environment, flags.
 #[derive(Default)]
 pub struct Settings {
     config: Config,
@@ -99,7 +98,8 @@ impl Settings {
     }
 
     /// Reads the `MOIM_…` variables. An empty one counts as not set, because tools that compose environments often
-    /// cannot leave a variable out. One of `GUARDS` is refused, because its default lets more people in than its value.
+    /// cannot leave a variable out. An empty one of `ACCESS_SETTINGS` is refused, because its default is more
+    /// permissive than a value.
     pub fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Problem> {
         let is_ours = |(name, text): &(String, String)| is_setting(name) && !(name == "MOIM_ADMIN" && is_to_ask(text));
         for (name, text) in variables.into_iter().filter(is_ours) {
@@ -110,7 +110,7 @@ impl Settings {
             let text = user_file::unquoted(&text);
             if text.is_empty() && GUARDS.contains(&key.name) {
                 return Err(Problem::new(format!(
-                    "{name} is empty, and its default lets in more than a value would: give it one, or unset the variable"
+                    "{name} is empty, and its default allows more than a value would: give it one, or unset the variable"
                 )));
             }
             if !text.is_empty() {
@@ -144,7 +144,7 @@ impl Settings {
         self.explain().map(|(config, _)| config)
     }
 
-    /// The same as [`Settings::finish`], with the origin of each value.
+    /// Like [`Settings::finish`], but also returns the origin of each value.
     pub fn explain(self) -> Result<(Config, Origins), Problem> {
         let origins = KEYS.iter().map(|key| (key, self.origins.get(key.name).cloned().unwrap_or(Origin::Default)));
         let origins = origins.collect();
@@ -216,7 +216,7 @@ fn collect<'a, 'i>(section: &str, table: &'a DeTable<'i>, found: &mut Vec<(Strin
     }
 }
 
-/// Writes a file's value as it would stand behind a flag.
+/// Converts a value from a file to the text that its flag would have.
 fn written(key: &Key, value: &Value<'_>) -> Result<String, String> {
     match value.get_ref() {
         DeValue::Array(items) if key.many => {
@@ -230,7 +230,7 @@ fn written(key: &Key, value: &Value<'_>) -> Result<String, String> {
     }
 }
 
-/// Hint for a line with typographic characters, which text programs put in the place of plain ones.
+/// Hint for a line with typographic characters, which word processors substitute for plain ones.
 fn typography(text: &str, offset: usize) -> &'static str {
     let line = text.lines().nth(text.get(..offset).unwrap_or(text).matches('\n').count()).unwrap_or_default();
     match () {
@@ -254,8 +254,8 @@ fn line_column(text: &str, offset: usize) -> String {
 const GUARDS: [&str; 7] =
     ["can", "jwt.issuer", "origins", "peer-tls.ca", "peer-tls.names", "rights.namespaces", "rights.rooms"];
 
-/// Variables that are not settings. The first names the configuration file, scripts and container files use the next three, and
-/// commands that ask a node read the others.
+/// Variables that are not settings. The first names the configuration file, scripts and container files use the next
+/// three, and CLI commands that send requests to a node read the others.
 const NO_SETTINGS: [&str; 8] = [
     "MOIM_CONFIG",
     "MOIM_BIN",
@@ -276,8 +276,8 @@ fn is_setting(name: &str) -> bool {
     name.starts_with("MOIM_") && !NO_SETTINGS.contains(&name) && !name.starts_with("MOIM_TEST_") && !kubernetes()
 }
 
-/// True for a value of `MOIM_ADMIN` that only a command can use, which asks the nodes at these addresses: a URL, the name of a
-/// machine, or several. A node needs the IP address at which it listens.
+/// True for a value of `MOIM_ADMIN` that only a CLI command can use, as the target of its requests: a URL, a host name,
+/// or several addresses. A node needs the IP address at which it listens.
 fn is_to_ask(text: &str) -> bool {
     let is_name = |address: &str| {
         let named = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());

@@ -3,7 +3,7 @@ use super::{
     *,
 };
 
-/// A value for each key that differs from its default and keeps every relation.
+/// A valid value for each key that differs from its default.
 fn other(key: &Key) -> &'static str {
     match key.name {
         "client" | "admin" | "peer" => "127.0.0.1:4",
@@ -32,14 +32,14 @@ fn other(key: &Key) -> &'static str {
     }
 }
 
-/// Settings with which each other key may be set alone.
+/// Base settings with which any other key may be set alone.
 fn settings() -> Settings {
     let tls = ["tls", "admin-tls", "peer-tls"].map(|name| format!("[{name}]\ncert = \"a\"\nkey = \"a\"\n")).concat();
     let text = format!("cluster-secret-file = \"a\"\ntrusted-proxies = [\"192.0.2.1\"]\n{tls}ca = \"a\"\n");
     Settings::default().file("beside.toml", &text).expect("valid")
 }
 
-/// The value of `key` as it stands in a file.
+/// The TOML text that sets `key` to `text`.
 fn toml(key: &Key, text: &str) -> String {
     let value = match key.many {
         true => format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", ")),
@@ -207,7 +207,7 @@ fn what_a_node_cannot_serve_is_refused() {
     assert!(refused([("disk.stop", "100")]).contains("10% to 99%"));
 }
 
-/// Text programs replace plain characters by typographic ones.
+/// Word processors replace plain characters by typographic ones.
 #[test]
 fn quotes_and_spaces_of_text_programs_are_named() {
     let file = |text| Settings::default().file("moim.toml", text).map(|_| ()).expect_err("wrong").to_string();
@@ -319,7 +319,7 @@ fn an_empty_variable_lets_nobody_in() {
     assert_eq!(empty("MOIM_HISTORY_TTL"), None);
 }
 
-/// Commands read the same variable, and ask the nodes that it names.
+/// CLI commands read the same variable, and send their requests to the nodes that it names.
 #[test]
 fn an_admin_address_to_ask_is_no_setting() {
     let admin = |text: &str| {

@@ -101,7 +101,7 @@ pub mod switch {
     }
 }
 
-/// A share of a whole: `80%`, or `80`.
+/// A percentage: `80%`, or `80`.
 pub mod percent {
     pub fn parse(text: &str) -> Result<u64, String> {
         let number = text.trim().trim_end_matches('%').trim_end();
@@ -262,7 +262,7 @@ pub mod abilities {
 
 /// Filter for log lines in tracing's syntax: `info`, or `warn,moim=debug`.
 pub mod log_filter {
-    /// Levels of other programs. tracing would take such a word for the name of a module, and log nothing else.
+    /// Levels of other programs. tracing would read such a word as the name of a module, and log nothing else.
     const SYNONYMS: [(&str, &str); 8] = [
         ("warning", "warn"),
         ("err", "error"),
@@ -279,14 +279,14 @@ pub mod log_filter {
         if let Some((word, level)) = filter.split(',').find_map(mistyped) {
             return Err(format!("\"{word}\" is no level; did you mean {level}?"));
         }
-        // A team's own program sets up its log itself, so its filter is not checked here.
+        // An application sets up its own logging, so its filter is not checked here.
         #[cfg(feature = "cli")]
         tracing_subscriber::EnvFilter::try_new(&filter)
             .map_err(|why| format!("\"{text}\" is no filter ({why}); write a level, such as info, or moim=debug"))?;
         Ok(filter)
     }
 
-    /// A word that is nearly a level, and that level. It would be taken for a module as well.
+    /// Returns a word that is nearly a level, and that level. tracing would read it as a module as well.
     fn mistyped(word: &str) -> Option<(&str, &'static str)> {
         let distance = |level: &str| strsim::osa_distance(&word.to_ascii_lowercase(), level);
         let near = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| distance(level) <= 2)?;

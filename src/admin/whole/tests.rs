@@ -61,12 +61,12 @@ fn parts_are_bounded_and_give_what_one_read_gives() {
     for look in [1, 7, 100] {
         let (reads, parts) = read(look);
         assert_eq!(parts, whole, "{look} at a time");
-        // Each user is looked at for `sids`, `rooms` and `members`.
+        // Each user is scanned for `sids`, `rooms` and `members`.
         assert!(reads >= 3 * USERS as usize / look, "{reads} reads of {look} names");
     }
 }
 
-/// Memory and latency while the state of very many sessions is read. It runs for minutes; see `README.md`.
+/// Measures memory and latency while the state of very many sessions is read. It runs for minutes; see `README.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn measure() {
@@ -118,7 +118,7 @@ impl Acks {
     }
 }
 
-/// Proposes a command every 10 ms until `done` or for this long.
+/// Proposes a command every 10 ms until `done` is set or the time is up, and records latency and memory.
 async fn acks(store: &Store, done: Arc<AtomicBool>, within: Duration) -> Acks {
     let (begun, mut acks) = (Instant::now(), Acks { took: Vec::new(), memory: 0 });
     let by = Holder { sid: sid(0), generation: 1 };
@@ -162,7 +162,7 @@ async fn open_store(folder: &std::path::Path) -> (Store, Feeds) {
     Store::open(config, port).await.expect("an empty folder")
 }
 
-/// Answers the proposers, as the player does.
+/// Completes the tickets of proposals, as the player does.
 async fn play(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {
