@@ -118,7 +118,7 @@ async fn run(members: u64) -> ExitCode {
     ExitCode::from(u8::from(report.missed))
 }
 
-/// The state machine of one node, without the rest of it.
+/// The state machine of one node, without the node's other parts.
 struct Node {
     machine: Option<Machine>,
     gone: oneshot::Receiver<()>,
@@ -169,7 +169,7 @@ impl Node {
     }
 }
 
-/// The commands of one node.
+/// Generates the commands of one proposing node.
 struct Script {
     members: u64,
     rooms: u64,
@@ -192,7 +192,7 @@ impl Script {
         self.applying += began.elapsed();
     }
 
-    /// Lets every user join its rooms and leave again, in the order of the names.
+    /// Opens a session for every user, joins its rooms and closes it, in the order of the names.
     async fn fill(&mut self, node: &mut Node) {
         self.batch(node, vec![Command::Started(NodeInfo::default())]).await;
         self.batch(node, vec![Command::SetLimits(Limits::default())]).await;
@@ -205,7 +205,7 @@ impl Script {
         }
     }
 
-    /// Lets users join rooms in random order. Returns the number of joins and the time they took.
+    /// Joins users to rooms in random order. Returns the number of joins and the time they took.
     async fn scatter(&mut self, node: &mut Node, joins: u64) -> (u64, Duration) {
         let before = self.applying;
         let users = joins / ROOMS_EACH;

@@ -1,9 +1,9 @@
 //! A chat on plain socketioxide and Redis that speaks the same events as moim, to be measured beside it by `moim bench`.
 //!
-//! It is what a team would write with these two off the shelf: rooms are in each node's memory, broadcasts go through
-//! Redis, and nothing is ordered, stored or recovered. Joins are also written to a set in Redis, and acknowledged
-//! when Redis has them. Such a membership survives a restart if Redis runs with `appendfsync always`, as a join does in
-//! moim.
+//! It is what an application would build from these two off the shelf: rooms are in each node's memory, broadcasts go
+//! through Redis, and nothing is ordered, stored or recovered. Joins are also written to a set in Redis, and
+//! acknowledged when Redis has them. Such a membership survives a restart if Redis runs with `appendfsync always`, as a
+//! join does in moim.
 //!
 //! `peer PORT REDIS_URL`
 
@@ -94,7 +94,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let redis = client.get_multiplexed_async_connection().await?;
     io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<Auth>| enter(socket, auth, redis.clone())).await?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-    // CONNECT's answer and `ready` would otherwise be 41 ms apart. moim sets this option too.
+    // The CONNECT reply and `ready` would otherwise be 41 ms apart. moim sets this option too.
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| _ = stream.set_nodelay(true));
     axum::serve(listener, axum::Router::<()>::new().layer(layer)).await?;
     Ok(())

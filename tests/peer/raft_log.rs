@@ -170,7 +170,7 @@ fn text(entry: Entry) -> String {
     }
 }
 
-/// A small generator of numbers, the same for a seed in every run.
+/// A small pseudo-random generator. A seed gives the same numbers in every run.
 struct Dice(u64);
 
 impl Dice {

@@ -89,7 +89,7 @@ fn config_check_refuses_what_serve_refuses() {
             command.args(["--data"]).arg(folder.path().join("data"));
             end(command)
         });
-        // A file that is not there yet may come, so a supervisor tries it again.
+        // A missing file is a transient error, so a supervisor retries.
         let code = if case.contains(&"nowhere") { 1 } else { 2 };
         assert!(said[0].0 == Some(2) && said[1].0 == Some(code) && said[0].1 == said[1].1, "{case:?}: {said:?}");
     }
@@ -249,7 +249,8 @@ fn a_backup_does_not_replace_another_file() {
     assert_eq!(std::fs::read_to_string(&letter).expect("it is there"), "dear");
 }
 
-/// The admin ports of three machines are on loopback. So an address there names a different node for each reader.
+/// The admin ports of three machines are all on loopback, so a reported address does not identify a node. The node that
+/// gets the request has to forward it.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_meant_for_one_node_is_passed_on_by_whichever_is_asked() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -298,7 +299,8 @@ impl Dev {
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let output = BufReader::new(process.stdout.take().expect("piped"));
         let mut lines = output.lines().map_while(Result::ok);
-        let hint = lines.find(|line| line.contains("kill -9 $(cat ")).expect("dev becomes ready and says what to try");
+        let hint =
+            lines.find(|line| line.contains("kill -9 $(cat ")).expect("dev becomes ready and prints its instructions");
         // Output that nobody reads would make the process fail when it prints.
         std::thread::spawn(move || lines.count());
         let file = hint.split("$(cat ").nth(1).and_then(|rest| rest.strip_suffix(')')).expect("a pid file");

@@ -1,5 +1,5 @@
-//! A node on a disk that fills up or fails, as its operator sees it. The tests mount a small file system of their
-//! own, and need `strace` for a failing one. If that is not possible, they say so and check nothing.
+//! A node on a disk that fills up or fails, as its operator sees it. The tests mount a small file system of their own,
+//! and need `strace` for a failing one. If that is not possible, they print a message and check nothing.
 
 use std::{
     fs::{self, OpenOptions},
@@ -29,8 +29,8 @@ impl SmallDisk {
         None
     }
 
-    /// Fills the disk with one file until `percent` are used. The disk is never emptier on the way than before and
-    /// than asked for.
+    /// Resizes one filler file until `percent` of the disk are used. Usage never drops below both the previous and the
+    /// requested level on the way.
     fn fill(&self, percent: u64) {
         let found = Command::new("df").args(["--output=used,size", "-k"]).arg(self.0.path()).output().unwrap();
         let text = String::from_utf8(found.stdout).unwrap();
@@ -87,7 +87,7 @@ impl Node {
         Self { child, admin }
     }
 
-    /// The node's answer about its readiness.
+    /// The node's response to `/readyz`.
     fn ready(&self) -> Option<String> {
         self.ask("/readyz")
     }
@@ -170,14 +170,15 @@ fn a_full_disk_takes_a_node_out_of_service_and_room_brings_it_back() {
     node.kill();
     disk.fill(200);
     let mut node = Node::start(&disk);
-    // The reserve is a quarter of this small disk. Once it is given up there is room again for a moment.
+    // The reserve is a quarter of this small disk. Once it is released there is free space again for a moment.
     node.until("200 OK");
     assert!(!reserve.exists());
     disk.fill(95);
     node.until("disk");
     node.kill();
 
-    // A node without a reserve says what is missing. It ends if it needs room to start, and waits for room otherwise.
+    // A node without a reserve reports what is missing. It ends if it needs space to start, and waits for space
+    // otherwise.
     disk.empty();
     disk.fill(200);
     let mut node = Node::start(&disk);

@@ -1,4 +1,4 @@
-//! `moim rolling-restart` against a scripted cluster: which nodes it touches, in which order, and when it stops.
+//! `moim rolling-restart` against a mock cluster: which nodes it touches, in which order, and when it stops.
 
 use std::{path::PathBuf, process::Stdio, sync::Arc};
 
@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 struct Script {
     leader: &'static str,
     folder: PathBuf,
-    /// Every drain is refused.
+    /// Every drain and upgrade is refused.
     refuse: bool,
     /// Node that is not ready from the start.
     sick: Option<&'static str>,
@@ -84,7 +84,7 @@ async fn upgrade(State(script): State<Shared>, Path(name): Path<String>) -> (Sta
         return refused("needs_restart", "its version cannot be upgraded in place");
     }
     script.upgraded.push(name);
-    // The answer of a node may be lost with its process.
+    // The response of a node may be lost with its process.
     let status = if script.upgraded.len() == 1 { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     (status, Json(json!({ "ok": true })))
 }

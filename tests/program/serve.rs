@@ -20,7 +20,7 @@ use crate::harness::{
     ports,
 };
 
-/// A supervisor starts the node again after this exit code, until the trouble has passed.
+/// A supervisor restarts the node after this exit code, until the transient error is gone.
 #[test]
 fn serve_exits_1_on_trouble_that_may_pass() {
     let (taken, folder) = (TcpListener::bind("127.0.0.1:0").expect("a port"), tempfile::tempdir().expect("a folder"));
@@ -48,7 +48,7 @@ fn serve_exits_1_on_trouble_that_may_pass() {
     }
 }
 
-/// The exit code tells a supervisor that another try does not help. It differs from that for a wrong flag.
+/// The exit code shows a supervisor that a retry does not help. It differs from that for a wrong flag.
 #[test]
 fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
     for (file, why) in [("identity", "cannot be used"), ("letter", "it holds letter")] {
@@ -86,7 +86,7 @@ impl Alone {
     /// Waits for the first line of the log that contains `what`.
     fn says(&self, what: &str) -> String {
         let mut lines = std::iter::from_fn(|| self.log.recv_timeout(PATIENCE).ok());
-        lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("it did not say {what:?}"))
+        lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("it did not log {what:?}"))
     }
 
     fn stop(mut self) {
@@ -224,7 +224,7 @@ fn a_node_that_is_stopped_before_it_served_speaks_of_no_lost_sessions() {
         .arg(data.path());
     let mut node = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(node.stderr.take().expect("piped")).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.contains("waiting for 2 of 3 nodes")), "it says what it waits for");
+    assert!(lines.any(|line| line.contains("waiting for 2 of 3 nodes")), "it logs what it waits for");
     let pid = node.id().to_string();
     assert!(Command::new("kill").args(["-INT", &pid]).status().expect("kill runs").success());
     let rest = lines.collect::<Vec<_>>().join("\n");
@@ -249,7 +249,7 @@ fn clients_that_there_are_no_descriptors_for_are_turned_away_and_the_node_lives(
     let mut clients: Vec<TcpStream> = (0..700).map(|_| connect()).collect();
     let (last, mut answer) = (clients.last_mut().expect("there are some"), String::new());
     last.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
-    last.read_to_string(&mut answer).expect("it is answered in time");
+    last.read_to_string(&mut answer).expect("the response arrives in time");
     assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
     node.stop();
 }
@@ -297,7 +297,7 @@ fn the_clusters_secrets_are_a_list_in_a_file_and_are_read_again_on_sighup() {
     let node = Alone::start(&folder.path().join("data"), "127.0.0.1:0", &["--config", &config.display().to_string()]);
     node.says("ready for clients");
     std::fs::write(&new, "a".repeat(32)).expect("written");
-    // A node that gets no signal reads the files every 10 seconds, and says nothing if they are the same.
+    // A node that gets no signal reloads the files every 10 seconds, and logs nothing if they are unchanged.
     for said in [
         "the cluster's secret has changed. This node uses the first of 2 secrets",
         "SIGHUP: the cluster's secret is the same",
@@ -322,10 +322,10 @@ fn a_node_tells_its_story_and_its_supervisor() {
             _ = heard.send(String::from_utf8_lossy(&text[..bytes]).into_owned());
         }
     });
-    let next = || messages.recv().expect("told in time");
-    // Signs of life may come at any time, and so does the request for more time on a busy machine.
+    let next = || messages.recv().expect("notified in time");
+    // Watchdog heartbeats may come at any time, and so may the request for more time on a busy machine.
     let is_due = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
-    let told = || std::iter::repeat_with(next).find(is_due).expect("it goes on");
+    let told = || std::iter::repeat_with(next).find(is_due).expect("the iterator is endless");
     let data = folder.path().join("data");
     std::fs::create_dir(&data).expect("made");
     let used = File::create(data.join("lock")).expect("made");
@@ -371,7 +371,7 @@ fn with_json_the_last_words_are_json_too() {
         assert_eq!(found, Some(code), "{text}");
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect();
-        let last = &lines.last().expect("it says why")["fields"]["message"];
+        let last = &lines.last().expect("it logs the reason")["fields"]["message"];
         assert!(last.as_str().is_some_and(|last| last.contains(why)), "{last}");
     }
 }

@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 
 use super::layers::each_file;
 
-/// Places that read files of moim itself or of the system, and so need no tolerance.
+/// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
 const OWN: [&str; 11] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",

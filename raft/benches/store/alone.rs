@@ -20,7 +20,7 @@ pub struct Cost {
     pub apply: f64,
 }
 
-/// Joins of 8192 users, in the same order as [`load::join`].
+/// Measures joins of 8192 users, in the same order as [`load::measure_joins`].
 pub fn join(batches: u64) -> Cost {
     let mut state = State::default();
     let mut sequence = 1;

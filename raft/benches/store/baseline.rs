@@ -44,7 +44,7 @@ pub fn sync(dir: &Path, time: Duration) -> Raw {
     sync_file(&dir.join("sync"), time)
 }
 
-/// The same while two others do it on the same disk, as with three nodes on one machine.
+/// Like `measure_sync`, while two other threads sync on the same disk, as with three nodes on one machine.
 pub fn sync_of_three(dir: &Path, time: Duration) -> Raw {
     std::thread::scope(|others| {
         for name in ["sync-2", "sync-3"] {
@@ -65,7 +65,7 @@ fn sync_file(path: &Path, time: Duration) -> Raw {
     raw
 }
 
-/// Sends a message and waits for the answer, over a connection that takes `delay` in each direction. Both threads
+/// Sends a message and waits for the response, over a connection that takes `delay` in each direction. Both threads
 /// block, and each has its own core: on a shared one this would measure the switch between them, which is a tenth of
 /// what a peer costs.
 pub fn round_trip(time: Duration, delay: Duration) -> Raw {
@@ -84,14 +84,14 @@ pub fn round_trip(time: Duration, delay: Duration) -> Raw {
             stay_on(0);
             let mut bytes = [0; BYTES];
             Raw::measure(time, || {
-                here.write_all(&bytes).and_then(|()| here.read_exact(&mut bytes)).expect("the echo answers");
+                here.write_all(&bytes).and_then(|()| here.read_exact(&mut bytes)).expect("the echo responds");
             })
         });
         asking.join().expect("it measured")
     })
 }
 
-/// Keeps this thread on that core if it exists.
+/// Pins this thread to that core if it exists.
 fn stay_on(core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);

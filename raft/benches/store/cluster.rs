@@ -16,7 +16,7 @@ use crate::{
     path,
 };
 
-/// Time limit of each wait. Nothing here takes that long, even on a busy machine.
+/// Timeout of each wait. Nothing here takes that long, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Ticks per second in the kernel's process accounting, on every Linux.
 const TICKS: f64 = 100.0;
@@ -39,7 +39,7 @@ struct Node {
     output: BufReader<ChildStdout>,
 }
 
-/// The numbers in a node's answer, by name.
+/// The numbers in a node's response, by name.
 pub type Answer = HashMap<String, f64>;
 
 impl Cluster {
@@ -49,12 +49,12 @@ impl Cluster {
         Self::start_apart(size, Duration::ZERO)
     }
 
-    /// The same, with encrypted links.
+    /// Like `start`, with encrypted links.
     pub fn start_encrypted(size: usize) -> Self {
         Self::start_as(size, Duration::ZERO, "a secret that is long enough for a cluster")
     }
 
-    /// The same, with a delay between the nodes.
+    /// Like `start`, with a delay between the nodes.
     pub fn start_apart(size: usize, delay: Duration) -> Self {
         Self::start_as(size, delay, "")
     }
@@ -74,7 +74,7 @@ impl Cluster {
         cluster
     }
 
-    /// Tells a node its own address and those of the others.
+    /// Sends a node its own address and those of the others.
     fn introduce(&mut self, i: usize) {
         let peers = format!("{} {}", self.peers[i], self.peers.join(","));
         self.nodes[i].tell(&peers);
@@ -179,7 +179,7 @@ impl Node {
 
     fn line(&mut self) -> String {
         let mut line = String::new();
-        let read = self.output.read_line(&mut line).expect("the node answers");
+        let read = self.output.read_line(&mut line).expect("the node responds");
         assert!(read > 0, "a node has ended by itself");
         line.trim().to_owned()
     }
@@ -225,7 +225,7 @@ impl Cpu {
         self.log + self.checkpoint + self.rest
     }
 
-    /// Microseconds per call, for this many calls.
+    /// Formats the microseconds per call, for this many calls.
     pub fn over(&self, count: f64) -> String {
         let each = |seconds: f64| seconds * 1e6 / count;
         let all = each(self.all());

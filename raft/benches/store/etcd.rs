@@ -34,7 +34,7 @@ pub struct Seen {
 }
 
 impl Etcd {
-    /// `None` when it is not installed.
+    /// Starts the nodes. `None` if etcd is not installed.
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
         let ports: Vec<(String, String)> = (0..size).map(|_| (free(), free())).collect();
         let all: Vec<String> = ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
@@ -79,7 +79,7 @@ impl Etcd {
         };
         let mut took: Vec<f64> = std::thread::scope(|scope| {
             let clients: Vec<_> = (0..clients).map(|nth| scope.spawn(move || client(nth))).collect();
-            clients.into_iter().flat_map(|client| client.join().expect("etcd answers")).collect()
+            clients.into_iter().flat_map(|client| client.join().expect("etcd responds")).collect()
         });
         took.sort_unstable_by(f64::total_cmp);
         let at = |q: f64| took.get((took.len() as f64 * q) as usize).copied().unwrap_or(0.0);
@@ -127,7 +127,7 @@ impl Connection {
         let mut length = 0;
         loop {
             let mut line = String::new();
-            assert!(self.0.read_line(&mut line).expect("etcd answers") > 0, "etcd has hung up");
+            assert!(self.0.read_line(&mut line).expect("etcd responds") > 0, "etcd has hung up");
             if line.trim().is_empty() {
                 break;
             }
@@ -136,7 +136,7 @@ impl Connection {
             }
         }
         let mut answer = vec![0; length];
-        self.0.read_exact(&mut answer).expect("etcd answers");
+        self.0.read_exact(&mut answer).expect("etcd responds");
         String::from_utf8_lossy(&answer).into_owned()
     }
 }

@@ -12,13 +12,13 @@ use moim_raft::{
 };
 use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 
-/// Number of calls under way while sessions are opened and resumed.
+/// Number of concurrent calls while sessions are opened and resumed.
 const TOGETHER: u64 = 512;
 /// Number of losses in one command, as when many transports end at once.
 const LOST_SLICE: usize = 1000;
 /// Number of rooms. Each user joins them in a different order.
 const ROOMS: u64 = 5000;
-/// Pause before a write that was not accepted is tried again.
+/// Delay before a write that was not accepted is retried.
 const RETRY: Duration = Duration::from_millis(2);
 
 /// Results of many proposers.
@@ -75,7 +75,7 @@ async fn each(store: &Store, sessions: Range<u64>, command: impl Fn(u64) -> Comm
             let mut failed = 0_u64;
             for i in mine {
                 match insist(&store, command(i)).await {
-                    // `Moved` after a repeated try means that an earlier one had succeeded.
+                    // `Moved` after a retry means that an earlier attempt had succeeded.
                     (Reply::Seated { .. }, _) | (Reply::Refused(Refusal::Moved), true) => {}
                     (reply, _) => {
                         eprintln!("session {i}: {reply:?}");
@@ -90,7 +90,7 @@ async fn each(store: &Store, sessions: Range<u64>, command: impl Fn(u64) -> Comm
     format!("ms={} failed={failed}", begun.elapsed().as_millis())
 }
 
-/// Proposes a command until it is accepted. Also returns whether it took more than one try.
+/// Proposes a command until it is accepted. Also returns true if it was retried.
 async fn insist(store: &Store, command: Command) -> (Reply, bool) {
     let mut again = false;
     loop {
@@ -102,8 +102,8 @@ async fn insist(store: &Store, command: Command) -> (Reply, bool) {
     }
 }
 
-/// Proposers that share the sessions. Each lets its users join one room after another. The first tenth of the time is
-/// not counted.
+/// Runs proposers that share the sessions. Each joins its users to one room after another. The first tenth of the time
+/// is not counted.
 pub async fn join(store: &Store, sessions: Range<u64>, proposers: u64, time: Duration) -> Seen {
     let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
     let mut callers = JoinSet::new();
@@ -144,7 +144,7 @@ async fn join_rooms(store: Store, users: Vec<u64>, from: Instant, until: Instant
     (took, failed)
 }
 
-/// A client that writes without a pause, repeats writes that were not accepted, and records its longest wait.
+/// A client that writes without a pause, retries writes that were not accepted, and records its longest wait.
 pub struct Writer {
     stop: oneshot::Sender<()>,
     done: oneshot::Receiver<String>,
@@ -156,7 +156,7 @@ impl Writer {
         tokio::spawn(async move {
             let (mut written, mut gap, mut last) = (0_u64, Duration::ZERO, Instant::now());
             while stopped.try_recv().is_err() {
-                // Joining a room again counts as a write, and can be repeated.
+                // Joining a room again counts as a write, and is idempotent.
                 let command = Command::Join { by: holder(session), room: room(session) };
                 match store.call(command).await {
                     Ok(_) => {

@@ -88,7 +88,7 @@ impl Bench {
         Duration::from_secs(if self.quick { 2 } else { 6 })
     }
 
-    /// The raw speed of the disk at this moment.
+    /// Measures and prints the raw sync speed of the disk at this moment.
     fn sync(&mut self) -> Raw {
         let raw = baseline::sync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.time() / 6);
         let note = format!("p99 {:.0} us, {:.0} a second", raw.p99, raw.rate);
@@ -113,7 +113,7 @@ impl Bench {
         self.lone("one proposer, 1 ms apart", Duration::from_millis(1));
     }
 
-    /// One proposer on the leader, in turns with a raw sync and a raw round trip.
+    /// Latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
     fn lone(&mut self, what: &str, apart: Duration) {
         let mut cluster = Cluster::start_apart(3, apart);
         let leader = cluster.leader();
@@ -140,7 +140,7 @@ impl Bench {
         cluster.end();
     }
 
-    /// Cost of encrypted links: two clusters in turns, of which one has a secret.
+    /// Cost of encrypted links: alternates between two clusters, of which one has a secret.
     fn encrypted(&mut self) {
         let mut clusters = [Cluster::start(3), Cluster::start_encrypted(3)].map(|mut cluster| {
             let leader = cluster.leader();
@@ -209,7 +209,7 @@ impl Bench {
         cluster.end();
     }
 
-    /// Longest wait of a client on a third node while leadership moves.
+    /// Longest wait of a client on a third node during a leadership transfer.
     fn transfers(&mut self) {
         let gaps = self.gaps(9, |cluster, leader| {
             cluster.ask(leader, "transfer");
@@ -225,7 +225,7 @@ impl Bench {
         self.say(row.bound(Below(1500.0)).note(note));
     }
 
-    /// The longest waits in milliseconds, sorted.
+    /// Disrupts the leader once in each round. Returns a writer's longest wait of each round in milliseconds, sorted.
     fn gaps(&mut self, rounds: usize, hurt: impl Fn(&mut Cluster, usize)) -> Vec<f64> {
         let (mut cluster, mut gaps) = (Cluster::start(3), Vec::new());
         for _ in 0..self.rounds(rounds) {

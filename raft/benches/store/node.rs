@@ -1,5 +1,5 @@
-//! A store node as a child process: this binary again. It gets its orders as lines on standard input, and answers each
-//! with one line.
+//! A store node as a child process: this binary again. It reads requests as lines on standard input, and responds to
+//! each with one line.
 
 use std::{
     io::{BufRead, Write},
@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 
 use crate::load::{self, Writer};
 
-/// Variables for a child: its data folder, the address at which to listen, and the secret of the cluster.
+/// Environment variables of a child: its data folder, the address at which to listen, and the secret of the cluster.
 pub const DATA: &str = "MOIM_BENCH_DATA";
 pub const LISTEN: &str = "MOIM_BENCH_LISTEN";
 pub const SECRET: &str = "MOIM_BENCH_SECRET";
@@ -71,7 +71,7 @@ fn config(data: PathBuf, peer: String, join: Vec<String>) -> Config {
     }
 }
 
-/// A minimal player: it answers all tickets.
+/// A minimal player: it completes all tickets.
 async fn play(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {

@@ -9,11 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bytes that were read, and the time at which they are passed on.
+/// Bytes that were read, and the time at which they are forwarded.
 type Parcel = (Instant, Vec<u8>);
 
-/// Makes an address that leads to `target` with a delay in each direction. It exists until the process ends. It is the
-/// address of the target itself if there is no delay.
+/// Starts a proxy to `target` with a delay in each direction, and returns its address. It runs until the process ends.
+/// Returns the address of the target itself if there is no delay.
 pub fn lengthen(target: String, delay: Duration) -> String {
     if delay.is_zero() {
         return target;

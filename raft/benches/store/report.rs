@@ -6,7 +6,7 @@ pub struct Row {
     pub figure: f64,
     pub unit: &'static str,
     pub bound: Option<Bound>,
-    /// Ratio of the figure to a raw one, and the name of that.
+    /// Ratio of the figure to a raw one, and the name of the raw one.
     pub ratio: Option<(f64, &'static str)>,
     /// Remark on the figure.
     pub note: String,

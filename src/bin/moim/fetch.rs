@@ -1,4 +1,4 @@
-//! Single HTTP requests to a node. Each has its own connection, a time limit, and a limit on the size of the answer.
+//! Single HTTP requests to a node. Each has its own connection, a timeout, and a limit on the size of the response.
 
 pub mod events;
 pub mod trust;
@@ -12,10 +12,10 @@ use hyper::body::Incoming;
 use moim::http_client::{HttpClient, read_response};
 use tokio::time::timeout;
 
-/// Largest answer. A longer one is an error: nothing that the commands ask for comes near this size.
+/// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// Asks `address` (`host:port`). Returns status and body, or one line that says why there is no answer.
+/// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
 pub async fn fetch(method: Method, address: &str, path: &str, within: Duration) -> Result<(StatusCode, Bytes), String> {
     send(method, address, path, Extra::default(), within).await
 }
@@ -29,7 +29,7 @@ pub struct Extra {
     pub authorization: Option<HeaderValue>,
 }
 
-/// The same as `fetch`, with a body and a token.
+/// Like `fetch`, with a body and a token.
 pub async fn send(
     method: Method,
     address: &str,
@@ -38,19 +38,19 @@ pub async fn send(
     within: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
     let exchange = async { read_response(request(method, address, path, extra).await?, ANSWER_BYTES_MAX).await };
-    let late = |_| Err(format!("no answer within {} ms", within.as_millis()));
+    let late = |_| Err(format!("no response within {} ms", within.as_millis()));
     timeout(within, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
 
-/// Longest waits for the beginning of an answer, and for each further piece.
+/// Timeouts of a download: for the head of the response, and for each further chunk.
 #[derive(Clone, Copy)]
 pub struct Pauses {
     pub first: Duration,
     pub next: Duration,
 }
 
-/// Reads an answer piece by piece, however long it is. `take` gets each piece. If the status is not 200, `take` is not
-/// called, and the whole body is returned.
+/// Streams a response of any length to `on_chunk`. If the status is not 200, `on_chunk` is not called, and the whole
+/// body is returned.
 pub async fn download(
     address: &str,
     path: &str,
@@ -58,7 +58,7 @@ pub async fn download(
     pauses: Pauses,
     mut take: impl FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(StatusCode, Bytes), String> {
-    let silent = |_| "nothing comes any more".to_owned();
+    let silent = |_| "timed out waiting for data".to_owned();
     let exchange = async {
         let extra = Extra { body: Bytes::new(), authorization };
         let response = timeout(pauses.first, request(Method::GET, address, path, extra)).await.map_err(silent)??;
@@ -67,7 +67,7 @@ pub async fn download(
         }
         let mut body = response.into_body();
         while let Some(frame) = timeout(pauses.next, body.frame()).await.map_err(silent)? {
-            let frame = frame.map_err(|error| format!("the answer was cut off: {error}"))?;
+            let frame = frame.map_err(|error| format!("the response was cut off: {error}"))?;
             frame.data_ref().map_or(Ok(()), |bytes| take(bytes))?;
         }
         Ok((StatusCode::OK, Bytes::new()))
@@ -85,7 +85,7 @@ pub async fn request(method: Method, address: &str, path: &str, extra: Extra) ->
     HttpClient::direct(request.uri(), trust::given())?.send(request).await.map_err(|error| match () {
         () if error.is_tls_handshake() => format!("{error}; --admin-ca FILE names a certificate to trust"),
         () if error.is_not_http() => {
-            "it does not answer in plain HTTP: a port with TLS needs https:// before its address".to_owned()
+            "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
         }
         () => error.to_string(),
     })

@@ -17,7 +17,7 @@ use tokio_tungstenite::{
 
 use crate::cli::Failure;
 
-/// Longest wait for an expected packet. The server counts as broken if the packet takes longer.
+/// Timeout for an expected packet. The server counts as broken if the packet takes longer.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// Bytes that are read at once. tungstenite fills its buffer with zeros before each read, and its default of 128 KiB took
 /// a third of the clients' time.
@@ -39,7 +39,7 @@ impl Url {
 /// Parses `http://host:port`. The scheme can be left out.
 ///
 /// # Errors
-/// Returns a text for the user that says what is wrong.
+/// Returns a message for the user that explains what is wrong.
 pub fn parse_url(text: &str) -> Result<Url, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("ws://")).unwrap_or(text);
     let wrong = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not spoken here)");
@@ -96,7 +96,7 @@ pub enum BenchPacket {
     Event(PacketBody),
     Ack {
         id: u64,
-        /// `[answer]`.
+        /// `[result]`.
         body: String,
     },
 }
@@ -173,7 +173,7 @@ impl BenchClient {
         }
     }
 
-    /// Sends an event and returns the number of the ack that it asks for. `payload` is JSON.
+    /// Sends an event and returns the id of the ack that it requests. `payload` is JSON.
     ///
     /// # Errors
     /// Fails if the connection is gone.
@@ -184,10 +184,10 @@ impl BenchClient {
         Ok(id)
     }
 
-    /// The same as [`Client::emit`], but waits for an ack that says `ok`. Events that arrive meanwhile are dropped.
+    /// Like [`BenchClient::emit`], but waits for an ack with `ok`. Events that arrive meanwhile are dropped.
     ///
     /// # Errors
-    /// Fails if the connection is gone, or if the server does not answer or refuses.
+    /// Fails if the connection is gone, or if the server does not respond or refuses.
     pub async fn request(&mut self, event: &str, payload: &str) -> Result<(), Failure> {
         let wanted = self.emit(event, payload).await?;
         let answer = async {
@@ -206,7 +206,7 @@ impl BenchClient {
         Err(Failure::failed(format!("the server refused {event} {payload}: {body}")))
     }
 
-    /// Returns the next packet. Answers pings itself. Safe to cancel.
+    /// Returns the next packet. Responds to pings itself. Safe to cancel.
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server ends the session.
@@ -240,7 +240,7 @@ impl BenchClient {
                 self.pid = reply["pid"].as_str().map(str::to_owned);
                 Ok(None)
             }
-            "41" | "44" => Err(self.gone(&format!("the server said {text}"))),
+            "41" | "44" => Err(self.gone(&format!("the server sent {text}"))),
             _ => Ok(None),
         }
     }
@@ -288,7 +288,7 @@ pub fn offset(body: &str) -> Option<String> {
 }
 
 async fn within<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
-    let late = || Failure::failed(format!("a server said nothing for {} s; see its log", PATIENCE.as_secs()));
+    let late = || Failure::failed(format!("a server sent nothing for {} s; see its log", PATIENCE.as_secs()));
     timeout(PATIENCE, work).await.map_err(|_| late())
 }
 

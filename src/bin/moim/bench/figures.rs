@@ -28,7 +28,7 @@ impl Figures {
         self.figures.push((name.into(), value));
     }
 
-    /// Adds the figures of another report. Their names begin with `prefix` then.
+    /// Adds the figures of another report, with `prefix` before their names.
     pub fn append(&mut self, prefix: &str, other: Self) {
         self.figures.extend(other.figures.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)));
     }

@@ -1,9 +1,9 @@
 //! `moim bench`: measures a running cluster, or any Socket.IO server with the same events, over real connections.
 //!
 //! One process runs thousands of cheap clients ([`client`]). It reports what they measured as histograms, and the CPU
-//! and memory that the servers used ([`servers`]). It uses only events of the chat (`join`, `leave`, `message`,
-//! `ready`), so that servers of other makes can be measured in the same run. Each figure has a name, and a limit can be
-//! set on it. A broken limit makes the command exit with 1.
+//! and memory that the servers used ([`server_usage`]). It uses only events of the chat (`join`, `leave`, `message`,
+//! `ready`), so that other servers can be measured in the same run. Each figure has a name, and a limit can be set on
+//! it. A broken limit makes the command exit with 1.
 
 mod client;
 mod connect;
@@ -30,7 +30,7 @@ const CONNECTING_MAX: usize = 64;
 /// Interval between two lines of progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-/// Reads a number of sockets, seconds or the like. Zero is refused, because there would be nothing to measure.
+/// Parses a number of sockets, seconds or the like. Zero is refused, because there would be nothing to measure.
 fn at_least_one<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
     let number: T = text.parse().map_err(|error: ParseIntError| error.to_string())?;
     if number >= T::from(1) { Ok(number) } else { Err("it is at least 1".to_owned()) }
@@ -59,7 +59,7 @@ enum BenchKind {
 /// Options that every kind of bench has.
 #[derive(Args)]
 struct Common {
-    /// Servers to connect to; sockets are dealt out to them in turn
+    /// Servers to connect to; sockets are assigned to them round-robin
     #[arg(long, value_name = "URL,…", value_delimiter = ',', default_value = "http://127.0.0.1:3000", value_parser = client::parse_url)]
     url: Vec<client::Url>,
     /// The namespace
@@ -127,8 +127,8 @@ impl Common {
         each.buffered(CONNECTING_MAX).try_collect().await
     }
 
-    /// Opens `count` sockets and makes each a member of the room that `room` returns for its number. They join at the same time,
-    /// as people do, and because a client that waits for its turn answers no pings.
+    /// Opens `count` sockets and makes each a member of the room that `room` returns for its number. They join
+    /// concurrently, as people do, and because a client that waits for the others does not respond to pings.
     async fn enter(&self, count: usize, room: impl Fn(usize) -> String) -> Result<Vec<BenchClient>, Failure> {
         let clients = stream::iter(self.connect(count).await?.into_iter().enumerate());
         let joined = clients.map(|(number, mut client)| {

@@ -1,10 +1,11 @@
 //! Restarts node after node while clients are connected. Measures how long each client was disconnected, and which
 //! messages it missed.
 //!
-//! The bench restarts the nodes itself, as `moim rolling-restart` does: with the command of `--restart`, in place, or once
-//! in each way with new clients, so that the two can be compared. Otherwise somebody else restarts them while the clients
-//! run for `--seconds`. Each client reconnects as a stock client with `reconnectionDelay: 50` would. If there are several
-//! URLs, it tries them in turn. A message is lost for a member if the server acknowledged it and the member never got it.
+//! The bench restarts the nodes itself, as `moim rolling-restart` does: with the command of `--restart`, in place, or
+//! once with each method and new clients, so that the two can be compared. Otherwise somebody else restarts them while
+//! the clients run for `--seconds`. Each client reconnects as a stock client with `reconnectionDelay: 50` would. If
+//! there are several URLs, it tries them round-robin. A message is lost for a member if the server acknowledged it and
+//! the member never got it.
 
 mod life;
 
@@ -62,7 +63,7 @@ impl RollingRestartBench {
         Ok(report)
     }
 
-    /// Lets new clients talk while every node is restarted in one of these ways, or by somebody else.
+    /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
     async fn round(&self, ways: Option<Ways>) -> Result<Figures, Failure> {
         let (run, gaps) = (Arc::new(RestartRun::default()), Latency::new());
         let mut lives = JoinSet::new();

@@ -1,4 +1,4 @@
-//! Join and leave requests. Each socket sends one, waits for the answer, and sends the next.
+//! Join and leave requests. Each socket sends one, waits for the ack, and sends the next.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -12,7 +12,7 @@ use super::figures::{Figures, Latency};
 use super::{BenchClient, Common, PROGRESS_EVERY, at_least_one, progress};
 use crate::cli::Failure;
 
-/// Number of rooms that each socket joins and leaves in turn.
+/// Number of rooms that each socket joins and leaves, one after another.
 const ROOMS: usize = 16;
 
 #[derive(Args)]

@@ -76,7 +76,7 @@ async fn leave(clients: Vec<BenchClient>, offsets: &mut [Option<String>]) -> Vec
             }
         }
         away.push(DisconnectedClient { target: client.target.clone(), recovery: client.recovery(seen.clone()) });
-        // The client does not say that it leaves, so the server sees a cut connection.
+        // The client sends no disconnect packet, so the server sees a cut connection.
         drop(client);
     }
     away

@@ -1,4 +1,4 @@
-//! Client of the admin port for all commands. Any node can answer for the cluster, so the first one that answers is
+//! Client of the admin port for all commands. Any node can respond for the cluster, so the first one that responds is
 //! used.
 
 mod args;
@@ -23,15 +23,15 @@ use crate::fetch::{
     request, send,
 };
 
-/// Time limit for an answer. A node itself waits up to 500 ms for the other nodes, so this leaves room for a busy one.
+/// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// Time limit for a change of the cluster's nodes, which may have to move leadership first.
+/// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
 const CHANGED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Code of the error if a node cannot be upgraded in place, whenever it is asked.
+/// Error code of a node that permanently refuses an upgrade in place.
 const NEEDS_RESTART: &str = "needs_restart";
 
-/// Connection data of a cluster: addresses of its nodes, and the token.
+/// Client of a cluster's admin ports: the addresses of its nodes, and the token.
 pub struct Admin {
     addresses: Vec<String>,
     /// Value of the `Authorization` header.
@@ -46,25 +46,25 @@ impl fmt::Display for Admin {
 }
 
 impl Admin {
-    /// A node without tokens.
+    /// Returns a client for one node that requires no token.
     pub fn at(address: String) -> Self {
         Self { addresses: vec![address], authorization: None }
     }
 
-    /// A client for the same cluster that also asks a node at its new address.
+    /// Returns a client for the same cluster that also tries a node's new address.
     pub fn moved_to(&self, address: &str) -> Self {
         let address = format!("{}{address}", self.scheme());
         let addresses = self.addresses.iter().cloned().chain([address]).collect();
         Self { addresses, authorization: self.authorization.clone() }
     }
 
-    /// Beginning of the addresses that nodes report, which are host and port alone. If one given address uses TLS, the others are
-    /// assumed to use it too.
+    /// Scheme for the addresses that nodes report, which are host and port only. If one given address uses TLS, the
+    /// others are assumed to use it too.
     fn scheme(&self) -> &'static str {
         if self.addresses.iter().any(|address| address.starts_with("https://")) { "https://" } else { "" }
     }
 
-    /// True if only one address may answer.
+    /// True if the client has only one address, so a response can only come from there.
     pub fn is_one_address(&self) -> bool {
         self.addresses.len() == 1
     }
@@ -73,27 +73,27 @@ impl Admin {
         self.read("/v1/cluster").await
     }
 
-    /// Reads JSON from the first node that answers.
+    /// Reads JSON from the first node that responds.
     pub async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let (status, body, address) = self.ask(Method::GET, path).await?;
         if !status.is_success() {
-            return Err(Failure::failed(format!("{address} answers GET {path} with {}", reason(status, &body))));
+            return Err(Failure::failed(format!("{address} responds to GET {path} with {}", reason(status, &body))));
         }
         serde_json::from_slice(&body).map_err(|error| {
             Failure::failed(format!(
-                "{address} answers GET {path} with something else than moim's admin would: {error}"
+                "{address} responds to GET {path} with something that moim's admin port would not send: {error}"
             ))
         })
     }
 
-    /// Sends `POST path`. A 409 means that the cluster refuses, and its reason is passed on.
+    /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
     pub async fn act(&self, path: &str) -> Result<(), Failure> {
         let (status, body, address) = self.ask(Method::POST, path).await?;
-        done(status, &body, || format!("{address} answers POST {path}"))
+        done(status, &body, || format!("{address} responds to POST {path}"))
     }
 
-    /// Sends a change that takes longer and returns an answer; it may have a body. A 404 means that there is no node of
-    /// that name.
+    /// Sends a change with the longer timeout and an optional body, and returns the response. Status 404 means that
+    /// there is no node of that name.
     pub async fn change<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -107,12 +107,14 @@ impl Admin {
                 word(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),
             ));
         }
-        done(status, &body, || format!("{address} answers {method} {path}"))?;
-        serde_json::from_slice(&body)
-            .map_err(|error| Failure::failed(format!("{address} answers {method} {path} with something else: {error}")))
+        done(status, &body, || format!("{address} responds to {method} {path}"))?;
+        serde_json::from_slice(&body).map_err(|error| {
+            Failure::failed(format!("{address} responds to {method} {path} with an unexpected body: {error}"))
+        })
     }
 
-    /// Returns the first answer. The next node is asked only if the last one gave no answer, never after a refusal.
+    /// Returns the first response. The next node is tried only if the previous one did not respond, never after a
+    /// refusal.
     async fn ask(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), Failure> {
         self.exchange(method, path, Bytes::new(), ANSWER_WITHIN).await
     }
@@ -135,8 +137,8 @@ impl Admin {
         Err(no_answer(&tried))
     }
 
-    /// Passes the events of one node to `each`, until its answer ends, and returns the number of that node. The node with
-    /// the number `first` is asked first, then those after it.
+    /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
+    /// node at index `first` is tried first, then those after it.
     pub async fn events(
         &self,
         first: usize,
@@ -160,22 +162,21 @@ impl Admin {
             match read.await {
                 Ok(None) => return Ok(number),
                 Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => tried.push(format!("{address}: {why}")),
-                Ok(Some((_, refused))) => return Err(Failure::Usage(format!("{address} answers with {refused}"))),
+                Ok(Some((_, refused))) => return Err(Failure::Usage(format!("{address} responds with {refused}"))),
                 Err(why) => tried.push(format!("{address}: {why}")),
             }
         }
         Err(no_answer(&tried))
     }
 
-    /// Returns a client that asks the given addresses first, and then those that the cluster's nodes report.
+    /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
     pub fn everywhere(&self, cluster: &ClusterStatus) -> Self {
         let Self { addresses: known, authorization } = self.others(cluster, "");
         let others = known.into_iter().filter(|address| !self.addresses.contains(address));
         Self { addresses: self.addresses.iter().cloned().chain(others).collect(), authorization }
     }
 
-    /// Downloads an answer of any length from the first node that gives one, and returns that node's address. `take` gets
-    /// each piece.
+    /// Streams a response of any length to `on_chunk`, from the first node that sends one. Returns that node's address.
     pub async fn download(
         &self,
         path: &str,
@@ -190,9 +191,9 @@ impl Admin {
             };
             match download(address, path, self.authorization.clone(), pauses, taking).await {
                 Ok((StatusCode::OK, _)) => return Ok(address),
-                // Another node may have a quorum, or more room.
+                // Another node may have a quorum, or more capacity.
                 Ok((status, body)) => {
-                    tried.push(format!("{address} answers GET {path} with {}", reason(status, &body)))
+                    tried.push(format!("{address} responds to GET {path} with {}", reason(status, &body)))
                 }
                 Err(why) if begun => return Err(Failure::Failed(why)),
                 Err(why) => tried.push(why),
@@ -226,12 +227,12 @@ impl Admin {
 
 fn no_answer(tried: &[String]) -> Failure {
     Failure::failed(format!(
-        "no node answers ({}). Say where one listens with --admin HOST:PORT; a cluster of \"moim dev\" has 127.0.0.1:3101",
+        "no node responds ({}). Give a node's address with --admin HOST:PORT; a cluster of \"moim dev\" has 127.0.0.1:3101",
         tried.join("; ")
     ))
 }
 
-/// Turns the status of an answer into a result. A 409 means that the cluster refuses.
+/// Turns the status of a response into a result. Status 409 means that the cluster refuses.
 fn done(status: StatusCode, body: &[u8], said: impl Fn() -> String) -> Result<(), Failure> {
     let why = || word(body, "message").unwrap_or("the cluster gives no reason".into());
     match status {
@@ -277,7 +278,7 @@ mod tests {
         let admin = Admin { addresses, authorization: None };
         let nodes = |a: &str, b: &str| {
             let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
-            serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("an answer")
+            serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
         };
         let named = nodes("127.0.0.1:1", "127.0.0.1:3");
         assert_eq!(admin.others(&named, "a").addresses, ["127.0.0.1:3", "127.0.0.1:2"]);
@@ -286,7 +287,7 @@ mod tests {
         assert_eq!(admin.others(&unnamed, "a").addresses, admin.addresses, "what was given is all there is");
         let alone = Admin { addresses: vec!["127.0.0.1:1".to_owned()], authorization: None };
         let one = serde_json::json!({ "nodes": [{ "name": "a", "admin": "127.0.0.1:1" }] });
-        let one = serde_json::from_value(one).expect("an answer");
+        let one = serde_json::from_value(one).expect("a response");
         assert_eq!(alone.others(&one, "a").addresses, ["127.0.0.1:1"], "there is no other");
         let secure = Admin { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
         assert_eq!(secure.others(&named, "a").addresses, ["https://127.0.0.1:3", "https://node1:3100"]);

@@ -1,4 +1,4 @@
-//! `moim backup`: downloads a backup through any node, checks it, and only then gives the file its name.
+//! `moim backup`: downloads a backup through any node, verifies it, and only then gives the file its final name.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,14 +18,14 @@ use super::{
 };
 use crate::fetch::Pauses;
 
-/// Longest waits for the file. The first one is long, because a node writes a snapshot before it answers.
+/// Timeouts of the download. The first one is long, because a node writes a snapshot before it responds.
 const PAUSES: Pauses = Pauses { first: Duration::from_secs(600), next: Duration::from_secs(60) };
-/// Pause between two lines of progress.
+/// Interval between two updates of the progress line.
 const TOLD_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
-It holds rooms, members, messages and bans as of now, from the whole cluster. The chat goes on.
+It holds rooms, members, messages and bans as of now, from the whole cluster. The chat keeps running.
 
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101
@@ -84,7 +84,7 @@ async fn take(admin: &Admin, stale: bool, to: &Unfinished) -> Result<String, Fai
     from
 }
 
-/// A file under another name, which only this user can read. It is deleted unless it gets its own name.
+/// A file under a temporary name, which only this user can read. It is deleted on drop unless it was persisted.
 struct Unfinished {
     path: PathBuf,
     file: File,
@@ -158,14 +158,14 @@ impl ProgressLine {
     }
 }
 
-/// Contents of a backup in words.
+/// Describes the contents of a backup.
 pub fn contents(counts: &Counts) -> String {
     let Counts { rooms, members, messages, bans, .. } = *counts;
     let all = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
     all.map(|(number, noun)| count(number, noun)).join(", ")
 }
 
-/// Warning of a backup that lacks the newest data.
+/// Warning for a backup that lacks the newest data; empty for any other.
 pub fn stale(about: &About) -> &'static str {
     match about.is_stale() {
         true => "It was taken without a quorum: messages that only the other nodes have are missing.\n",

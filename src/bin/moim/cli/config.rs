@@ -19,7 +19,7 @@ pub struct ConfigCommand {
 
 #[derive(Subcommand)]
 enum ConfigAction {
-    /// Read everything as "moim serve" would, and say what is wrong
+    /// Read everything as "moim serve" would, and report what is wrong
     Check(SettingsArgs),
     /// Show every setting in force and the source of its value
     Show(SettingsArgs),
@@ -46,7 +46,7 @@ impl ConfigCommand {
     }
 }
 
-/// The value of a setting. A secret that stands in the place of its file's name is not shown.
+/// Formats the value of a setting. A secret that was given instead of its file's name is not shown.
 fn shown(key: &Key, config: &Config) -> String {
     let value = (key.show)(config);
     let is_file = |name: &str| key.kind.starts_with("FILE") && !name.is_empty() && !name.contains("://");

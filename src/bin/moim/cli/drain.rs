@@ -46,14 +46,14 @@ impl Undrain {
     pub async fn run(self) -> Result<(), Failure> {
         let admin = self.admin.open_to_change()?;
         must_exist(&admin.cluster().await?, &self.node)?;
-        // Only the node itself can take clients again. Any other node that is asked passes the request on to it.
+        // Only the node itself can accept clients again. Any other node forwards the request to it.
         admin.act(&format!("/v1/nodes/{}/undrain", self.node)).await?;
         tell(&format!("{} is in service again.\n", self.node));
         Ok(())
     }
 }
 
-/// Asks the cluster to drain `node`. Refused if another node is draining or the quorum would be lost.
+/// Requests a drain of `node`. The cluster refuses if another node is draining or the quorum would be lost.
 pub async fn drain(admin: &Admin, node: &str) -> Result<(), Failure> {
     admin.act(&format!("/v1/nodes/{node}/drain")).await
 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::fetch::events::ServerSentEvent;
 
-/// Pause before the next node is asked when a node is gone.
+/// Delay before the next node is tried when a node is gone.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
@@ -27,7 +27,7 @@ Examples:
 pub struct EventsCommand {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Go on with new events, also when a node restarts
+    /// Continue with new events, also when a node restarts
     #[arg(long, short)]
     follow: bool,
     /// Only these types, such as message or joined,left
@@ -48,9 +48,9 @@ impl EventsCommand {
         let types = self.types.join(",");
         let mut last = String::new();
         let path = |last: &str, follow: bool| format!("/v1/events?type={types}&follow={follow}&after={last}");
-        // The first request has no id, so its answer has everything that is kept.
+        // The first request has no id, so its response has all retained events.
         read(&admin, 0, &path("", false), &mut last, show).await?;
-        // A node that restarts ends its answer. The others know the same events.
+        // A node that restarts ends its response. The others have the same events.
         let everywhere = match self.follow {
             true => admin.everywhere(&admin.cluster().await?),
             false => return Ok(()),
@@ -58,12 +58,12 @@ impl EventsCommand {
         let (mut is_silent, mut first) = (false, 0);
         loop {
             match read(&everywhere, first, &path(&last, true), &mut last, show).await {
-                // The others have been there for longer than a node that comes back, so they know more.
+                // The others have been up for longer than a restarted node, so they have more events.
                 Ok(ended) => (is_silent, first) = (false, ended + 1),
                 Err(Failure::Failed(why)) if !is_silent => {
                     is_silent = true;
                     if std::io::stderr().is_terminal() {
-                        complain(&format!("{why}; trying again"));
+                        complain(&format!("{why}; retrying"));
                     }
                 }
                 Err(Failure::Failed(_)) => {}
@@ -74,7 +74,7 @@ impl EventsCommand {
     }
 }
 
-/// Prints the events of one answer, until it ends.
+/// Prints the events of one response, until it ends.
 async fn read(
     admin: &Admin,
     first: usize,
@@ -104,7 +104,7 @@ fn data(event: &ServerSentEvent) -> Value {
     serde_json::from_str(&json::readable(&event.data)).unwrap_or_default()
 }
 
-/// One line: time, type and what it is about.
+/// Formats an event as one line: time, type and subject.
 fn line(event: &ServerSentEvent) -> String {
     let data = data(event);
     let text = |name: &str| data[name].as_str().map(plain).unwrap_or_default();
@@ -128,7 +128,7 @@ fn line(event: &ServerSentEvent) -> String {
     format!("{}  {:<9}  {what}\n", time(data["moim"]["edited"].as_u64().or(data["at"].as_u64())), event.name)
 }
 
-/// A message's text, or its JSON if it is no text.
+/// A message's text, or its JSON if it is not a string.
 fn said(text: &Value) -> String {
     text.as_str().map_or_else(|| text.to_string(), str::to_owned)
 }

@@ -18,10 +18,10 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::Failure;
 
-/// Largest number of lines that wait to be written. Further ones are lost.
+/// Largest number of buffered lines. Further ones are dropped.
 const WAITING_MAX: usize = 16_384;
 
-/// Starts the log. When the guard is dropped, waiting lines are still written, for at most a second.
+/// Starts the log. When the guard is dropped, buffered lines are flushed, for at most a second.
 pub fn start(config: &Log) -> Result<WorkerGuard, Failure> {
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(WAITING_MAX)
@@ -35,13 +35,13 @@ pub fn start(config: &Log) -> Result<WorkerGuard, Failure> {
     Ok(guard)
 }
 
-/// Makes a panic a line of the log. Otherwise it would be several lines of plain text.
+/// Logs a panic as one line. Otherwise it would be several lines of plain text.
 fn report_panics() {
     panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
 }
 
-/// Writes the reason why a node ended as the last line of its log, if that is read by a program. The log may not have
-/// been started.
+/// Writes the reason why a node ended as the last line of its log, if the format is JSON. The log may not have been
+/// started yet.
 pub fn last_words(failure: Failure, format: LogFormat) -> Failure {
     if format == LogFormat::Text {
         return failure;
@@ -51,7 +51,7 @@ pub fn last_words(failure: Failure, format: LogFormat) -> Failure {
     Failure::Told(failure.code())
 }
 
-/// A writer that never fails.
+/// A writer that ignores all errors.
 struct Careless<W>(W);
 
 impl<W: Write> Write for Careless<W> {

@@ -93,13 +93,13 @@ pub enum Failure {
     Failed(String),
     /// The command cannot work as it was given.
     Usage(String),
-    /// The same, because a file that the settings name is not there. Its disk may not be mounted yet.
+    /// Like `Usage`, because a file that the settings name is missing. Its disk may not be mounted yet.
     FileMissing(String),
     /// The command was possible but unsafe, so it was refused.
     Unsafe(String),
-    /// A node cannot be upgraded in place, whenever it is asked.
+    /// A node permanently refuses an upgrade in place.
     NeedsRestart(String),
-    /// The user was told why already. Holds the exit code.
+    /// The reason was already reported to the user. Holds the exit code.
     Told(u8),
 }
 
@@ -108,7 +108,7 @@ impl Failure {
         Self::Failed(why.to_string())
     }
 
-    /// Writes the reason to standard error, unless the user knows it, and returns the exit code.
+    /// Writes the reason to standard error, unless it was already reported, and returns the exit code.
     fn tell(&self) -> u8 {
         if !matches!(self, Self::Told(_)) {
             complain(&self.to_string());

@@ -27,9 +27,9 @@ use super::{
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
-/// Pause between two lines that name the reason for the wait.
+/// Interval between two lines that report the reason for the wait.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// Longest wait for the clients of a node that is to be removed. Its own deadline is shorter, unless it was changed.
+/// Timeout for the drain of a node that is to be removed. The node's own deadline is shorter, unless it was changed.
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
 const VOTER: &str = "voter";
 
@@ -38,9 +38,9 @@ const VOTER: &str = "voter";
 Examples:
   moim node list --admin 127.0.0.1:3101
   moim node add node4 --voter
-  moim node replace node2        an empty disk takes the place of the lost one
+  moim node replace node2        an empty disk replaces the lost one
   moim node remove node3
-  moim node recover --data DIR   the majority is lost for ever, and this disk is left")]
+  moim node recover --data DIR   the majority is lost permanently, and this disk is left")]
 pub struct NodeCommand {
     #[command(subcommand)]
     what: NodeAction,
@@ -52,11 +52,11 @@ enum NodeAction {
     List {
         #[command(flatten)]
         admin: AdminArgs,
-        /// Print the node's own answer, as JSON
+        /// Print the node's response, as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Say how to start a new node, and wait until it has joined
+    /// Show how to start a new node, and wait until it has joined
     Add {
         /// The name that it will have
         #[arg(value_parser = node_name)]
@@ -78,7 +78,7 @@ enum NodeAction {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Give the vote of a node to another; the old one is removed for good
+    /// Give the vote of a node to another; the old one is removed permanently
     Replace {
         /// Node that loses its vote: name or id
         #[arg(value_parser = node_name)]
@@ -89,7 +89,7 @@ enum NodeAction {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Remove a node for good
+    /// Remove a node permanently
     Remove {
         /// The node's name, or its id
         #[arg(value_parser = node_name)]
@@ -165,8 +165,8 @@ fn render(nodes: &NodeList) -> String {
     }
 }
 
-/// Summary: the number of voters, and how many of them may fail now. A voter that is down or is being drained is one
-/// that fails already.
+/// Summarises the number of voters, and how many of them may fail now. A voter that is down or draining counts as
+/// failed already.
 fn sum(nodes: &NodeList) -> String {
     let missing = |node: &&ListedNode| node.role == VOTER && (node.up == Some(false) || node.draining);
     let missing: Vec<&str> = nodes.nodes.iter().filter(missing).map(|node| node.name.as_str()).collect();
@@ -185,20 +185,21 @@ fn sum(nodes: &NodeList) -> String {
     }
 }
 
-/// The node of that name, once it has joined. One that was known before is down, and a new one takes its place. It also
-/// counts if it comes up: then it had just joined when the command began, and the leader had not heard it yet.
+/// Finds the node of that name, once it has joined. A node that was known before is down, and a new one replaces it.
+/// The known one also counts if it comes up: then it had just joined when the command began, and the leader had no
+/// contact with it yet.
 fn added<'a>(nodes: &'a NodeList, name: &str, known: &[String]) -> Option<&'a ListedNode> {
     nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known.contains(&node.id)))
 }
 
-/// The nodes after one has left. The node that was asked may be that one, and would not know.
+/// Returns the list without a removed node. The responding node may be that one, and would not know of its removal.
 fn without(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.retain(|node| node.id != id);
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER).count();
     nodes
 }
 
-/// The nodes after one has got a vote.
+/// Returns the list with this node as a voter.
 fn with_vote(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = VOTER.into());
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER).count();
@@ -271,7 +272,7 @@ async fn replace(admin: &Admin, old: &str, by: &str) -> Result<(), Failure> {
     let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
     let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
     tell(&format!(
-        "{} (id {}) votes in the place of {old}, which is removed for good: {}.\n",
+        "{} (id {}) votes instead of {old}, which is removed for good: {}.\n",
         changed.name,
         changed.id,
         sum(&with_vote(without(before, &gone), &changed.id))
@@ -302,8 +303,8 @@ async fn remove(admin: &Admin, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Moves the clients of a node to the others, as before a restart, and returns whether that began. A node that is down
-/// has none. One that cannot be drained is removed all the same, and its clients recover.
+/// Moves the clients of a node to the others, as before a restart. Returns true if the drain began. A node that is down
+/// has no clients. One that cannot be drained is removed anyway, and its clients recover.
 async fn empty(admin: &Admin, name: &str) -> bool {
     let sockets = async || {
         let cluster = admin.cluster().await.ok()?;
@@ -322,7 +323,7 @@ async fn empty(admin: &Admin, name: &str) -> bool {
     true
 }
 
-/// Reads a node's name on the command line. An empty one is refused, although it stands for the default in the settings.
+/// Parses a node's name on the command line. An empty one is refused, although it means the default in the settings.
 pub fn node_name(text: &str) -> Result<String, String> {
     match text {
         "" => Err("a node's name is not empty".to_owned()),
@@ -339,13 +340,13 @@ mod tests {
         let nodes = |up: Value| -> NodeList {
             let node =
                 json!({ "id": "44", "name": "node4", "peer": "d:1", "role": "learner", "leader": false, "up": up });
-            serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("an answer")
+            serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response")
         };
         let (known, added) =
             (["44".to_owned()], |nodes: NodeList, known: &[String]| super::added(&nodes, "node4", known).is_some());
         assert!(!added(nodes(json!(false)), &known) && !added(nodes(Value::Null), &known));
         assert!(added(nodes(json!(true)), &known));
-        assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not heard yet");
+        assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not up yet");
     }
 
     #[test]
@@ -359,7 +360,7 @@ mod tests {
                   "note": "it waits" },
             ],
         }))
-        .expect("an answer");
+        .expect("a response");
         let expected = "\
 NAME  ROLE     LEADER  UP   LAG  PEER  ID
 a     voter    *       yes  0    a:1   11

@@ -11,8 +11,8 @@ use moim_raft::{identity, marker};
 
 use super::Failure;
 
-/// Gives a node's folder, with everything in it and its marker, to the user who owns the folder, or the one above it if the folder
-/// is root's. Changes nothing if this process is not root, or there is no node in the folder.
+/// Changes the owner of a node's folder, its contents and its marker to the owner of the folder, or of its parent if
+/// the folder is root's. Changes nothing if this process is not root, or there is no node in the folder.
 pub fn give(data: &Path) -> Result<(), Failure> {
     if !rustix::process::geteuid().is_root() || !data.join(identity::FILE).exists() {
         return Ok(());
@@ -28,7 +28,7 @@ pub fn give(data: &Path) -> Result<(), Failure> {
     })
 }
 
-/// User and group of the folder, or of the one above it; `None` if both are root's.
+/// User and group of the folder, or else of its parent; `None` if both are root's.
 fn owner(data: &Path) -> io::Result<Option<(u32, u32)>> {
     let data = data.canonicalize()?;
     for dir in data.ancestors().take(2) {

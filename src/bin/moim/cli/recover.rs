@@ -1,4 +1,4 @@
-//! `moim node recover`: begins a new cluster with the last node that is left of one.
+//! `moim node recover`: begins a new cluster with the last surviving node of an old one.
 
 use std::path::PathBuf;
 
@@ -12,8 +12,8 @@ use super::{Failure, backup::contents, owner, print, status::uptime, table};
 
 #[derive(Args)]
 #[command(after_help = "\
-For a cluster that has lost its majority for ever: most of its disks are gone. Stop this node first. Without --force
-the command only says what it would do.
+For a cluster that has lost its majority permanently: most of its disks are gone. Stop this node first. Without --force
+the command only shows what it would do.
 
 Example:
   moim node recover --data /var/lib/moim/a --force")]
@@ -21,7 +21,7 @@ pub struct Recover {
     /// Data folder of the node, which must be stopped
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The other voters are lost for ever
+    /// The other voters are lost permanently
     #[arg(long)]
     force: bool,
 }
@@ -50,7 +50,7 @@ impl Recover {
         if !voters.is_empty() {
             return Err(Failure::Unsafe(format!(
                 "{} is up, and votes. If most voters can come back, start them: nothing is lost then. If not, choose the node \
-                 with the newest entry, and stop the others for good first",
+                 with the newest entry, and stop the others permanently first",
                 names(&voters)
             )));
         }

@@ -23,7 +23,7 @@ use super::{
 
 /// A node counts as caught up if it is fewer log entries behind than this.
 const LAG_MAX: u64 = 100;
-/// Default time limit for a node to drain, and again to come back.
+/// Default timeout for a node to drain, and again to come back.
 const TIMEOUT_SECONDS: u64 = 90;
 
 #[derive(Args)]
@@ -62,7 +62,7 @@ impl RollingRestart {
     }
 }
 
-/// Ways to restart a node. The first one is tried first.
+/// Methods to restart a node, in the order in which they are tried.
 pub struct Ways {
     /// Upgrade it in place.
     pub in_place: bool,
@@ -70,7 +70,7 @@ pub struct Ways {
     pub command: Option<String>,
 }
 
-/// Restarts node after node, as `moim rolling-restart` does, and passes its progress to `say`.
+/// Restarts node after node, as `moim rolling-restart` does, and passes its progress to `report_progress`.
 ///
 /// # Errors
 /// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
@@ -88,7 +88,7 @@ give the command that restarts a node; {name} stands for its name
   --restart 'ssh {name} systemctl restart moim'    (machines with systemd)
   --restart 'scripts/cluster.sh restart {name}'    (scripts/cluster.sh)
   --restart 'kill -TERM $(cat DIR/{name}.pid)'     (\"moim dev\" prints its DIR)
-or --in-place, where the new program lies in the place of the old one already";
+or --in-place, where the new program has replaced the old one on disk already";
 
 /// Chooses the next node to restart: followers first, the leader last. Each transfer of leadership makes writers wait,
 /// and this order needs only one.
@@ -151,7 +151,7 @@ impl Restarts {
         Ok(steps)
     }
 
-    /// Returns the cluster if every node is well.
+    /// Returns the cluster's status if every node is ready and caught up, and there is a leader.
     async fn fit_cluster(&self) -> Result<ClusterStatus, Failure> {
         let cluster = self.admin.cluster().await?;
         let doubts: Vec<String> = cluster
@@ -175,11 +175,11 @@ impl Restarts {
         Ok(cluster)
     }
 
-    /// Refuses if a node would not start with the settings that are there now.
+    /// Refuses if a node would not start with its current settings.
     async fn settings_are_right(&self, names: &[String]) -> Result<(), Failure> {
         for name in names {
             match self.admin.change::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await {
-                // The 404 of an earlier version, which cannot check them.
+                // `Usage` is the 404 of an earlier version, which cannot check its settings.
                 Ok(_) | Err(Failure::Usage(_)) => {}
                 Err(Failure::Unsafe(why)) => {
                     return Err(Failure::Unsafe(format!("{name}: {why}. No node was restarted")));
@@ -251,7 +251,7 @@ mod tests {
     fn cluster(leader: &str) -> ClusterStatus {
         let nodes: Vec<_> =
             ["a", "b", "c"].iter().map(|name| serde_json::json!({ "name": name, "leader": *name == leader })).collect();
-        serde_json::from_value(serde_json::json!({ "nodes": nodes })).expect("an answer")
+        serde_json::from_value(serde_json::json!({ "nodes": nodes })).expect("a response")
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A text that changes in its place, such as that of `moim status --watch`.
+//! Full-screen text that is redrawn in the terminal, such as that of `moim status --watch`.
 
 use std::{
     env,
@@ -17,11 +17,11 @@ pub enum Colour {
     Yellow = 33,
 }
 
-/// The terminal's second screen, without a cursor. The first one comes back as it was when this is dropped.
+/// The terminal's alternate screen, with a hidden cursor. Dropping it restores the main screen.
 pub struct Screen(());
 
 impl Screen {
-    /// `None` if standard output is no terminal, or one that cannot do this.
+    /// Switches to the alternate screen. `None` if standard output is no terminal, or one that does not support it.
     pub fn open() -> Option<Self> {
         let can = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
         can.then(|| {
@@ -30,7 +30,7 @@ impl Screen {
         })
     }
 
-    /// Shows as much of the text as there is room for.
+    /// Shows as much of the text as fits.
     pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<Colour>) {
         let (columns, rows) = terminal_size::terminal_size().map_or((80, 24), |(columns, rows)| (columns.0, rows.0));
         stream(&frame(&coloured(&fitted(&fold(text, width()), columns.into(), rows.into()), colour)));
@@ -49,7 +49,7 @@ fn fitted(text: &str, columns: usize, rows: usize) -> String {
     lines.join("\n")
 }
 
-/// Writes a frame over the one before, line by line, so that nothing flickers.
+/// Returns the output that overwrites the previous frame line by line, so that nothing flickers.
 fn frame(text: &str) -> String {
     format!("\x1b[H{}\x1b[K\x1b[J", text.replace('\n', "\x1b[K\r\n"))
 }
@@ -67,7 +67,7 @@ pub fn coloured(text: &str, colour: impl Fn(usize) -> Option<Colour>) -> String 
     text.split_inclusive('\n').enumerate().map(paint).collect()
 }
 
-/// Waits until somebody ends the command.
+/// Waits for SIGINT or SIGTERM.
 pub async fn ended() -> Result<(), Failure> {
     use tokio::signal::unix::{SignalKind, signal};
     let listen = |kind| signal(kind).map_err(Failure::failed);

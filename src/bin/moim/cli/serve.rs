@@ -1,4 +1,4 @@
-//! `moim serve`: runs one node until it is told to stop.
+//! `moim serve`: runs one node until it is stopped.
 
 use std::{io, os::fd::RawFd};
 
@@ -38,10 +38,10 @@ pub struct Serve {
     /// Stop when standard input ends: a parent that dies takes its nodes with it
     #[arg(long, hide = true)]
     parent_stdin: bool,
-    /// Continue the connections of the process before this one, which are in this descriptor
+    /// Take over the connections of the predecessor process, which are in this descriptor
     #[arg(long, hide = true, value_name = "FD")]
     take_over: Option<RawFd>,
-    /// Settings of the process before this one, in place of those that are there now
+    /// Settings of the predecessor process, instead of the current ones
     #[arg(long, hide = true, value_name = "FD")]
     take_over_settings: Option<RawFd>,
     /// Only check the settings, and write the format versions that this program can take over
@@ -60,10 +60,10 @@ impl Serve {
         let (mut format, mut log) = (self.settings.log_format(), None);
         let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
         let Some(legacy) = legacy.filter(Legacy::can_go_back) else { return Err(log::last_words(failure, format)) };
-        // The waiting lines are written now, before the former program replaces this one.
+        // Flushes the buffered log lines before the former program replaces this one.
         drop(log);
         let error = legacy.go_back(&failure.to_string());
-        Err(Failure::failed(format!("{failure}; the former program could not go on: {error}")))
+        Err(Failure::failed(format!("{failure}; the former program could not resume: {error}")))
     }
 
     /// Runs the node. Sets `format` and `log` as soon as the settings are known.
@@ -85,7 +85,7 @@ impl Serve {
         let ended = node::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
-                // The waiting lines are written now, before the new program replaces this one.
+                // Flushes the buffered log lines before the new program replaces this one.
                 drop(log.take());
                 return Err(Failure::failed(format!("the new program could not be started: {}", leaving.replace())));
             }
@@ -96,7 +96,7 @@ impl Serve {
     }
 }
 
-/// Gives trouble that may pass the code 1, after which a supervisor starts the node again.
+/// Gives a transient failure the exit code 1, after which a supervisor restarts the node.
 fn may_pass(failure: Failure) -> Failure {
     match failure {
         Failure::FileMissing(why) => Failure::Failed(why),

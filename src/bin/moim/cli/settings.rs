@@ -32,7 +32,7 @@ impl SettingsArgs {
         if config.auth.is_none() {
             return Err(Failure::Usage(
                 "choose how users are known: --auth open believes every client (for development), \
-                 --auth jwt checks signed tokens, --auth hook asks your backend"
+                 --auth jwt checks signed tokens, --auth hook calls your backend"
                     .into(),
             ));
         }
@@ -40,7 +40,7 @@ impl SettingsArgs {
         Ok(config)
     }
 
-    /// Format of the log, as far as flags and environment tell. A configuration that cannot be read does not tell it.
+    /// Format of the log according to flags and environment only, because the configuration may be unreadable.
     pub fn log_format(&self) -> LogFormat {
         let flag = self.given.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
         let named = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
@@ -67,7 +67,7 @@ impl Args for SettingsArgs {
     }
 }
 
-/// Makes the flag of a setting. Its value is parsed later, in the one place that parses values from all sources.
+/// Makes the flag of a setting. Its value is parsed later, by the code that parses values from all sources.
 fn arg(key: &'static Key) -> Arg {
     let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
     let heading = match key.name.split_once('.') {

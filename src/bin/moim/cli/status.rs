@@ -18,7 +18,7 @@ use super::{
     text::{fold, stream, width},
 };
 
-/// Time between two updates of `--watch`.
+/// Interval between two updates of `--watch`.
 const EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
@@ -30,7 +30,7 @@ Examples:
 pub struct Status {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Print the node's own answer, as JSON
+    /// Print the node's response, as JSON
     #[arg(long)]
     json: bool,
     /// Show it again every second, until Ctrl-C
@@ -58,7 +58,7 @@ impl Status {
             (false, true, Some(why)) => return Err(Failure::failed(why.trim_end())),
             (false, false, _) => tell(&cluster),
         }
-        // The table says why already.
+        // The table already shows the reason.
         if no_quorum.is_some() { Err(Failure::Told(1)) } else { Ok(()) }
     }
 }
@@ -71,7 +71,7 @@ fn tell(cluster: &ClusterStatus) {
     }
 }
 
-/// Shows the cluster again and again, in the same place of the terminal. Asks the other nodes when one is away.
+/// Polls the cluster's status and redraws it in the terminal. Fails over to the other nodes when one is down.
 async fn watch(admin: Admin) -> Result<(), Failure> {
     let mut admin = admin.everywhere(&admin.cluster().await?);
     let screen = Screen::open();
@@ -98,7 +98,7 @@ async fn watch(admin: Admin) -> Result<(), Failure> {
     }
 }
 
-/// Colour of a line of [`render`]'s text: that of a node which gets no clients.
+/// Colour of a line of [`render_status`]'s text. Only the rows of nodes that get no clients have one.
 fn colour(cluster: &ClusterStatus, line: usize) -> Option<Colour> {
     let node = cluster.nodes.get(line.checked_sub(1)?)?;
     match (node.ready, node.draining) {
@@ -126,7 +126,7 @@ fn render(cluster: &ClusterStatus) -> String {
             text += &format!("{}: {warning}\n", node.name);
         }
     }
-    // If there are no voters yet, the nodes' own reasons say more.
+    // If there are no voters yet, the nodes' own reasons are more informative.
     if let Some(why) = no_quorum(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
         text += why;
     }
@@ -181,7 +181,7 @@ mod tests {
             "term": 3, "applied": 90, "nodes": [],
             "diverged": { "index": 88, "wrong": ["n3"], "hashes": { "n1": "0a", "n3": "0b" } },
         });
-        let text = render(&serde_json::from_value(cluster).expect("an answer"));
+        let text = render(&serde_json::from_value(cluster).expect("a response"));
         assert!(
             text.contains("ALARM: the nodes have different states at index 88, wrong: n3\n  n1 0a\n  n3 0b\n"),
             "{text}"
@@ -199,7 +199,7 @@ mod tests {
                 { "name": "n3", "role": "learner", "ready": null, "sockets": null, "note": "it is catching up" },
             ],
         }))
-        .expect("an answer");
+        .expect("a response");
         let text = render(&cluster);
         let expected = "\
 NAME   ROLE     LEADER  READY  LAG  SOCKETS  RELAYED  VERSION  UPTIME

@@ -1,8 +1,8 @@
 //! Text that commands write: results to standard output, errors and remarks to standard error.
 //!
-//! An error of writing does not stop a command, because it may be in the middle of a change. A reader that ends early
-//! (`| head`) is no failure. Any other error on standard output fails the command at its end: a secret that a full disk
-//! did not take must not pass for one.
+//! A write error does not stop a command, because it may be in the middle of a change. A reader that ends early (`|
+//! head`) is no failure. Any other error on standard output fails the command at its end: a secret that was truncated
+//! by a full disk must not look like a success.
 
 use std::{
     io::{self, IsTerminal, Write, stderr, stdout},
@@ -35,13 +35,13 @@ pub fn print_bytes(bytes: &[u8]) -> bool {
 }
 
 /// # Errors
-/// If standard output lacks something that was printed.
+/// Fails if a write to standard output has failed.
 pub fn all_written() -> Result<(), Failure> {
     let lacks = |error| Failure::failed(format!("standard output cannot be written: {error}"));
     UNWRITTEN.get().map_or(Ok(()), |error| Err(lacks(error)))
 }
 
-/// Writes a part of an output that has no end. When nobody reads it any more (`| head`), the command is done.
+/// Writes a part of an endless output. Exits the process when nobody reads it any more (`| head`).
 pub fn stream(text: &str) {
     if !print_bytes(text.as_bytes()) {
         exit(all_written().map_or_else(|failure| failure.tell().into(), |()| 0));
@@ -53,7 +53,7 @@ pub fn width() -> usize {
     terminal_size().map_or(WIDTH, |(columns, _)| usize::from(columns.0).min(WIDTH))
 }
 
-/// Writes sentences and tables for people to standard output. A terminal gets them in lines that fit. A program gets each
+/// Writes sentences and tables for people to standard output. They are wrapped for a terminal. A program gets each
 /// sentence in one line, which it can search.
 pub fn tell(text: &str) {
     match stdout().is_terminal() {
@@ -74,7 +74,7 @@ pub fn progress(line: &str) {
     _ = stderr().write_all(format!("{line}\n").as_bytes());
 }
 
-/// A word as it stands in a shell command that somebody copies.
+/// Quotes a word if necessary, for a shell command that somebody copies.
 pub fn argument(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+=,".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
@@ -110,13 +110,13 @@ pub fn fold(text: &str, columns: usize) -> String {
     folded
 }
 
-/// A number with its noun, such as `1 room` and `2 rooms`.
+/// Formats a number with its noun, such as `1 room` and `2 rooms`.
 pub fn count(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
-/// Users' text for a terminal. Control characters could change what is shown there, and marks of the writing direction could
-/// turn it round.
+/// Sanitises users' text for a terminal. Control characters could change what is shown there, and bidirectional marks
+/// could reverse it.
 pub fn plain(text: impl AsRef<str>) -> String {
     let is_mark = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()

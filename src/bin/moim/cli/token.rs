@@ -176,7 +176,8 @@ fn keys(path: &Path) -> Result<Vec<TokenKey>, Failure> {
     keys.map_err(|why| Failure::Usage(format!("--key {}: {why}", user_file::shown(path))))
 }
 
-/// A token says in whole seconds when it expires, and so many that nodes do not take them for milliseconds.
+/// Parses a token's lifetime. The expiry is in whole seconds, and must be small enough that nodes do not take it for
+/// milliseconds.
 fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = value::duration::parse(text)?;
     let is_possible = (1..=TTL_SECONDS_MAX).contains(&ttl.as_secs());

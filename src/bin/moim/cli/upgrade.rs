@@ -15,17 +15,17 @@ use super::{
     print,
 };
 
-/// Longest time until the new process is ready.
+/// Timeout for the new process to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Longest time from then until the node reports the effect on its clients.
+/// Timeout for a ready node to report the effect on its clients.
 const TOLD_WITHIN: Duration = Duration::from_secs(8);
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// Time to stop the command after the warning that there is no way back.
+/// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
 const TO_STOP: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 #[command(after_help = "\
-Put the new program in the place of the old one first. It is checked before anything is stopped.
+Replace the old program on disk with the new one first. It is checked before anything is stopped.
 
 Examples:
   moim upgrade                                 the node of this machine
@@ -61,7 +61,7 @@ async fn upgrade_and_tell(admin: &Admin, node: &NodeStatus) -> Result<String, Fa
     Ok(format!("{} runs {version}: {}", node.name, effect(&upgraded)))
 }
 
-/// Finds the node with this name. If there is no name, returns the node that answered, if no other node could have.
+/// Finds the node with this name. Without a name, returns the node that responded, if no other node could have.
 fn choose<'a>(cluster: &'a ClusterStatus, name: Option<&str>, is_one_address: bool) -> Result<&'a NodeStatus, Failure> {
     let named = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
     let names = || cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -79,12 +79,12 @@ fn choose<'a>(cluster: &'a ClusterStatus, name: Option<&str>, is_one_address: bo
 /// Upgrades a node in place, and waits until it is ready again. Returns its version, and the effect on its clients.
 ///
 /// # Errors
-/// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be mended first. The node goes on
-/// as before then.
+/// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
+/// continues as before.
 pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcome), Failure> {
     let name = &node.name;
     if node.ready.is_none() {
-        return Err(Failure::failed(format!("{name} does not answer: see its log, and start it if it is down")));
+        return Err(Failure::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
     let mut moved = None;
     let no_answer = match admin.change::<Value>(Method::POST, &format!("/v1/nodes/{name}/upgrade"), None).await {
@@ -92,7 +92,7 @@ pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcom
             moved = answer["admin"].as_str().map(|address| admin.moved_to(address));
             None
         }
-        // The answer may be lost with the process.
+        // The response may be lost with the process.
         Err(Failure::Failed(why)) => Some(why),
         // The node's name is known, so the 404 means that its version does not know the route.
         Err(Failure::Usage(_)) => {
@@ -104,7 +104,7 @@ pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcom
     };
     let (admin, asked, mut ready_since) = (moved.as_ref().unwrap_or(admin), Instant::now(), None);
     loop {
-        // No answer is normal for a moment, because the node that was asked may be the one that is replaced.
+        // A missing response is normal for a moment, because the polled node may be the one that is replaced.
         let nodes = admin.cluster().await.map_or(Vec::new(), |cluster| cluster.nodes);
         // Its name may have changed with its settings.
         let ready = nodes.into_iter().find(|now| now.id == node.id && readiness(now).is_ok());
@@ -139,10 +139,10 @@ pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcom
     }
 }
 
-/// Says if there is no way back once this node runs the new version, and leaves a moment to stop. The others are asked,
-/// because a node with an older version may not know the levels of the cluster's nodes.
+/// Warns if no rollback is possible once this node runs the new version, and leaves a moment to stop. The status comes
+/// from the other nodes, because a node with an older version may not know the levels of the cluster's nodes.
 pub async fn warn_of_no_way_back(others: &Admin, name: &str, say: impl Fn(&str)) {
-    // The warning is left out if nobody answers: the step that follows asks the same nodes, and says what is wrong.
+    // There is no warning if no node responds: the next step uses the same nodes, and reports the error.
     let cluster = others.cluster().await.ok();
     if let Some(warning) = cluster.and_then(|cluster| no_way_back(&cluster, name)) {
         say(&warning);
@@ -150,8 +150,8 @@ pub async fn warn_of_no_way_back(others: &Admin, name: &str, say: impl Fn(&str))
     }
 }
 
-/// Warning before the last node of an upgrade. The others can go back to the older version as long as one node runs it.
-/// When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
+/// Warning before the last node of an upgrade. The others can roll back to the older version as long as one node runs
+/// it. When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
 fn no_way_back(cluster: &ClusterStatus, name: &str) -> Option<String> {
     let level = cluster.level?;
     let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.name == name);
@@ -170,7 +170,7 @@ mod tests {
 
     fn cluster() -> ClusterStatus {
         let nodes = ["a", "b", "c"].map(|name| serde_json::json!({ "name": name }));
-        serde_json::from_value(serde_json::json!({ "node": "b", "nodes": nodes })).expect("an answer")
+        serde_json::from_value(serde_json::json!({ "node": "b", "nodes": nodes })).expect("a response")
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
         let chosen =
             |cluster: &ClusterStatus, name, is_one| choose(cluster, name, is_one).ok().map(|node| node.name.clone());
         assert_eq!(chosen(&cluster, None, true).as_deref(), Some("b"));
-        assert_eq!(chosen(&cluster, None, false), None, "any of them may have answered");
+        assert_eq!(chosen(&cluster, None, false), None, "any of them may have responded");
         assert_eq!(chosen(&cluster, Some("c"), true).as_deref(), Some("c"));
         assert_eq!(chosen(&cluster, Some("d"), true), None);
         cluster.nodes.truncate(1);
@@ -200,6 +200,6 @@ mod tests {
         assert!(said.contains("no node can go back") && said.contains("level 2 becomes 3"), "{said}");
         assert_eq!(warning(2, [Some(3), Some(2), Some(2)]), None, "another node has the older version too");
         assert_eq!(warning(3, [Some(3), Some(3), Some(3)]), None, "no upgrade");
-        assert_eq!(warning(2, [Some(3), None, Some(2)]), None, "a version that does not say it");
+        assert_eq!(warning(2, [Some(3), None, Some(2)]), None, "a version that does not report its level");
     }
 }

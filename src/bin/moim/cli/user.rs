@@ -33,7 +33,7 @@ enum UserAction {
         /// Time until the ban ends by itself, such as 1h [default: it does not]
         #[arg(long = "for", value_name = "TIME")]
         time: Option<String>,
-        /// Reason that the user is told
+        /// Reason that is sent to the user
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
         #[command(flatten)]
@@ -75,7 +75,7 @@ struct UserRoom {
     admin: AdminArgs,
 }
 
-/// Answer to a change of a user, as far as it is printed.
+/// Response to a change of a user: only the fields that are printed.
 #[derive(Deserialize)]
 struct ChangedUser {
     #[serde(default)]
@@ -139,7 +139,7 @@ async fn change(admin: &Admin, name: &str, what: &str, body: &Value) -> Result<C
     admin.change(Method::POST, &format!("/v1/users/{}/{what}", encoded(name)), Some(body)).await
 }
 
-/// A name as a part of an address: it may hold any character.
+/// Percent-encodes a name for a URL, because it may hold any character.
 fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

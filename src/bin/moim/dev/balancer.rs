@@ -1,7 +1,7 @@
 //! A small HTTP balancer, so that `moim dev` behaves like three nodes behind a real one.
 //!
-//! A request goes to the ready node with the fewest WebSockets; nodes with equally many take turns. A node is ready
-//! if the last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
+//! A request goes to the ready node with the fewest WebSockets; ties are broken round-robin. A node is ready if the
+//! last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
 
 use std::{
     net::SocketAddr,
@@ -32,10 +32,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::fetch::fetch;
 
 const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// Longest time for a readiness check. A backend that takes longer is not ready.
+/// Timeout of a readiness check. A backend that takes longer is not ready.
 const CHECK_WITHIN: Duration = Duration::from_millis(500);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// Tells the chat page that `moim dev` is in front, which restarts nodes for it.
+/// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it.
 const NAME: HeaderValue = HeaderValue::from_static("1.1 moim-dev");
 
 struct Backend {
@@ -53,7 +53,7 @@ struct Balancer {
     shutdown: CancellationToken,
 }
 
-/// Serves `listener` until `shutdown`; then every connection is cut. Requests to `own` routes are answered here.
+/// Serves `listener` until `shutdown`; then every connection is cut. Requests to `local_routes` are not proxied.
 pub async fn run(listener: TcpListener, backends: Vec<SocketAddr>, own: Router, shutdown: CancellationToken) {
     let balancer = Balancer::new(backends, shutdown.clone());
     for index in 0..balancer.backends.len() {
@@ -63,7 +63,7 @@ pub async fn run(listener: TcpListener, backends: Vec<SocketAddr>, own: Router, 
     let tasks = balancer.tasks.clone();
     let app = own.fallback_service(Router::new().fallback(forward).with_state(balancer));
     let listener = listener.tap_io(|client| _ = client.set_nodelay(true));
-    // `serve` only returns an error if the listener fails for good.
+    // `serve` only returns an error if the listener fails permanently.
     _ = axum::serve(listener, app).with_graceful_shutdown(shutdown.cancelled_owned()).await;
     tasks.close();
     tasks.wait().await;
@@ -82,7 +82,7 @@ async fn watch(backend: &Backend) {
 async fn forward(State(balancer): State<Balancer>, request: Request) -> Response {
     let mut response = match balancer.connect().await {
         Some((index, node)) => balancer.exchange(index, node, request).await.unwrap_or_else(|error| {
-            (StatusCode::BAD_GATEWAY, format!("the node did not answer: {error}")).into_response()
+            (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
     };
@@ -102,7 +102,7 @@ impl Balancer {
         let count = self.backends.len();
         let first = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut order: Vec<usize> = (0..count).map(|i| (first + i) % count).collect();
-        order.sort_by_key(|index| self.backends[*index].websockets.load(Ordering::Relaxed)); // Keeps the turns of equals.
+        order.sort_by_key(|index| self.backends[*index].websockets.load(Ordering::Relaxed)); // Stable: ties stay round-robin.
         for index in order {
             let backend = &self.backends[index];
             if !backend.is_ready.load(Ordering::Relaxed) {
@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    /// A backend that answers readiness checks with `ready`, and every other request with `word`.
+    /// Starts a backend that responds to readiness checks according to `ready`, and to every other request with `word`.
     async fn backend(
         word: &'static str,
         ready: Arc<AtomicBool>,
@@ -201,14 +201,14 @@ mod tests {
 
         async fn ask(&self) -> (u16, String) {
             let (status, body) =
-                fetch(Method::GET, &self.address, "/", Duration::from_secs(5)).await.expect("the balancer answers");
+                fetch(Method::GET, &self.address, "/", Duration::from_secs(5)).await.expect("the balancer responds");
             (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
         }
 
-        /// Asks again until `holds`, because the balancer checks its backends only now and then.
+        /// Repeats the request until `holds`, because the balancer checks its backends only at intervals.
         async fn ask_until(&self, holds: impl Fn(&(u16, String)) -> bool) {
             let asked = async { while !holds(&self.ask().await) {} };
-            timeout(Duration::from_secs(5), asked).await.expect("within 25 looks");
+            timeout(Duration::from_secs(5), asked).await.expect("within 25 checks");
         }
 
         async fn end(self) {
@@ -255,7 +255,7 @@ mod tests {
         let balancer = Balancer::new(vec![gone], CancellationToken::new());
         balancer.backends[0].is_ready.store(true, Ordering::Relaxed);
         assert!(balancer.connect().await.is_none());
-        assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not tried again before the next look");
+        assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");
 
         let bench = Bench::new(&["a"], &[gone]).await;
         bench.ask_until(|(status, _)| *status == 200).await;

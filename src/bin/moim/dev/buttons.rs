@@ -16,9 +16,9 @@ use tokio::{
 use super::{is_ready, node::DevNode};
 use crate::cli::upgrade_at;
 
-/// Longest time that a button waits for the node that was ended before.
+/// Timeout of a button's wait for the previously stopped node to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(20);
-/// Longest time until a node that was ended says that it is not ready.
+/// Timeout for a stopped node to become unready.
 const GONE_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -26,7 +26,7 @@ struct Buttons {
     nodes: Arc<[DevNode]>,
     /// Origins of the chat page.
     origins: Arc<[String]>,
-    /// Lock that a button holds while it is carried out.
+    /// Lock that is held while a button's action runs.
     turn: Arc<Mutex<()>>,
 }
 
@@ -37,7 +37,7 @@ pub fn routes(nodes: Vec<DevNode>, port: u16) -> Router {
     Router::new().route("/dev/nodes/{name}/{what}", post(press)).with_state(buttons)
 }
 
-/// Takes one node at a time: if two of three were away, nobody could write. Returns what the page shows.
+/// Handles a button, one node at a time: if two of three were down, nobody could write. Returns the text for the page.
 async fn press(
     State(buttons): State<Buttons>,
     Path((name, what)): Path<(String, String)>,

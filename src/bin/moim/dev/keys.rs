@@ -1,4 +1,4 @@
-//! The key of `moim dev`: Enter in its terminal.
+//! Keyboard input of `moim dev`: the Enter key in its terminal.
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ pub fn enter() -> Option<mpsc::Receiver<()>> {
     let (pressed, enter) = mpsc::channel(1);
     thread::spawn(move || {
         for _ in stdin().lines().map_while(Result::ok) {
-            // An Enter while the last one is still being carried out is left out.
+            // Further presses are dropped while one is still waiting to be handled.
             _ = pressed.try_send(());
         }
     });

@@ -108,7 +108,7 @@ impl Dev {
     }
 }
 
-/// Ctrl-C, SIGTERM and a closed terminal. Signals count from the moment this is made.
+/// Ctrl-C, SIGTERM and a closed terminal. Signals are caught from the moment this is created.
 struct StopSignals {
     interrupt: Signal,
     term: Signal,

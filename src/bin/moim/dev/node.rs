@@ -1,7 +1,7 @@
 //! One node of the development cluster: a child process that is started again whenever it ends.
 //!
-//! The child's standard input is a pipe that this process holds and never writes to. Closing it asks the child to stop,
-//! and the system closes it when this process dies in whatever way: no node is ever left behind.
+//! The child's standard input is a pipe that this process holds and never writes to. Closing it stops the child, and
+//! the system closes it when this process dies in whatever way: no node is ever left behind.
 
 use std::{
     env,
@@ -26,11 +26,11 @@ use crate::cli::print;
 /// Settings for quick drains: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
 const SETTINGS: [&str; 5] =
     ["--auth=open", "--drain-delay=200ms", "--drain-window=2s", "--drain-deadline=6s", "--parent-stdin"];
-/// Longest time that a node gets to stop: its own deadline and a little more.
+/// Timeout for a node to stop: its drain deadline and a little more.
 const STOP_WITHIN: Duration = Duration::from_secs(8);
-/// Pause after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
+/// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
 const PAUSE_AFTER_CRASH: Duration = Duration::from_secs(2);
-/// Shortest life of a node that somebody restarted. One that ends sooner has ended by itself.
+/// Shortest uptime after which an exit counts as a requested restart. A node that exits sooner has ended by itself.
 const SHORT_LIFE: Duration = Duration::from_millis(500);
 
 /// Name, ports and files of one node.
@@ -49,10 +49,10 @@ pub struct DevNode {
     pub ends: NodeEnds,
 }
 
-/// Ways to end the process of a node that runs now. It is started again.
+/// Triggers that end the running process of a node. The node is then restarted.
 #[derive(Clone, Default)]
 pub struct NodeEnds {
-    /// Stops the node as an operator would: it drains first.
+    /// Stops the node gracefully, as an operator would: it drains first.
     pub planned: Arc<Notify>,
     /// Kills the node, as `kill -9` does.
     pub sudden: Arc<Notify>,
@@ -122,7 +122,7 @@ impl DevNode {
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            .process_group(0) // Ctrl-C is for us; the nodes hear of it in order.
+            .process_group(0) // Only this process gets Ctrl-C, and then stops the nodes.
             .kill_on_drop(true)
             .spawn()?;
         if let Some(pid) = child.id() {

@@ -7,9 +7,9 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::timeout;
 
-/// Longest silence. A node writes something every 10 seconds, so a longer one means that it has gone.
+/// Idle timeout of the stream. A node writes something every 10 seconds, so a longer silence means that it is gone.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Longest event. A message and its names are much shorter.
+/// Size limit of an event. A message and its names are much shorter.
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
 /// One event. Its `data` is empty if only the id has changed.
@@ -20,7 +20,7 @@ pub struct ServerSentEvent {
     pub data: String,
 }
 
-/// Passes each event of a response to `each`, until the response ends.
+/// Passes each event of a response to `on_event`, until the response ends.
 pub async fn read(response: Response<Incoming>, mut each: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
     let (mut body, mut waiting) = (response.into_body(), Vec::new());
     loop {
@@ -35,7 +35,7 @@ pub async fn read(response: Response<Incoming>, mut each: impl FnMut(&ServerSent
     }
 }
 
-/// Takes the whole events out of what has arrived. Each ends with an empty line.
+/// Removes the complete events from the buffer and passes them to `on_event`. Each ends with an empty line.
 fn take(waiting: &mut Vec<u8>, each: &mut impl FnMut(&ServerSentEvent)) {
     let mut done = 0;
     while let Some(length) = waiting[done..].windows(2).position(|two| two == b"\n\n") {

@@ -1,4 +1,4 @@
-//! One client of the bench, with all its connections one after the other.
+//! One client of the bench, which reconnects whenever its connection ends.
 
 use std::{
     collections::HashMap,
@@ -23,8 +23,8 @@ use super::super::{
 pub const ROOM: usize = 20;
 /// Character before and after the number and the time in a message's text.
 const MARK: char = '~';
-/// First wait before a client reconnects. Each failed try doubles it, up to `RETRY_MAX`, and a random factor from 0.5
-/// to 1.5 is applied.
+/// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `BACKOFF_MAX`. The
+/// jitter is a random factor from 0.5 to 1.5.
 const RETRY: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 
@@ -32,7 +32,7 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub struct RestartRun {
     last: AtomicU32,
-    /// Longest time that a message took to a member, in milliseconds.
+    /// Longest time that a message took to reach a member, in milliseconds.
     pub silence_ms: AtomicU64,
     pub refused: AtomicU64,
     pub fresh: AtomicU64,
@@ -43,7 +43,7 @@ pub struct RestartRun {
     pub over: CancellationToken,
 }
 
-/// One client, with all its connections one after the other.
+/// One client, across all its connections.
 pub struct ClientLife {
     pub run: Arc<RestartRun>,
     pub number: usize,
@@ -51,9 +51,9 @@ pub struct ClientLife {
     pub gaps: Latency,
     pub every: Duration,
     pub recovery: Option<Recovery>,
-    /// Time at which it lost its connection. `None` while it is connected.
+    /// Time at which the client lost its connection. `None` while it is connected.
     pub away: Option<Instant>,
-    /// Numbers of the messages that it received.
+    /// Numbers of the received messages.
     pub heard: Vec<u32>,
 }
 

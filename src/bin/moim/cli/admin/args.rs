@@ -1,4 +1,4 @@
-//! Options of all commands that ask nodes: addresses, token and trusted certificates.
+//! Options of all commands that send requests to nodes: addresses, token and trusted certificates.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -17,14 +17,15 @@ use crate::{
     fetch::trust,
 };
 
-/// Address of the node to ask if none is given.
+/// Admin address that is used if none is given.
 const DEFAULT: &str = "127.0.0.1:3100";
 
 /// Options to reach the admin port: addresses, token and trusted certificates. Environment variables can replace the
 /// first two.
 #[derive(Args, Clone)]
 pub struct AdminArgs {
-    /// Admin addresses of nodes; the first that answers is asked [env: MOIM_NODES, MOIM_ADMIN] [default: 127.0.0.1:3100]
+    /// Admin addresses of nodes; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default:
+    /// 127.0.0.1:3100]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     admin: Vec<String>,
     /// File with your token, where nodes have admin-tokens-file [env: MOIM_ADMIN_TOKEN_FILE, or the token in MOIM_TOKEN]
@@ -61,8 +62,8 @@ impl AdminArgs {
         if addresses.is_empty() { Err(no_address("")) } else { Ok(Admin { addresses, authorization }) }
     }
 
-    /// The same as [`AdminArgs::open`], for a command that changes the cluster. If the command line names no address, the
-    /// addresses are written first: they come from the environment, and another cluster may be meant.
+    /// Like [`AdminArgs::open`], for a command that changes the cluster. If the command line names no address, the
+    /// addresses are printed first: they come from the environment, and another cluster may be meant.
     pub fn open_to_change(self) -> Result<Admin, Failure> {
         let is_named = !self.admin.is_empty();
         let admin = self.open()?;
@@ -89,8 +90,8 @@ fn authorization(token: &str) -> Result<HeaderValue, Failure> {
     Ok(value)
 }
 
-/// Returns an address to connect to, without the slash that a browser puts behind it. A node that listens on every address
-/// is reached through loopback.
+/// Returns an address to connect to, without the trailing slash that a browser adds. A node that listens on every
+/// address is reached through loopback.
 ///
 /// # Errors
 /// `Usage` if the address lacks its host or its port.

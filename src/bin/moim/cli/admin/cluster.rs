@@ -1,4 +1,4 @@
-//! Conclusions of commands from what a node says about the cluster.
+//! Interprets the cluster status that a node reports: quorum, readiness, addresses, and the outcome of an upgrade.
 
 use std::net::SocketAddr;
 
@@ -12,11 +12,11 @@ use crate::cli::count;
 /// Text below a table of nodes if none of them is the leader.
 pub const NO_LEADER: &str = "there is no leader with a quorum now: nothing is written, and no node changed, until more voters are back. If \
      their disks are lost for ever: \"moim node recover --help\"\n";
-/// The same, if the node that was asked hears none of the others.
-pub const HEARS_NOBODY: &str = "this node hears none of the others: they are down, or it is cut off and they go on \
-     without it. Ask another one (--admin HOST:PORT)\n";
+/// Text below a table of nodes if the responding node has no contact with any other.
+pub const HEARS_NOBODY: &str = "this node hears none of the others: they are down, or it is cut off and they continue \
+                                without it. Try another one (--admin HOST:PORT)\n";
 
-/// Reason why nothing can be written, as far as the asked node knows; `None` if there is a leader with a quorum.
+/// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
 pub fn no_quorum(cluster: &ClusterStatus) -> Option<&'static str> {
     let others = || cluster.nodes.iter().filter(|node| node.name != cluster.node);
     match cluster.nodes.iter().any(|node| node.leader) {

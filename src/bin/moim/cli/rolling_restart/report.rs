@@ -16,7 +16,7 @@ pub struct NodeRestart {
     pub node: String,
     pub moved: u64,
     pub recovered: u64,
-    /// Clients of the node that were not back when the command went on.
+    /// Clients of the node that had not reconnected when the command continued.
     pub away: u64,
     /// Duration of the whole step, including the drain.
     pub took_ms: u64,
@@ -43,7 +43,7 @@ impl NodeRestart {
         Self { node: node.to_owned(), moved, recovered, away, took_ms, gaps_ms, gap, in_place: None }
     }
 
-    /// The same for a node that was upgraded in place: the clients that moved are those that could not be kept.
+    /// Marks the node as upgraded in place. The clients that moved are then those that could not be kept.
     pub fn in_place(self, upgraded: Outcome) -> Self {
         Self { in_place: Some(upgraded), ..self }
     }
@@ -87,7 +87,7 @@ pub fn report(steps: &[NodeRestart], json: bool) {
     }
 }
 
-/// All these steps as one. Its silence is the longest one.
+/// Sums the steps into one. Its silence is the longest of all.
 fn sum<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestart>) -> NodeRestart {
     let mut all = NodeRestart::restarted(name, 0, 0, 0, Vec::new(), 0);
     for step in steps {

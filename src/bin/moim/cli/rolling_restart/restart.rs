@@ -25,15 +25,15 @@ use super::{
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// Longest wait for clients that have not resumed their session when their node is already back. It is limited because
-/// a client that has gone for good never returns.
+/// Timeout for clients that have not resumed their session when their node is already back. It is needed because a
+/// client may have left permanently.
 const STRAGGLERS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Answer to `GET /v1/gaps?after=<position>`: the sessions that came back after that position, according to the asked
-/// node's log.
+/// Response to `GET /v1/gaps?after=<position>`: the sessions that came back after that position, according to the
+/// responding node's log.
 #[derive(Default, Deserialize)]
 struct GapsAnswer {
-    /// Position up to which this answer goes. The next request asks for what came after it.
+    /// Last position that this response covers. The next request continues after it.
     position: u64,
     gaps: Vec<GapRow>,
     /// Number of sessions that were resumed.
@@ -105,8 +105,8 @@ impl Restarts {
         Ok(self.ways.command.as_deref().unwrap_or_default().replace("{name}", name))
     }
 
-    /// Asks the other nodes until `done` is true for `name`. A question without an answer is repeated, because the
-    /// leader may be silent for a moment while it hands leadership over.
+    /// Polls the other nodes until `done` is true for `name`. A request without a response is retried, because the
+    /// leader may be silent for a moment during a leadership transfer.
     async fn until(
         &self,
         others: &Admin,
@@ -133,8 +133,8 @@ impl Restarts {
         }
     }
 
-    /// Returns the sessions that moved since `mark`. Waits until there are `expected` of them, but no longer than
-    /// `STRAGGLERS_WITHIN`.
+    /// Returns the sessions that moved since `position`. Waits until there are `expected` of them, but no longer than
+    /// `STRAGGLER_TIMEOUT`.
     async fn moved(&self, others: &Admin, mark: u64, expected: u64) -> Result<GapsAnswer, Failure> {
         let deadline = Instant::now() + STRAGGLERS_WITHIN;
         loop {
@@ -147,7 +147,7 @@ impl Restarts {
     }
 }
 
-/// The position of the last command. It is no index of the log: that also counts other entries, so it would skip sessions.
+/// Returns the position of the last command. A log index would skip sessions, because it also counts other entries.
 async fn mark(others: &Admin) -> Result<u64, Failure> {
     Ok(others.read::<GapsAnswer>("/v1/gaps?after=0").await?.position)
 }
