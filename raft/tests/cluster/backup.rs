@@ -1,6 +1,6 @@
-//! Backups: what is in one, that a damaged one is refused before anything is written, and that new clusters begin with
-//! them. `tests/golden/backup-1` is one of the first format, which must be restored for ever;
-//! `MOIM_GOLDEN=write cargo test --test cluster backup` writes it again, as long as that format was not released.
+//! Backups: their contents, the refusal of a damaged one before anything is written, and new clusters that begin with
+//! one. `tests/golden/backup-1` is a backup of the first format, which must stay restorable forever. `MOIM_GOLDEN=write
+//! cargo test --test cluster backup` rewrites it, as long as that format was not released.
 
 use std::{
     env, fs,
@@ -27,7 +27,7 @@ fn text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
-/// Two members and a guest in the lobby, a session that is alone in another room, a ban, and messages.
+/// Creates two members and a guest in the lobby, a session that is alone in another room, a ban, and messages.
 async fn fill(node: &Node) {
     let ann = node.open_in_lobby("ann").await;
     node.open_in_lobby("bob").await;
@@ -48,7 +48,7 @@ async fn back_up(node: &Node, file: &Path) {
     taken.write(fs::File::create(file).unwrap()).unwrap();
 }
 
-/// A node whose folder is restored from that file.
+/// Restarts node `i` on a folder that is restored from `file`.
 async fn restored(c: &mut Cluster, i: usize, file: &Path) {
     c.stop(i).await;
     fs::remove_dir_all(c.data(i)).unwrap();
@@ -88,7 +88,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     is_complete(c.node(0));
     assert_ne!(c.store(0).cluster(), old);
 
-    // A retry of what was sent before the backup is recognised, and new ids are above all that the old cluster gave.
+    // A retry of a message from before the backup is recognised, and new ids are above all ids of the old cluster.
     let ann = c.node(0).open("ann2", "ann").await;
     let retry = Command::Publish { by: ann.clone(), room: lobby(), text: text(7), mid: Some("mid 7".to_owned()) };
     assert!(
@@ -159,7 +159,7 @@ async fn a_backup_that_is_not_whole_is_refused_and_nothing_is_written() {
         assert!(!data.exists() && !temp.path().join("n1.cluster").exists());
         why
     };
-    // Changed in place, because a file system may sync a file that is written anew.
+    // The file is changed in place, because a file system may sync a file that is rewritten.
     fs::write(&file, &whole).unwrap();
     let open = fs::File::options().write(true).open(&file).unwrap();
     for (at, byte) in whole.iter().enumerate() {
@@ -212,7 +212,7 @@ async fn no_backup_is_restored_beside_a_node_that_runs_or_hangs() {
     let mut c = Cluster::of(1, 1).await;
     restored(&mut c, 0, &golden()).await;
     assert!(refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"), "it was restored before");
-    // The system accepts its connections, and nothing reads them.
+    // The kernel accepts connections to this listener, and nothing reads them.
     let hangs = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = hangs.local_addr().unwrap().to_string();
     assert!(refused(address.clone()).await.contains("takes connections and does not answer"));

@@ -1,5 +1,5 @@
-//! A disk without room for a checkpoint, and one without room for a snapshot. The node ends with one clear line for its
-//! operator in the first case. It goes on in the second, because a snapshot only shortens the log.
+//! Full disks. A node without space for a checkpoint exits with one clear line for its operator. A node without space
+//! for a snapshot continues, because a snapshot only shortens the log.
 
 use std::{fs, path::Path, sync::mpsc, thread};
 
@@ -14,7 +14,7 @@ use moim_raft::{
 use crate::cluster::{Cluster, PATIENCE, SNAPSHOT_EVERY, say, until};
 use crate::mount::Mount;
 
-/// Room for an empty checkpoint and little more.
+/// Enough space for an empty checkpoint and little more.
 const DISK: &str = "1m";
 const PAIRS: u64 = 2000;
 
@@ -67,10 +67,11 @@ async fn a_start_without_room_says_so_and_leaves_the_checkpoint_as_it_is() {
     let ballast = disk.path.join("ballast");
     fs::write(&ballast, vec![1; 16 << 20]).unwrap_err();
 
-    let why = Checkpoints::open(&state, &snapshots).err().expect("there is no room").to_string();
+    let why = Checkpoints::open(&state, &snapshots).err().expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot open the checkpoint"), "{why}");
     assert!(why.contains("os error 28") && why.contains("Make room") && !why.contains('\n'), "{why}");
-    // Emptied and not removed: a process that is just being started holds the file, and would keep its room for a moment.
+    // The file is truncated, not removed: a child process that is being spawned holds it open, and would keep its space
+    // in use for a moment.
     fs::write(&ballast, "").unwrap();
     let (_base, found) = Checkpoints::open(&state, &snapshots).unwrap();
     assert_eq!(found.point, Some(point));
@@ -86,11 +87,11 @@ fn a_checkpoint_that_finds_no_room_while_it_is_rebuilt_ends_the_start() {
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
     let (mut checkpoints, mut kv, point) = filled(&dir.path().join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point);
-    checkpoints.snapshot().blocking_recv().unwrap().expect("there is room");
+    checkpoints.snapshot().blocking_recv().unwrap().expect("there is free space");
 
     let (state, (tell, told)) = (disk.path.join("state"), mpsc::channel());
     let start = thread::spawn(move || tell.send(Checkpoints::open(&state, &snapshots).err()));
-    let why = told.recv_timeout(PATIENCE).expect("it ends").expect("there is no room").to_string();
+    let why = told.recv_timeout(PATIENCE).expect("it ends").expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains("os error 28"), "{why}");
     start.join().unwrap().unwrap();
 }
@@ -109,7 +110,7 @@ async fn a_snapshot_without_room_leaves_nothing_behind_and_comes_when_there_is_s
     assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("os error 28")), "{refused:?}");
     assert_eq!(fs::read_dir(&disk.path).unwrap().count(), 0);
     disk.resize("8m");
-    let (path, of) = checkpoints.snapshot().await.unwrap().expect("there is room");
+    let (path, of) = checkpoints.snapshot().await.unwrap().expect("there is free space");
     assert!(path.exists() && of == point);
     assert_eq!(checkpoints.health().failed(), None);
 }

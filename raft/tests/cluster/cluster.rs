@@ -31,7 +31,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Time limit of each wait. It only ends a test that hangs.
+/// Timeout of each wait. It only ends a test that hangs.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Number of entries after which these clusters write a snapshot, and which their logs keep.
@@ -39,9 +39,10 @@ pub const SNAPSHOT_EVERY: u64 = 100;
 /// `presence.grace` of these clusters: longer than a restart, and shorter than `session.ttl`.
 pub const GRACE: Duration = Duration::from_secs(2);
 
-/// Time without a leader after which a node of these clusters stands for election.
+/// Election timeout of these clusters.
 const ELECTION: Duration = Duration::from_millis(250);
-/// The same for tests that depend on the present leader: longer than any of their steps takes on a busy machine.
+/// Election timeout, and so the leader's lease, for tests that depend on the current leader: longer than any of their
+/// steps takes on a busy machine.
 const LEASE: Duration = Duration::from_secs(1);
 /// `node.replace-after` of these clusters: longer than a restart.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(6);
@@ -50,7 +51,7 @@ pub struct Cluster {
     dir: TempDir,
     /// Addresses at which the nodes listen.
     pub listens: Vec<String>,
-    /// Addresses that the nodes give as their own.
+    /// Addresses that the nodes advertise.
     pub addrs: Vec<String>,
     pub expect: usize,
     pub nodes: Vec<Option<Node>>,
@@ -79,20 +80,20 @@ impl Cluster {
         Self::of(size, size).await
     }
 
-    /// `size` nodes, of which `expect` are voters when they form a cluster.
+    /// Starts `size` nodes, of which `expect` are voters when they form a cluster.
     pub async fn of(size: usize, expect: usize) -> Self {
         Self::knowing(KNOWN, size, expect).await
     }
 
-    /// Like [`Cluster::of`], with a leader that stays one, and may change the configuration, for [`LEASE`] after it last heard a
-    /// quorum.
+    /// Like [`Cluster::with_voters`], but the leader stays in office, and may change the configuration, for
+    /// [`LONG_ELECTION_TIMEOUT`] after its last contact with a quorum.
     pub async fn with_lease(size: usize, expect: usize) -> Self {
         let (listeners, addrs) = listeners(size).await;
         Self::begin(listeners, addrs, expect, KNOWN, LEASE).await
     }
 
-    /// Starts all nodes again, the followers with a lease that outlasts the test. So only a failover can replace the leader,
-    /// which is returned.
+    /// Restarts all nodes, the followers with a lease that outlasts the test, so that only a failover can replace the
+    /// leader. Returns the leader.
     pub async fn with_endless_lease(&mut self) -> usize {
         let (leader, size) = (self.leader().await, self.nodes.len());
         // The leader stops last, so that its log is the longest.
@@ -107,13 +108,13 @@ impl Cluster {
         leader
     }
 
-    /// Like [`Cluster::of`], with programs that know these levels.
+    /// Like [`Cluster::with_voters`], with programs that know these levels.
     pub async fn knowing(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = listeners(size).await;
         Self::begin(listeners, addrs, expect, levels, ELECTION).await
     }
 
-    /// Nodes whose own address differs from the one at which they listen.
+    /// Starts nodes that advertise other addresses than those at which they listen.
     pub async fn with(listeners: Vec<TcpListener>, addrs: Vec<String>, expect: usize) -> Self {
         Self::begin(listeners, addrs, expect, KNOWN, ELECTION).await
     }
@@ -160,7 +161,8 @@ impl Cluster {
             secret: Secret::default(),
             certificates: Default::default(),
             limits: self.limits.clone(),
-            // On a busy machine a node may say nothing for a second or two, and its commands are refused if that ends it.
+            // On a busy machine a node may be silent for a second or two. If that got it declared down, its commands
+            // would be refused.
             node_timeout: Duration::from_secs(5),
             replace_after: self.replace_after,
             session_ttl: Duration::from_secs(3),
@@ -207,7 +209,7 @@ impl Cluster {
         self.nodes[i] = Some(self.open(i, listener).await);
     }
 
-    /// Starts stopped nodes at new addresses. Each of them is told all of these.
+    /// Starts stopped nodes at new addresses. Each of them gets all of these in its `join` list.
     pub async fn reopen_elsewhere(&mut self, which: &[usize]) {
         let mut listeners = Vec::new();
         for i in which {
@@ -253,8 +255,8 @@ impl Cluster {
         }
     }
 
-    /// Makes another node lead. One hand-over does not promise that: a successor whose disk is slow declines, and any node may
-    /// win the election that follows.
+    /// Makes another node lead. One leadership transfer does not guarantee that: a target whose disk is slow declines,
+    /// and any node may win the election that follows.
     pub async fn replace_leader(&self, old: usize) {
         let replaced = async {
             while self.leader().await == old {
@@ -280,7 +282,8 @@ impl Cluster {
         timeout(PATIENCE, found).await.expect("somebody leads")
     }
 
-    /// Waits until all nodes have applied as much as the first of them, and compares their hashes at that index.
+    /// Waits until all nodes have reached the highest applied index among them, and compares their hashes at that
+    /// index.
     pub async fn agree(&self) {
         let index = self.running().map(|node| node.store.status().applied).max().unwrap();
         let mut hashes = Vec::new();

@@ -7,7 +7,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use crate::cluster::{Cluster, Node, PATIENCE, ports, say, until};
 
-/// Number of the copy among the nodes. The third node is the original.
+/// Index of the copy among the nodes. The third node is the original.
 const COPY: usize = 3;
 
 fn copy(from: &Path, to: &Path) {
@@ -21,7 +21,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A cluster of three. Its last node is stopped, and has a copy with the same name.
+/// Creates a cluster of three. Its last node is stopped, and has a copy with the same name.
 async fn with_a_copy() -> (Cluster, Holder) {
     let mut c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
@@ -34,7 +34,7 @@ async fn with_a_copy() -> (Cluster, Holder) {
     (c, by)
 }
 
-/// The original is running again, and has data that its copy lacks.
+/// Creates a cluster in which the original runs again, and has data that its copy lacks.
 async fn with_an_old_copy() -> Cluster {
     let (mut c, by) = with_a_copy().await;
     c.reopen(2).await;
@@ -44,13 +44,13 @@ async fn with_an_old_copy() -> Cluster {
     c
 }
 
-/// Starts the copy. It gives `addr` as its address, or the one at which it listens.
+/// Starts the copy. It advertises `addr`, or else the address at which it listens.
 async fn start(c: &mut Cluster, addr: Option<String>) -> Node {
     let listener = TcpListener::bind(ports::address()).await.unwrap();
     let listens = listener.local_addr().unwrap().to_string();
     c.addrs.push(addr.unwrap_or_else(|| listens.clone()));
     c.listens.push(listens);
-    c.try_open(COPY, listener).await.expect("it looks for its cluster")
+    c.try_open(COPY, listener).await.expect("it searches for its cluster")
 }
 
 fn waits(node: &Node) -> bool {
@@ -58,7 +58,7 @@ fn waits(node: &Node) -> bool {
     refused.is_some_and(|why| why.contains("runs at") && why.contains("copy of its data folder"))
 }
 
-/// Each of the other nodes is stopped in turn, while the copy tries to pass for its original.
+/// The other nodes are stopped one after the other, while the copy claims to be its original.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_beside_its_original_is_told_so_and_nobody_takes_it_for_the_node() {
     let mut c = with_an_old_copy().await;
@@ -83,7 +83,7 @@ async fn a_copy_beside_its_original_is_told_so_and_nobody_takes_it_for_the_node(
     copy.store.close().await.unwrap();
 }
 
-/// A machine was cloned, so the copy also gives the address of the original as its own.
+/// A machine was cloned, so the copy also advertises the address of the original.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_claims_the_address_of_its_original_is_told_so() {
     let mut c = with_an_old_copy().await;
@@ -95,7 +95,7 @@ async fn a_copy_that_claims_the_address_of_its_original_is_told_so() {
     copy.store.close().await.unwrap();
 }
 
-/// A folder was moved by copying it, and the old place is started again by mistake.
+/// A folder was moved by copying it, and the original is started again by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_the_copy_has_become_the_node_the_original_is_the_one_that_is_told() {
     let (mut c, by) = with_a_copy().await;

@@ -1,4 +1,4 @@
-//! A node that is cut off. Nothing is lost on its links: bytes are held back and arrive when the cut is repaired.
+//! Network partitions of one node. Its links lose nothing: bytes are held back, and arrive when the partition heals.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ use crate::cluster::{Cluster, PATIENCE, lobby, ns, say, sid, until};
 use crate::linked::behind_links;
 use crate::proxy::Mode;
 
-/// Lifetime of sessions and timeout of nodes in these tests, as `cluster` sets them.
+/// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
 const TTL: Duration = Duration::from_secs(3);
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Error of a time that is read on another node, or at the next tick.
+/// Tolerance for a time that is measured on another node, or at the next tick.
 const SLACK: Duration = Duration::from_millis(200);
 
 fn is_attached(store: &Store, name: &str) -> Option<bool> {
@@ -55,14 +55,14 @@ async fn a_node_that_was_cut_off(leads: bool) {
     assert_eq!(is_attached(&c.store(here), "moves"), Some(true));
 
     links.heal();
-    let heard = timeout(PATIENCE, told).await.expect("answered").unwrap();
+    let heard = timeout(PATIENCE, told).await.expect("the ticket completes").unwrap();
     assert!(matches!(heard, Err(Error::Unavailable(_))), "{heard:?}");
     until(|| c.store(away).incarnation() > before).await;
     c.all_started().await;
     c.node(away).open_in_lobby("again").await;
     c.node(here).call(say(&moved, "end")).await;
     c.agree().await;
-    assert_eq!(c.node(away).texts(), ["from here", "end"], "what it had queued does nothing");
+    assert_eq!(c.node(away).texts(), ["from here", "end"], "its queued command has no effect");
     assert_eq!(is_attached(&c.store(away), "moves"), Some(true));
 }
 
@@ -83,7 +83,7 @@ async fn a_change_of_leader_lengthens_the_life_of_a_lost_session() {
     let other = c.store((leader + 1) % 3);
     let by = c.node((leader + 1) % 3).open("lost", "lost").await;
     c.node((leader + 1) % 3).call(Command::Lost(vec![by])).await;
-    // A part of the session's life passes under the first leader.
+    // Part of the session's lifetime passes under the first leader.
     tokio::time::sleep(SLACK * 3).await;
     let stopped = Instant::now();
     c.stop(leader).await;

@@ -1,4 +1,4 @@
-//! A node whose state differs from that of the others is found, named and kept from leading, whatever caused the
+//! A node whose state differs from that of the others is detected, reported and kept from leading, whatever caused the
 //! difference.
 
 use std::{cell::Cell, collections::BTreeSet, fs, path::Path, pin::pin, time::Duration};
@@ -45,7 +45,7 @@ async fn a_node_with_another_state_is_named_by_all_and_does_not_lead() {
     .await;
 
     // Leadership goes to the next higher id among voters with the same log, and from the highest to the lowest. So the
-    // odd node would be the next after `first`.
+    // diverged node would be the next after `first`.
     let ring: Vec<NodeId> = voters.range(id..).chain(voters.range(..id)).copied().collect();
     let [second, first] = [1, 2].map(|at| (0..4).find(|i| c.store(*i).node() == ring[at]).unwrap());
     if c.leader().await == second {
@@ -63,13 +63,13 @@ async fn a_node_with_another_state_is_named_by_all_and_does_not_lead() {
     let led = leaders_during(&c, &c.store(second), &replace).await;
     assert_eq!(led, BTreeSet::from([ring[2], ring[1]]), "{id} has the other state");
 
-    // Nodes that do not answer are left out of the comparison.
+    // Nodes that do not respond are left out of the comparison.
     c.stop(first).await;
     c.stop(odd).await;
     until(|| c.running().all(|node| node.store.status().diverged.is_none())).await;
 }
 
-/// Makes a change, which may take several tries, and returns all nodes that some node saw leading meanwhile.
+/// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
 async fn leaders_during(c: &Cluster, by: &Store, change: &Change) -> BTreeSet<NodeId> {
     let (mut led, text) = (BTreeSet::new(), Cell::new(None));
     let changed = async {

@@ -11,7 +11,7 @@ use crate::proxy::Mode;
 /// A time that is longer than the lease of a leader in these clusters.
 const LEASE: Duration = Duration::from_secs(2);
 
-/// Answers to heartbeats that take longer than the pause between two heartbeats still count.
+/// Heartbeat responses still count if they take longer than the heartbeat interval.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_are_far_apart_write_after_a_pause() {
     let (c, links) = behind_links(3).await;
@@ -28,8 +28,8 @@ async fn nodes_that_are_far_apart_write_after_a_pause() {
     c.agree().await;
 }
 
-/// One node of five is gone. The leader reaches one of the others, and these reach each other: three nodes can do
-/// without the leader.
+/// One node of five is down. The leader reaches only one of the other three, and these reach each other, so they can
+/// elect a new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
     let (mut c, links) = behind_links(5).await;
@@ -52,7 +52,7 @@ async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
     let leader = c.with_endless_lease().await;
     let follower = (leader + 1) % 3;
     let by = c.node(follower).open_in_lobby("one").await;
-    // No entry is under way, so the voters agree on their turns.
+    // No entry is in flight, so the voters agree on the order in which they stand for election.
     c.agree().await;
     let term = c.store(follower).status().term;
     c.stop(leader).await;

@@ -1,8 +1,7 @@
 //! The data folder of a released version must open forever, with its contents. `tests/golden/folder-1` is one, with an
 //! identity, a log whose beginning is purged, and snapshots. Everything that is derived from them is left out.
 //!
-//! `MOIM_GOLDEN=write cargo test --test cluster folder_golden` writes it again, as long as its format was not
-//! released.
+//! `MOIM_GOLDEN=write cargo test --test cluster folder_golden` rewrites it, as long as its format was not released.
 
 use std::{
     env, fs,

@@ -7,14 +7,14 @@ async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
     let mut c = Cluster::new(1).await;
     let by = c.node(0).open_in_lobby("ada").await;
     c.node(0).write(&by, 3).await;
-    // The first node goes on with its old setting. The new nodes expect three.
+    // The first node keeps its old setting. The new nodes expect three voters.
     c.expect = 3;
     c.add("n1").await;
     c.add("n2").await;
     let all = c.running().map(|node| node.store.node()).collect::<Vec<_>>();
     c.voters_are(all).await;
     c.agree().await;
-    // A smaller number takes the vote of no node.
+    // A smaller number demotes no voter.
     c.expect = 1;
     c.stop(2).await;
     c.reopen(2).await;
@@ -27,14 +27,14 @@ async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
 async fn two_nodes_that_were_alone_say_so_until_one_joins_the_other() {
     let (mut kept, mut other) = (Cluster::new(1).await, Cluster::new(1).await);
     other.names[0] = "m0".to_owned();
-    // Each is told where the other one is.
+    // Each node gets the address of the other one.
     let addresses = (kept.addrs[0].clone(), other.addrs[0].clone());
     let elsewhere = |c: &Cluster| c.store(0).status().elsewhere;
     for (c, address) in [(&mut kept, addresses.1), (&mut other, addresses.0)] {
         c.stop(0).await;
         c.addrs.push(address);
         c.reopen(0).await;
-        // Both are up now. If the other one were away at the first look, this one would serve.
+        // Both are up now. If the other one were down at the first check, this one would serve.
         until(|| elsewhere(c).contains("two chats")).await;
     }
     assert!(elsewhere(&kept).contains("two chats"), "also after the other was away for a moment");
@@ -45,7 +45,7 @@ async fn two_nodes_that_were_alone_say_so_until_one_joins_the_other() {
     until(|| elsewhere(&kept).is_empty() && elsewhere(&other).is_empty()).await;
 }
 
-/// One node serves for long, and a machine that was tried alone before is switched on.
+/// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_with_other_data_is_kept_out_and_the_node_that_serves_goes_on() {
     let (mut serves, mut newcomer) = (Cluster::new(1).await, Cluster::new(1).await);
@@ -57,7 +57,7 @@ async fn a_newcomer_with_other_data_is_kept_out_and_the_node_that_serves_goes_on
     serves.reopen(0).await;
     until(|| serves.data(0).join("identity.served").exists()).await;
     newcomer.reopen(0).await;
-    // The same is true after its next start, when the newcomer is there already.
+    // The same holds after the serving node restarts, when the newcomer is already up.
     for _ in 0..2 {
         let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("goes on"));
         until(|| warned() && newcomer.store(0).status().elsewhere.contains("two chats")).await;

@@ -1,5 +1,5 @@
-//! Versions side by side: a cluster rises to a higher level when its last node knows it, and never falls. Other
-//! versions are this program announcing other levels.
+//! Mixed versions: a cluster rises to a higher level when its last node knows that level, and never falls. Other
+//! versions are simulated by this program announcing other levels.
 
 use bytes::Bytes;
 use moim_raft::{
@@ -30,8 +30,8 @@ async fn restart(c: &mut Cluster, i: usize, levels: Levels) {
     c.all_started().await;
 }
 
-/// Waits until the leader has compared the levels, and what it decided then has been applied. At each look it first puts its own
-/// limits back, if the cluster has others.
+/// Waits until the leader has compared the levels and its decision has been applied. The limits serve as a probe: each
+/// check of the leader first restores its configured limits, if the cluster has others.
 async fn leader_has_looked(c: &Cluster) {
     let node = c.running().next().expect("a node that runs");
     let ours = node.store.read(|state| state.limits().clone());
@@ -77,7 +77,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.addrs.push(c.listens[3].clone());
     c.levels.push(OLD);
     c.names.push("n3".to_owned());
-    let late = c.try_open(3, listener).await.expect("it looks for its cluster");
+    let late = c.try_open(3, listener).await.expect("it searches for its cluster");
     until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
     assert!(c.running().all(|node| node.store.status().peers.len() == 3));
     late.store.close().await.unwrap();
@@ -146,7 +146,7 @@ async fn what_came_with_level_2_is_proposed_from_there_on() {
 async fn a_node_that_meets_a_level_above_its_own_stops_and_says_what_to_do() {
     let c = Cluster::new(1).await;
     let _ = c.store(0).call(Command::SetLevel(NEW.max)).await;
-    let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot go on").to_string();
+    let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot continue").to_string();
     assert!(why.starts_with("fatal: the cluster is at level 7, but this node knows levels 1 to 6 only"), "{why}");
 }
 
@@ -158,7 +158,7 @@ async fn a_node_that_meets_a_command_it_does_not_know_stops_and_says_what_to_do(
     c.stop(0).await;
     let index = append_unknown(&c).await;
     c.reopen(0).await;
-    let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot go on").to_string();
+    let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot continue").to_string();
     let expected = format!("fatal: entry {index} of the log was made by a newer version of moim");
     assert!(why.starts_with(&expected) && why.contains("Start that version on this data folder"), "{why}");
     assert_eq!(c.node(0).texts(), ["before"]);

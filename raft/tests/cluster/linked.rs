@@ -1,4 +1,4 @@
-//! A cluster whose nodes reach each other through links that can be cut and made longer.
+//! A cluster whose nodes reach each other through links that can be cut and delayed.
 
 use tokio::net::TcpListener;
 

@@ -1,4 +1,4 @@
-//! Clusters whose stores are all in this process.
+//! Tests of clusters whose stores all run in this process.
 
 mod cluster;
 mod linked;

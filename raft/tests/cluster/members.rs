@@ -1,4 +1,4 @@
-//! Changes of the cluster's nodes: promotions, replacements and removals.
+//! Membership changes: promotions, replacements and removals of nodes.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +25,7 @@ async fn change(by: &Store, change: Change) -> Result<(), String> {
     }
 }
 
-/// Repeats a change until it succeeds, because a node that has just started has not caught up yet.
+/// Retries a change until it succeeds, because a node that has just started has not caught up yet.
 async fn changed(by: &Store, wanted: Change) {
     let done = async {
         while change(by, wanted.clone()).await.is_err() {
@@ -36,9 +36,9 @@ async fn changed(by: &Store, wanted: Change) {
     assert!(timeout(PATIENCE, done).await.is_ok(), "{wanted:?}: {text:?}");
 }
 
-/// Waits until the store says that it was removed.
+/// Waits until the store reports that its node was removed.
 async fn says_removed(store: &Store) {
-    let why = timeout(PATIENCE, store.fatal()).await.expect("it cannot go on");
+    let why = timeout(PATIENCE, store.fatal()).await.expect("it cannot continue");
     assert!(matches!(&why, Error::Refused(text) if text.contains("removed") && text.contains("folder")), "{why}");
     assert!(store.is_removed());
 }
@@ -69,7 +69,7 @@ async fn a_learner_is_promoted_by_itself_only_up_to_the_expected_voters() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, promoted).await.expect("a learner takes the free place");
+    timeout(PATIENCE, promoted).await.expect("a learner takes the free voter slot");
     let left = learners(&c);
     assert_eq!(left.len(), 1);
     // Only an operator adds voters beyond the expected number.
@@ -106,7 +106,7 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    // The leader is asked while the learner starts, because a slow start may end after the learner has caught up.
+    // The requests run while the learner starts, because a slow start may end after the learner has caught up.
     tokio::join!(c.reopen(learner), timeout(PATIENCE, promoted)).1.expect("promoted in the end");
     // The reason depends on what takes longest: the start, the entries, or the time for which it has to keep up.
     let is_right = |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
@@ -115,7 +115,8 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
     c.voters_are(ids(&c, 0..4)).await;
 }
 
-/// A node that lost its disk cannot keep its id. It is another node if it has the same name and an empty disk.
+/// A node that lost its disk cannot keep its id. With the same name and an empty disk it is a new node, and reports why
+/// it is a learner. The test wipes the disk twice in a row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_disk_with_the_old_name_is_a_new_id_a_learner_and_says_why_twice_in_a_row() {
     let mut c = Cluster::new(3).await;
@@ -129,7 +130,7 @@ async fn a_wiped_disk_with_the_old_name_is_a_new_id_a_learner_and_says_why_twice
         c.wipe(lost).await;
         let new = c.store(lost).node();
         assert_ne!(old, new);
-        // The dead one still has the vote.
+        // The dead id is still a voter.
         until(|| {
             let status = c.store(lost).status();
             status.learner.contains("moim node replace") && status.voters.contains(&old)
@@ -158,7 +159,7 @@ async fn a_wiped_disk_with_the_old_name_is_a_new_id_a_learner_and_says_why_twice
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operators_word_replaces_a_dead_id_at_once() {
     let mut c = Cluster::new(3).await;
-    // The nodes do it by themselves only after an hour.
+    // The automatic replacement would come only after an hour.
     c.replace_after = Duration::from_secs(3600);
     for i in 0..3 {
         c.stop(i).await;
@@ -206,7 +207,7 @@ async fn removing_the_leader_hands_over_first() {
     c.node(others[1]).open("another", "another").await;
 }
 
-/// The next leader has to see for itself that the learner keeps up, before it can give it the vote.
+/// The next leader has to observe for itself that the learner keeps up, before it can promote it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_word_is_enough_to_replace_the_leader() {
     let c = Cluster::of(4, 3).await;
@@ -264,7 +265,7 @@ async fn the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_n
     let leader = c.leader().await;
     let gone = (leader + 1) % 3;
     let old = c.store(gone).node();
-    c.stop(gone).await; // It never heard of its removal.
+    c.stop(gone).await; // It misses its removal.
     changed(&c.store(leader), Change::Remove { node: old }).await;
     let before = c.store(leader).status().term;
     c.reopen(gone).await;
@@ -276,12 +277,12 @@ async fn the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_n
     c.reopen(gone).await;
     c.all_started().await;
     assert_ne!(c.store(gone).node(), old);
-    // A place is free, so the node becomes a voter by itself.
+    // A voter slot is free, so the node is promoted automatically.
     c.voters_are(ids(&c, 0..3)).await;
     assert_eq!(c.store(leader).status().term, before, "nobody's election was disturbed");
 }
 
-/// A removed node that was cut off keeps asking for votes. It is told that it was removed, and disturbs nobody.
+/// A removed node that was cut off keeps requesting votes. It is notified of its removal, and disturbs no other node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is_back() {
     let (c, links) = behind_links(3).await;
@@ -291,7 +292,8 @@ async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is
     links.set_all_of(away, Mode::Hold);
     changed(&c.store(leader), Change::Remove { node: id }).await;
     let term = c.store(leader).status().term;
-    // The removed node asks for votes again and again while it hears no leader, which must not disturb the others later.
+    // The removed node keeps requesting votes while it has no contact with a leader. That must not disturb the others
+    // later.
     until(|| c.store(away).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
     links.heal();
     says_removed(&c.store(away)).await;
@@ -304,7 +306,7 @@ async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is
     c.node(other).open("client", "client").await;
 }
 
-/// The second of two changes at once waits for the first, and is judged by its result.
+/// The second of two concurrent changes waits for the first, and is validated against its result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removals_at_once_are_done_one_after_another() {
     let c = Cluster::of(5, 5).await;
@@ -377,7 +379,7 @@ async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
         c.reopen(i).await;
         let mut started = c.store(i).started();
         timeout(PATIENCE, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
-        // The first read that the node can answer.
+        // This is the first read that the node can serve.
         let (position, texts) = c.store(i).read(|state| (state.position(), cluster::texts(state)));
         assert!(position > served && texts.contains(&format!("mine {i}")), "{position} after {served}: {texts:?}");
     }
@@ -403,7 +405,7 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
     let mut c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     for round in 0..2 {
-        // This includes the leader.
+        // The first round moves the leader.
         let moved = (c.leader().await + round) % 3;
         c.stop(moved).await;
         c.names[moved] = format!("moved{round}");
@@ -435,7 +437,7 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
     c.agree().await;
 }
 
-/// Nobody can store the new addresses while there is no leader. The nodes find each other, because each announces its
+/// The new addresses cannot be stored while there is no leader. The nodes find each other because each announces its
 /// own address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_moved_at_once_finds_each_other() {
@@ -463,7 +465,7 @@ async fn a_majority_that_moved_at_once_finds_each_other() {
     }
 }
 
-/// The leader has moved, or was never in the list.
+/// The leader has moved, or was never in the `join` list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_also_when_it_was_not_told_where_the_leader_is() {
     let mut c = Cluster::new(3).await;

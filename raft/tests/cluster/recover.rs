@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::cluster::{Cluster, PATIENCE, say, until};
 
-/// Three nodes, and the first of them leads.
+/// Starts three nodes, and makes the first one the leader.
 async fn three() -> Cluster {
     let c = Cluster::new(3).await;
     until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
@@ -22,7 +22,7 @@ async fn recover(data: &Path) {
     Survivor::open(data).await.unwrap().recover().await.unwrap();
 }
 
-/// Reason for which a node ends by itself.
+/// Waits until a node stops by itself with a refusal, and returns the reason.
 async fn ended(c: &Cluster, i: usize) -> String {
     match timeout(PATIENCE, c.store(i).fatal()).await.expect("it ends") {
         Error::Refused(why) => why,
@@ -61,7 +61,7 @@ async fn the_last_node_goes_on_with_all_that_it_holds_and_the_others_join_it() {
         c.reopen(1).await;
         c.all_started().await;
     };
-    // The second node has lost its disk, and was told to join the one that is left.
+    // The second node has lost its disk, and is configured to join the remaining one.
     fs::remove_dir_all(c.data(1)).unwrap();
     c.reopen(1).await;
     let (old, lost) = (c.store(0).cluster(), c.store(1));
@@ -117,7 +117,7 @@ async fn a_node_is_not_recovered_while_it_runs_or_another_voter_does() {
     assert_eq!(c.store(0).cluster(), old, "nothing has changed");
 }
 
-/// The majority was not lost: it was away, and comes back. Only one of the two clusters may have clients.
+/// The majority was not lost: it was only down, and comes back. Only one of the two clusters may have clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovered_node_gives_way_to_a_majority_that_lives() {
     let mut c = three().await;

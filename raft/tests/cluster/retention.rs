@@ -1,5 +1,4 @@
-//! The part of the log that stays: a node that was away for a short time needs no snapshot, and one that needs a
-//! snapshot gets it.
+//! Log retention: a node that was down for a short time needs no snapshot, and one that needs a snapshot gets it.
 
 use std::{
     sync::{
@@ -37,7 +36,7 @@ async fn who_was_away_for_a_short_while_catches_up_from_the_log() {
     }
 }
 
-/// A relay that carries snapshots slowly until `open` is true, and everything else at full speed.
+/// Runs a TCP proxy that throttles snapshots until `open` is true, and forwards everything else at full speed.
 async fn slow_bulk(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, open: watch::Receiver<bool>) {
     loop {
         let (mut dialer, _) = listener.accept().await.unwrap();
@@ -58,7 +57,7 @@ async fn slow_bulk(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, op
             let slowly = async {
                 let mut bytes = vec![0; 16 << 10];
                 while let Ok(n @ 1..) = from.read(&mut bytes).await {
-                    // Fast enough that the link is not taken for broken.
+                    // The rate is high enough that the link does not count as broken.
                     _ = timeout(Duration::from_millis(400), open.wait_for(|open| *open)).await;
                     if there.write_all(&bytes[..n]).await.is_err() {
                         break;
@@ -73,7 +72,7 @@ async fn slow_bulk(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, op
     }
 }
 
-/// Proposes without end, one after another.
+/// Proposes messages until it is stopped, with up to four in flight.
 async fn load(store: Store, by: Holder, go: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
     let window = Arc::new(tokio::sync::Semaphore::new(4));
     while go.load(Ordering::SeqCst) {
@@ -120,7 +119,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     assert_eq!(c.node(away).installed.load(Ordering::SeqCst), 0, "the load came while the snapshot was on its way");
     open.send_replace(true);
     until(|| c.node(away).installed.load(Ordering::SeqCst) > 0).await;
-    // The node catches up while the load goes on.
+    // The node catches up while the load continues.
     c.all_started().await;
     go.store(false, Ordering::SeqCst);
     loading.await.unwrap();

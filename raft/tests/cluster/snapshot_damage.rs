@@ -1,5 +1,5 @@
-//! Snapshot files that are damaged or missing: a node that needs one gets an intact one in the end, and a start
-//! continues from what is left.
+//! Damaged or missing snapshot files: a node that needs a snapshot eventually gets an intact one, and a start continues
+//! from the remaining files.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::cluster::{Cluster, Node, PATIENCE, SNAPSHOT_EVERY, until};
 
-/// Complete files, newest first.
+/// Complete snapshot files, newest first.
 fn snapshots(data: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data.join("snapshots")).unwrap().map(|file| file.unwrap().path());
     let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|e| e == "moim")).collect();
@@ -37,7 +37,7 @@ fn covers(snapshot: &Path) -> u64 {
 async fn another_snapshot(node: &Node, by: &Holder, data: &Path) -> PathBuf {
     let before = snapshots(data).first().cloned();
     node.write(by, SNAPSHOT_EVERY + 50).await;
-    // None is being written any more when the newest has all but the last entries.
+    // No further snapshot is being written once the newest covers all but the last entries.
     let is_last = |newest: &PathBuf| covers(newest) + SNAPSHOT_EVERY > node.store.status().applied;
     until(|| snapshots(data).first().is_some_and(|newest| Some(newest) > before.as_ref() && is_last(newest))).await;
     snapshots(data).remove(0)
@@ -51,7 +51,7 @@ async fn ends_of_log(data: &Path) -> (u64, u64) {
     (last + 1 - entries, last)
 }
 
-/// Replaces all entries of a stopped node by others, and adds some more. They are those of an earlier leader.
+/// Replaces all entries of a stopped node by those of an earlier leader, and adds some more.
 async fn go_back_to_an_earlier_leader(data: &Path) {
     let mut log = Log::open(&data.join("log"), Options::default()).unwrap();
     let id = |index| WireLogId { term: 0, node: 1, index };
@@ -119,7 +119,7 @@ async fn where_a_checkpoint_is_ahead_of_the_log_a_start_writes_a_snapshot_of_it(
     c.all_started().await;
     c.node(0).write(&by, 10).await;
     c.stop(0).await;
-    // This is the result of a power cut that took everything that was not synced.
+    // This simulates a power cut that lost everything that was not synced.
     fs::remove_dir_all(data.join("log")).unwrap();
     fs::rename(&before, data.join("log")).unwrap();
     assert_eq!(snapshots(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");

@@ -1,4 +1,4 @@
-//! Three stores in one process: the promises of a cluster whose nodes stop, come back, lead in turn and lag behind.
+//! Three stores in one process: the guarantees of a cluster whose nodes stop, restart, change leaders and lag behind.
 
 use std::{
     collections::HashMap,
@@ -64,7 +64,7 @@ async fn the_first_leader_stores_the_limits_also_when_they_are_the_defaults() {
     until(|| (0..3).all(|i| c.store(i).read(|state| *state.limits() == Limits::default()))).await;
 }
 
-/// Users that a node was told are online or offline, in order.
+/// Presence changes that a node has played, in order: the user, and whether it is online.
 fn told(node: &Node) -> Vec<(String, bool)> {
     let played = node.played.lock().unwrap();
     let effects = played.iter().flat_map(|applied| &applied.effects);
@@ -159,7 +159,7 @@ async fn a_batch_that_waits_for_a_player_is_in_the_log_once() {
     store.propose(say(&own, "mine"), Ticket::new(move |_| _ = told.fetch_add(1, Ordering::SeqCst)));
     until(|| c.node(leader).texts().last().is_some_and(|last| last == "mine")).await;
     let before = c.store(leader).status().committed;
-    // This is longer than a leader may take to answer.
+    // This is longer than the timeout for a leader's response.
     tokio::time::sleep(Duration::from_millis(4500)).await;
     assert_eq!(c.store(leader).status().committed, before);
     c.node(slow).playing.send_replace(true);
@@ -227,7 +227,7 @@ async fn a_node_closes_although_nobody_works_its_feed_off() {
     timeout(PATIENCE, store.close()).await.expect("closes in time").unwrap();
     drop(store);
     playing.send_replace(true);
-    assert!(timeout(PATIENCE, waiting).await.expect("the ticket is answered").unwrap().is_err());
+    assert!(timeout(PATIENCE, waiting).await.expect("the ticket completes").unwrap().is_err());
     c.nodes[1] = None;
     c.reopen(1).await;
     c.all_started().await;
@@ -272,7 +272,7 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
         assert!(matches!(heard, Err(Error::Unavailable(_))), "{heard:?}");
     }
     assert!(store.linearizable().await.is_err());
-    // It is known by now, so nothing waits for an answer.
+    // The node knows by now that there is no quorum, so no proposal waits for a response.
     let refused = async {
         while !matches!(store.call(say(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
         {
@@ -379,7 +379,7 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
             })
             .collect();
         assert_ne!(c.leader().await, leader, "{status:?}");
-        eprintln!("{} answered when {leader} had handed over {status:?}", answered.lock().unwrap().len());
+        eprintln!("{} outcomes when {leader} had transferred leadership {status:?}", answered.lock().unwrap().len());
     }
     for proposer in proposers {
         proposer.await.unwrap();
@@ -405,10 +405,10 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         assert_eq!(mine.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     }
     let is_there = |(position, text): &(Position, String)| answered[text].as_ref().is_ok_and(|at| at == position);
-    assert!(messages.iter().all(|said| answered[&said.1].is_err() || is_there(said)), "the ack names the place");
+    assert!(messages.iter().all(|said| answered[&said.1].is_err() || is_there(said)), "the ack names the position");
 }
 
-/// The answer to each proposal by its text: its position, or the reason why it was refused.
+/// The outcome of each proposal by its text: its position, or the reason why it was refused.
 type Answered = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
 
 fn message(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
@@ -422,7 +422,7 @@ fn message(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
     }
 }
 
-/// Proposes numbered messages, with up to 32 waiting at a time.
+/// Proposes numbered messages, with up to 32 in flight.
 async fn propose_numbered(store: Store, by: moim_raft::command::Holder, i: usize, count: usize, answered: Answered) {
     let window = Arc::new(tokio::sync::Semaphore::new(32));
     for n in 0..count {
@@ -436,7 +436,7 @@ async fn propose_numbered(store: Store, by: moim_raft::command::Holder, i: usize
         });
         store.propose(say(&by, text), ticket);
     }
-    drop(timeout(PATIENCE, window.acquire_many(32)).await.expect("all are answered"));
+    drop(timeout(PATIENCE, window.acquire_many(32)).await.expect("all tickets complete"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -450,7 +450,8 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
         // One at a time, so that each is an entry of its own.
         c.node(leader).call(say(&by, n.to_string())).await;
     }
-    // A leader keeps the log that a node still needs if it was heard a moment ago. A follower has purged it already.
+    // A leader keeps the entries that a node still needs, if it had contact with that node a moment ago. A follower has
+    // purged them already.
     c.replace_leader(leader).await;
     c.reopen(away).await;
     c.all_started().await;
@@ -458,7 +459,7 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     // The log alone was not enough to catch up. The player learns of the snapshot after apply.
     until(|| c.node(away).installed.load(Ordering::SeqCst) == 1).await;
     assert_eq!(c.node(away).texts(), c.node(leader).texts());
-    // The node lives on the installed snapshot: its proposals count, and its next start continues from there.
+    // The node works on the installed snapshot: its proposals take effect, and its next start continues from there.
     let own = c.node(away).open_in_lobby("own").await;
     c.node(away).call(say(&own, "after")).await;
     c.stop(away).await;
@@ -478,7 +479,7 @@ async fn a_removed_node_says_so_and_proposes_nothing_more() {
     other.call(Command::Removed { node: store.node() }).await;
     let why = store.call(Command::EndDrain { node: 0 }).await;
     assert!(why.is_err(), "{why:?}");
-    let why = timeout(PATIENCE, store.fatal()).await.expect("it cannot go on");
+    let why = timeout(PATIENCE, store.fatal()).await.expect("it cannot continue");
     assert!(why.to_string().contains("removed"), "{why}");
     assert_eq!(other.store.read(|state| state.nodes().len()), 2);
     let attached = other.store.read(|state| state.session(&sid("client")).map(|s| state.is_attached(&s)));
@@ -529,7 +530,7 @@ async fn a_node_whose_identity_was_put_back_starts_under_a_number_that_is_free()
     cluster.agree().await;
 }
 
-/// Copies a folder, and replaces what was there.
+/// Copies a folder, and replaces the target if it exists.
 fn copy(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
@@ -575,7 +576,7 @@ async fn an_old_copy_of_a_data_folder_does_not_start() {
     c.all_started().await;
     assert_eq!(c.node(0).texts().len(), 10);
     c.stop(0).await;
-    // An operator can start the copy all the same by deleting the marker.
+    // An operator can still start the copy by deleting the marker.
     copy(&running, &data);
     fs::remove_file(marker::path(&data)).unwrap();
     c.reopen(0).await;
@@ -608,11 +609,11 @@ async fn a_follower_whose_log_went_back_is_told_so_and_starts_again_with_the_rig
     c.reopen(follower).await;
     until(|| c.store(follower).status().entering.contains("its log went back")).await;
     assert!(!c.store(follower).status().started);
-    assert_eq!(c.store(leader).status().leader, Some(c.store(leader).node()), "it leads on");
+    assert_eq!(c.store(leader).status().leader, Some(c.store(leader).node()), "it still leads");
     let members = c.store(other).members().await.unwrap();
     let note = members.into_iter().find(|member| member.node == c.store(follower).node()).unwrap().note.unwrap();
     assert!(note.contains("had acknowledged") && note.contains("moim node replace"), "{note}");
-    c.node(other).call(say(&by, "the others go on")).await;
+    c.node(other).call(say(&by, "the others continue")).await;
     c.stop(follower).await;
     copy(&new, &data);
     c.reopen(follower).await;

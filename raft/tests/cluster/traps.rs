@@ -1,7 +1,7 @@
 //! Known pitfalls of replicated stores, our solution for each, and the tests that prove it.
 //!
 //! Most are from the issue trackers and guides of openraft, sled and etcd. Every test that is named here must exist,
-//! which is checked below. A trap without a test is not in the table.
+//! which is checked below. A pitfall without a test is not in the table.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, say};
 struct Trap {
     trap: &'static str,
     design: &'static str,
-    /// File below `raft`, and test.
+    /// Each test's file, relative to `raft`, and its name.
     shown_by: &'static [(&'static str, &'static str)],
 }
 
@@ -40,23 +40,23 @@ const TRAPS: &[Trap] = &[
         ],
     },
     Trap {
-        trap: "answers that take longer than the pause between heartbeats do not count for the quorum",
-        design: "the pause between heartbeats and the time limit for their answers are separate",
+        trap: "responses that take longer than the heartbeat interval do not count for the quorum",
+        design: "the heartbeat interval and the timeout for heartbeat responses are separate",
         shown_by: &[("tests/cluster/election.rs", "nodes_that_are_far_apart_write_after_a_pause")],
     },
     Trap {
         trap: "a leader that has lost its quorum keeps a majority from electing",
-        design: "such a leader stops sending heartbeats in turns",
+        design: "such a leader pauses its heartbeats periodically",
         shown_by: &[("tests/cluster/election.rs", "a_leader_without_a_quorum_does_not_keep_a_majority_from_electing")],
     },
     Trap {
-        trap: "an entry waits for the answer to the last commit",
-        design: "the leader sends a new commit index without waiting for an answer",
+        trap: "an entry waits for the response to the last commit",
+        design: "the leader sends a new commit index without waiting for a response",
         shown_by: &[("tests/net/lanes.rs", "entries_do_not_wait_for_the_answer_to_how_far_is_committed")],
     },
     Trap {
         trap: "a responder that is kept leaves its caller waiting for ever",
-        design: "a ticket that is dropped without an answer says `unavailable`",
+        design: "a ticket that is dropped without an outcome reports `unavailable`",
         shown_by: &[
             ("src/propose/tests.rs", "every_ticket_is_answered_whatever_ends_the_wait"),
             ("tests/cluster/store.rs", "a_ticket_is_answered_once_when_the_player_comes_to_it"),
@@ -72,7 +72,7 @@ const TRAPS: &[Trap] = &[
         ],
     },
     Trap {
-        trap: "a leader that restarts goes on leading without an election",
+        trap: "a leader that restarts keeps leading without an election",
         design: "openraft's leader restore is off",
         shown_by: &[("tests/cluster/traps.rs", "a_leader_that_restarts_is_elected_again")],
     },
@@ -100,7 +100,7 @@ const TRAPS: &[Trap] = &[
     },
     Trap {
         trap: "a cluster is initialised twice, or differently by two nodes",
-        design: "forming is a two-phase commit of the expected nodes, each step on disk before it is told",
+        design: "forming is a two-phase commit of the expected nodes, each step on disk before it is announced",
         shown_by: &[
             ("tests/net/form.rs", "three_nodes_form_one_cluster_in_every_order_of_starts"),
             ("tests/net/form.rs", "two_founders_that_share_only_one_member_make_one_cluster"),
@@ -151,8 +151,8 @@ const TRAPS: &[Trap] = &[
         )],
     },
     Trap {
-        trap: "a removed node goes on standing for election",
-        design: "pre-vote, and the handshake tells the node that it was removed",
+        trap: "a removed node keeps standing for election",
+        design: "pre-vote, and the handshake notifies the node of its removal",
         shown_by: &[(
             "tests/cluster/members.rs",
             "a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is_back",
@@ -168,7 +168,7 @@ const TRAPS: &[Trap] = &[
         ],
     },
     Trap {
-        trap: "a snapshot is installed by half",
+        trap: "a snapshot is only partly installed",
         design: "a file is taken whole or not at all; a new directory counts once CURRENT names it",
         shown_by: &[
             ("src/net/replication/snapshot_transfer.rs", "only_a_whole_and_right_file_is_taken"),
@@ -196,7 +196,7 @@ const TRAPS: &[Trap] = &[
         ],
     },
     Trap {
-        trap: "the newest snapshot is damaged, and the log does not go on from the one before it",
+        trap: "the newest snapshot is damaged, and the log does not continue from the one before it",
         design: "the log reaches back to the older of two snapshots; a damaged one moves aside",
         shown_by: &[(
             "tests/cluster/snapshot_damage.rs",
@@ -227,7 +227,7 @@ const TRAPS: &[Trap] = &[
     },
     Trap {
         trap: "sled's batches wait for each other for ever",
-        design: "one thread writes, keys are removed one by one, and a watch ends a process in which sled does not answer",
+        design: "one thread writes, keys are removed one by one, and a watchdog ends a process in which sled hangs",
         shown_by: &[
             ("tests/state/churn.rs", "leaves_that_are_emptied_for_ever_hold_up_neither_writers_nor_readers"),
             ("src/disk/checkpoint/watch.rs", "a_call_is_stuck_when_it_makes_no_progress_within_the_limit"),
@@ -235,7 +235,7 @@ const TRAPS: &[Trap] = &[
     },
     Trap {
         trap: "three checkpoints at once hold up all commits",
-        design: "apply goes on in memory while a checkpoint is written; snapshots take turns",
+        design: "apply continues in memory while a checkpoint is written; snapshots are staggered",
         shown_by: &[
             ("tests/process/faults.rs", "three_checkpoints_at_once_hold_up_no_commit"),
             ("src/cluster/retention/rule.rs", "nodes_take_turns"),
@@ -269,7 +269,7 @@ const TRAPS: &[Trap] = &[
         ],
     },
     Trap {
-        trap: "a failed fsync is tried again, and succeeds",
+        trap: "a failed fsync is retried, and succeeds",
         design: "the first failure is final for all writes that wait and all later ones",
         shown_by: &[
             ("tests/log/writes.rs", "the_first_failed_sync_is_final_for_all_that_wait_and_all_that_come"),
@@ -287,15 +287,15 @@ const TRAPS: &[Trap] = &[
     },
     Trap {
         trap: "a leader without a quorum still calls itself leader",
-        design: "the time since a quorum last answered counts; once it is too long, proposals are refused at once",
+        design: "the time since a quorum last responded counts; once it is too long, proposals are refused at once",
         shown_by: &[
             ("tests/cluster/store.rs", "a_node_without_a_quorum_acknowledges_and_confirms_nothing"),
             ("tests/cluster/cut.rs", "a_leader_that_was_cut_off_starts_again_and_what_it_had_queued_does_nothing"),
         ],
     },
     Trap {
-        trap: "the outcome is unknown after a time-out or a change of leader",
-        design: "batches carry incarnation and sequence, messages a `mid`: sent again, they take effect once",
+        trap: "the outcome is unknown after a timeout or a change of leader",
+        design: "batches carry incarnation and sequence, messages a `mid`, so a retry is idempotent",
         shown_by: &[
             ("tests/cluster/store.rs", "each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_changes"),
             ("tests/state/promises/batches.rs", "a_batch_takes_effect_once_and_in_its_turn"),
@@ -316,7 +316,7 @@ const TRAPS: &[Trap] = &[
         shown_by: &[("tests/cluster/traps.rs", "borrowed_metrics_are_given_back_in_the_same_statement")],
     },
     Trap {
-        trap: "a node goes on reading after Raft has stopped for good",
+        trap: "a node keeps serving reads after Raft has stopped permanently",
         design: "`Store::fatal` returns the reason, and the process exits",
         shown_by: &[
             ("tests/cluster/levels.rs", "a_node_that_meets_a_command_it_does_not_know_stops_and_says_what_to_do"),
@@ -426,7 +426,7 @@ fn sources() -> Vec<(PathBuf, String)> {
 #[test]
 fn what_is_dangerous_in_openraft_is_not_called() {
     let users = |word| sources().into_iter().filter(move |(_, code)| code.contains(word)).map(|(path, _)| path);
-    // Words for a read that trusts a clock, and for a log that may have lost entries.
+    // These names would enable reads that trust a clock, or accept a log that may have lost entries.
     for word in ["LeaseRead", "allow_next_revert", "allow_log_reversion: Some"] {
         let found: Vec<PathBuf> = users(word).collect();
         assert!(found.is_empty(), "{word} in {found:?}");

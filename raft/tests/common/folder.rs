@@ -1,4 +1,4 @@
-//! Folders of tests. They are in memory, where a sync takes no time and no other program gets in the way.
+//! Temporary folders for tests. They are in memory, where a sync takes no time and no other program interferes.
 
 #![allow(dead_code, reason = "each program uses its part")]
 
@@ -6,7 +6,8 @@ use std::{env, path::Path, sync::Once};
 
 use tempfile::TempDir;
 
-/// A temporary folder in memory, if there is room for large states. Only a power cut shows the difference to a disk.
+/// Creates a temporary folder, in memory if there is enough free space for large states. Only a power cut shows the
+/// difference to a disk.
 pub fn temporary() -> TempDir {
     const ROOM: u64 = 4 << 30;
     let shm = Path::new("/dev/shm");
@@ -14,13 +15,13 @@ pub fn temporary() -> TempDir {
     tempfile::tempdir_in(if has_room { shm.to_owned() } else { env::temp_dir() }).expect("a temporary folder")
 }
 
-/// Keeps sled from running `sync`, which it starts twice at each opening and which waits for all disks of the machine.
-/// sled does not find it here, and continues.
+/// Keeps sled from running the `sync` command. sled starts it twice at each opening, and it waits for all disks of the
+/// machine. With an empty `PATH`, sled does not find it and continues.
 pub fn without_sync() {
     static ONCE: Once = Once::new();
     // SAFETY: in these programs only the start of a command reads the environment, and Rust guards that.
     ONCE.call_once(|| unsafe { env::set_var("PATH", NOWHERE) });
 }
 
-/// A `PATH` without any command. If there were none at all, the system would look in its own folders.
+/// A `PATH` without any command. If `PATH` were unset, the system would search its default folders.
 pub const NOWHERE: &str = "/dev/null";

@@ -1,8 +1,9 @@
-//! Addresses at which only this program listens.
+//! Reserved loopback addresses, at which only this program listens.
 //!
-//! Each address is held by a socket that is bound and never listens. So the kernel gives its port to nobody else, also not while
-//! the node that belongs there is stopped, and a node can still listen there. A port that was only tried and closed again would
-//! not do: a process that is being started at that moment has a copy of the socket and keeps the port for some milliseconds.
+//! Each address is reserved by a socket that is bound and never listens. So the kernel gives its port to no other
+//! program, even while its node is stopped, and a node can still listen there. Probing a port and closing it again
+//! would not work: a child process that is being spawned at that moment has a copy of the socket, and keeps the port
+//! for some milliseconds.
 
 #![allow(dead_code, reason = "each program uses its part")]
 
@@ -20,10 +21,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Sockets that hold the addresses until the program ends.
+/// Sockets that keep the addresses reserved until the program exits.
 static HELD: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
-/// A port for a program that also needs the ports at these distances from it. Nobody else gets any of them.
+/// Reserves a port together with the ports at these offsets from it, and returns the former.
 pub fn port_with(distances: &[u16]) -> u16 {
     loop {
         let port = address().port();
@@ -35,16 +36,17 @@ pub fn port_with(distances: &[u16]) -> u16 {
     }
 }
 
-/// Holds a port that nobody else has.
+/// Reserves this port. Returns `None` if it is in use.
 fn hold(port: u16) -> Option<OwnedFd> {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
-    // The option is set afterwards, because with it this would also take the port that another program holds.
+    // `SO_REUSEADDR` is set after the bind, because with it the bind would also take a port that another program has
+    // reserved.
     bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).ok()?;
     sockopt::set_socket_reuseaddr(&socket, true).expect("an option");
     Some(socket)
 }
 
-/// A loopback address that nobody else gets.
+/// Reserves a loopback address.
 pub fn address() -> SocketAddr {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
     // Listeners set this option too, so they may share the port with this socket.
@@ -59,8 +61,8 @@ pub fn addresses(count: usize) -> Vec<SocketAddr> {
     (0..count).map(|_| address()).collect()
 }
 
-/// Listens at an address again. The listener before this one is closed, but a process that was being started at that moment may
-/// still have a copy of it.
+/// Listens at an address again, and retries while it is in use. The previous listener is closed, but a child process
+/// that was being spawned at that moment may still have a copy of it.
 pub async fn listen(address: impl ToSocketAddrs) -> TcpListener {
     let free = async {
         loop {

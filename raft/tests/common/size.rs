@@ -1,6 +1,6 @@
 //! Sizes of tests that `scripts/nightly.sh` repeats with more data.
 
-/// `MOIM_TEST_NIGHTLY=1 cargo test …` takes the second size.
+/// Returns `nightly` under `MOIM_TEST_NIGHTLY=1 cargo test …`, and `short` otherwise.
 pub fn size<T>(short: T, nightly: T) -> T {
     if std::env::var_os("MOIM_TEST_NIGHTLY").is_some() { nightly } else { short }
 }

@@ -1,6 +1,6 @@
-//! Random faults under load. Nodes are killed, are paused and lose their disks; leadership is moved; links are cut in
-//! one direction or both, and have delays as within a building or between continents. Then all faults are repaired, and
-//! every node must hold each acknowledged write, once.
+//! Random faults under load. Nodes are killed, are paused and lose their disks; leadership is transferred; links are
+//! cut in one direction or both, and have delays as within a building or between continents. Then all faults are
+//! repaired, and every node must hold each acknowledged write, once.
 //!
 //! The short run has each fault once, with one seed. The long one has episodes of about a minute, each with the next
 //! seed. Their rounds have some ten seconds of random faults and a check each:
@@ -29,15 +29,15 @@ use crate::{
 const EPISODE: Duration = Duration::from_secs(55);
 /// Duration of the faults in one round, without the repair and the check.
 const ROUND: Duration = Duration::from_secs(9);
-/// Milliseconds from one node to another. Loopback alone is so fast that no fault would hit a message under way.
+/// One-way delays of links, in milliseconds. Loopback alone is so fast that no fault would hit a message in flight.
 const WAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
 /// Time after which a silent node is replaced. It is longer than some pauses of a node, and shorter than others.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
-/// Acknowledgements in a round, at least. A round goes on until there are as many.
+/// Smallest number of acks in a round. A round continues until it has that many.
 const ACKED_MIN: usize = 100;
-/// Terms of an episode, at least.
+/// Smallest number of terms in an episode.
 const TERMS_MIN: usize = 5;
-/// Time without a leader after which a node has missed it.
+/// Time without contact after which a node counts as having lost its leader.
 const MISSED: Duration = Duration::from_millis(500);
 
 fn number(variable: &str) -> Option<u64> {
@@ -62,8 +62,8 @@ async fn what_was_acknowledged_survives_faults() {
 enum Fault {
     Kill,
     KillAll,
-    /// The node is killed and loses its disk, and an empty one takes its place. A second disk is lost only after the
-    /// first was replaced, because the promises rest on two of three disks.
+    /// The node is killed, and its disk is replaced by an empty one. A second disk is lost only after the first node
+    /// was replaced, because the guarantees depend on two of three disks.
     Lose,
     Pause,
     Transfer,
@@ -92,7 +92,7 @@ const FAULTS: [Fault; 14] = [
     Isolate,
 ];
 
-/// The way to end a fault.
+/// The action that ends a fault.
 #[derive(Clone, Copy, Debug)]
 enum Repair {
     Start(usize),
@@ -103,7 +103,7 @@ enum Repair {
 struct Chaos {
     fleet: Fleet,
     random: Random,
-    /// Present faults, with the time at which each is repaired.
+    /// Active faults, with the time at which each is repaired.
     repairs: Vec<(Instant, Repair)>,
     paused: [bool; 3],
     /// True if a disk was lost in this round.
@@ -131,8 +131,8 @@ impl Chaos {
         }
     }
 
-    /// Hits the leader with each fault. A fault has had its effect before it is repaired, and the cluster is whole
-    /// before the next one.
+    /// Injects each fault at the leader. A fault has had its effect before it is repaired, and the cluster has
+    /// recovered before the next one.
     async fn each_once(mut self) {
         self.lengthen_links();
         self.fleet.load_all().await;
@@ -146,14 +146,14 @@ impl Chaos {
             }
             self.repair_all().await;
             self.fleet.all_vote().await;
-            self.log(&format!("whole, {} acknowledged", self.fleet.acked() - acked));
+            self.log(&format!("recovered, {} acknowledged", self.fleet.acked() - acked));
         }
         self.fleet.unload_all().await;
         self.fleet.agree().await;
         self.fleet.close().await;
     }
 
-    /// Waits until another node misses this leader, or follows another one.
+    /// Waits until another node has lost contact with this leader, or follows another one.
     async fn has_effect(&self, leader: usize, id: u64) {
         let misses = |status: &str| {
             ![0, id].contains(&parsed::<u64>(status, "leader"))
@@ -197,8 +197,8 @@ impl Chaos {
         let end = Instant::now() + ROUND;
         let mut first = self.missing();
         while Instant::now() < end || self.fleet.acked() - acked < ACKED_MIN {
-            // Faults at this pace may leave no quorum for many minutes, above all when a disk is lost. So each fault after the
-            // round's time meets a cluster that works.
+            // Faults at this rate may leave no quorum for many minutes, above all when a disk is lost. So once the
+            // round's duration is over, the cluster is repaired before each further fault.
             if Instant::now() >= end {
                 self.repair_all().await;
                 self.fleet.acked_more(ACKED_MIN / 5).await;
@@ -220,16 +220,16 @@ impl Chaos {
         self.fleet.agree().await;
         self.fleet.all_vote().await;
         self.lost = false;
-        self.log(&format!("whole, {} acknowledged", self.fleet.acked() - acked));
+        self.log(&format!("recovered, {} acknowledged", self.fleet.acked() - acked));
     }
 
     /// A fault that had no effect in the earlier rounds. A new round begins with it, because every fault can have its
-    /// effect while all nodes are well.
+    /// effect while all nodes are healthy.
     fn missing(&self) -> Option<Fault> {
         FAULTS.into_iter().find(|fault| !self.counts.is_empty() && !self.counts.contains_key(fault))
     }
 
-    /// Draws without putting back, so that each fault has its turn.
+    /// Draws a fault without replacement, so that each one occurs.
     fn next_fault(&mut self) -> Fault {
         if self.faults.is_empty() {
             self.faults = FAULTS.to_vec();
@@ -281,7 +281,7 @@ impl Chaos {
         self.fleet.running().into_iter().filter(|i| !self.paused[*i]).collect()
     }
 
-    /// Causes a fault at node `i`, which is awake. False if it is not possible now.
+    /// Injects a fault at node `i`, which runs and is not paused. Returns false if the fault is not possible now.
     async fn strike(&mut self, fault: Fault, i: usize) -> bool {
         let (awake, mode) = (self.awake(), self.random.of(&[Mode::Hold, Mode::Drop, Mode::Reset]));
         let other = (i + 1 + self.random.below(2) as usize) % 3;
@@ -335,7 +335,7 @@ impl Chaos {
         }
     }
 
-    /// The node that says it leads, of those that can answer.
+    /// The node among the active ones that reports itself as leader.
     async fn leader(&self, awake: &[usize]) -> Option<usize> {
         for i in awake {
             if self.fleet.leads(*i).await {

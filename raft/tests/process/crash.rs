@@ -45,10 +45,10 @@ impl Crashes {
     }
 
     async fn arm(&self, i: usize, point: &str, nth: u64) {
-        self.fleet.node(i).ask(&format!("arm {point} {nth} kill")).await.expect("it takes the order");
+        self.fleet.node(i).ask(&format!("arm {point} {nth} kill")).await.expect("it accepts the request");
     }
 
-    /// Lets one node die under load.
+    /// Crashes one node under load.
     async fn at(&mut self, point: &str, role: Role, within: u64) {
         self.fleet.load_all().await;
         self.fleet.acked_more(20).await;
@@ -57,7 +57,7 @@ impl Crashes {
         self.dies(victim, point, &format!("{role:?}, time {nth}")).await;
     }
 
-    /// Lets two nodes die, and then the third. So the acknowledged writes exist on disks alone.
+    /// Crashes two nodes, and then kills the third. So the acknowledged writes exist on disks alone.
     async fn at_all(&mut self, point: &str) {
         self.fleet.load_all().await;
         self.fleet.acked_more(20).await;
@@ -77,7 +77,7 @@ impl Crashes {
         self.is_whole(point, "All").await;
     }
 
-    /// Lets a node die while it votes for itself, as the next leader, or for another node.
+    /// Crashes a node while it votes for itself, as the next leader, or for another node.
     async fn at_vote(&mut self, point: &str, role: Role) {
         self.fleet.load_all().await;
         self.fleet.acked_more(20).await;
@@ -85,12 +85,12 @@ impl Crashes {
         let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
         self.arm(victim, point, 1).await;
         let to = self.fleet.ids[if role == Role::Leader { victim } else { other }];
-        // The answer depends on which node dies when.
+        // The response depends on which node dies when.
         _ = self.fleet.node(leader).ask(&format!("transfer {to}")).await;
         self.dies(victim, point, &format!("{role:?}")).await;
     }
 
-    /// Lets a node die while it installs a snapshot.
+    /// Crashes a node while it installs a snapshot.
     async fn at_install(&mut self, point: &str) {
         let leader = self.fleet.leader().await;
         let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -107,7 +107,7 @@ impl Crashes {
         self.dies(victim, point, "Follower").await;
     }
 
-    /// Waits for the end of the victim, continues without it, and starts it again.
+    /// Waits for the victim to crash, continues without it, and restarts it.
     async fn dies(&mut self, victim: usize, point: &str, how: &str) {
         self.was_hit(victim, point, how).await;
         self.fleet.acked_more(50).await;
@@ -128,12 +128,12 @@ impl Crashes {
         let healed = self.fleet.all_started().await;
         self.fleet.unload_all().await;
         self.fleet.agree().await;
-        eprintln!("{point} {how}: {} acknowledged, whole again after {healed:?}", self.fleet.acked());
+        eprintln!("{point} {how}: {} acknowledged, recovered after {healed:?}", self.fleet.acked());
     }
 }
 
-/// The roles in which a point is tried. The leader and a follower take turns, or both try each point if
-/// `MOIM_TEST_NIGHTLY` is set. Only a node that is behind installs snapshots.
+/// The roles in which a failpoint is tested. Leader and follower alternate, or both are tested at each failpoint if
+/// `MOIM_TEST_NIGHTLY` is set. Only a lagging node installs snapshots.
 fn roles(nth: usize, point: &str) -> Vec<Role> {
     if point.starts_with("install-") {
         vec![Role::Follower]

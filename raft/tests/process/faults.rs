@@ -1,5 +1,5 @@
-//! Nodes on bad disks. A node whose disk fails or is full says so and ends. Its callers get answers, the other nodes
-//! continue, and nothing that was acknowledged is lost. A slow disk has no effect that anybody notices.
+//! Disk faults. A node whose disk fails or is full reports that and exits. Its callers get responses, the other nodes
+//! continue, and nothing that was acknowledged is lost. A slow disk has no noticeable effect.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn options() -> Options {
     Options { load, snapshot_every: 50, ..Options::default() }
 }
 
-/// Checks that the node has ended with one line that says why, after it had answered all callers.
+/// Checks that the node has exited with one line that gives the reason, after it had responded to all callers.
 async fn has_failed(fleet: &mut Fleet, victim: usize, why: &str) {
     let status = fleet.ended(victim).await;
     let said = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
@@ -24,10 +24,11 @@ async fn has_failed(fleet: &mut Fleet, victim: usize, why: &str) {
     let [(who, line)] = &said[..] else { panic!("one line, not {said:?}") };
     assert!(*who == victim && line.contains(why), "{said:?}, not {why}");
     let answered = std::mem::take(&mut fleet.ledger.lock().unwrap().answered);
-    assert_eq!(answered, [victim], "all of its callers were answered");
+    assert_eq!(answered, [victim], "all of its callers got responses");
 }
 
-/// Waits until the node has accepted a write, which a node with a failed log never does. False if it has ended.
+/// Waits until the node has accepted a write, which a node with a failed log never does. Returns false if it has
+/// exited.
 async fn writes_again(fleet: &mut Fleet, i: usize) -> bool {
     let began = Instant::now();
     loop {
@@ -40,7 +41,7 @@ async fn writes_again(fleet: &mut Fleet, i: usize) -> bool {
     }
 }
 
-/// One random write or sync fails, and no other. A second try would succeed, and this test would notice it.
+/// One random write or sync fails, and no other. A retry would succeed, and this test would notice it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     let mut fleet = Fleet::new(options()).await;
@@ -58,7 +59,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         fleet.load_all().await;
         fleet.acked_more(20).await;
         let leader = fleet.leader().await;
-        // The leader and a follower fail in turn. A vote is saved by the node that stands for election.
+        // The leader or a follower fails, at random. A vote is saved by the node that stands for election.
         let is_vote = point.starts_with("vote");
         let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
         let nth = 1 + random.below(within);
@@ -76,12 +77,12 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         fleet.unload_all().await;
         fleet.agree().await;
         let role = if victim == leader { "leader" } else { "follower" };
-        eprintln!("{point} {what}, {role}, time {nth}: whole again after {healed:?}");
+        eprintln!("{point} {what}, {role}, time {nth}: recovered after {healed:?}");
     }
     fleet.close().await;
 }
 
-/// The snapshot would only have shortened the log, so the node goes on.
+/// The snapshot would only have shortened the log, so the node continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_finds_no_room_ends_nobody_and_leaves_nothing_behind() {
     let mut fleet = Fleet::new(options()).await;
@@ -105,7 +106,7 @@ async fn a_snapshot_that_finds_no_room_ends_nobody_and_leaves_nothing_behind() {
     fleet.close().await;
 }
 
-/// All three nodes write a checkpoint at the same moment, to disks that do not get on with it.
+/// All three nodes write a checkpoint at the same moment, to disks that stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_checkpoints_at_once_hold_up_no_commit() {
     let mut fleet = Fleet::new(Options { snapshot_every: 1 << 30, ..options() }).await;
@@ -128,7 +129,7 @@ async fn three_checkpoints_at_once_hold_up_no_commit() {
     fleet.close().await;
 }
 
-/// A disk fills up slowly. Nothing is lost, no node ends, and the operator only has to make room.
+/// A disk fills up slowly. Nothing is lost, no node exits, and the operator only has to free some space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_fills_up_hands_over_says_why_and_is_back_when_there_is_room() {
     if let Some(why) = mount::unavailable() {
@@ -148,7 +149,7 @@ async fn a_leader_whose_disk_fills_up_hands_over_says_why_and_is_back_when_there
         let began = Instant::now();
         if nodes > 1 {
             while fleet.leads(0).await {
-                assert!(began.elapsed() < PATIENCE, "it leads on");
+                assert!(began.elapsed() < PATIENCE, "it still leads");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             fleet.acked_more(50).await;
@@ -179,7 +180,7 @@ async fn a_leader_whose_disk_fills_up_hands_over_says_why_and_is_back_when_there
     }
 }
 
-/// A disk of 64 MiB is filled at once by something else, and the log finds no room.
+/// A disk of 64 MiB is filled at once by another program, and no space is left for the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_full_disk_ends_and_catches_up_when_there_is_room() {
     if let Some(why) = mount::unavailable() {
@@ -200,21 +201,21 @@ async fn a_node_with_a_full_disk_ends_and_catches_up_when_there_is_room() {
             .args(["if=/dev/zero", &format!("of={}", ballast.display()), "bs=4k"])
             .stderr(std::process::Stdio::null())
             .status();
-        assert!(!filled.unwrap().success(), "dd goes on until the disk is full");
+        assert!(!filled.unwrap().success(), "dd writes until the disk is full");
         has_failed(&mut fleet, 0, "os error 28").await;
         fleet.acked_more(50).await;
 
-        // The node starts on its reserve, or says why it cannot. When there is room again it continues by itself,
-        // unless the reserve was used up before; then it has ended as above.
+        // The node starts on its reserve, or reports why it cannot. When there is free space again it continues by
+        // itself, unless the reserve was used up before; then it has exited as above.
         let started = fleet.start(0).await;
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");
         if let Err(why) = started {
             assert!(why.contains("os error 28"), "{why}");
-            fleet.start(0).await.expect("there is room");
+            fleet.start(0).await.expect("there is free space");
         } else if !writes_again(&mut fleet, 0).await {
             has_failed(&mut fleet, 0, "os error 28").await;
-            fleet.start(0).await.expect("there is room");
+            fleet.start(0).await.expect("there is free space");
         }
         fleet.all_started().await;
         fleet.unload_all().await;

@@ -8,7 +8,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{load::PAUSE, node::open_session_in, random::Random};
 
-/// Number of messages that wait for their commit at a time.
+/// Largest number of messages that wait for their commit.
 const WINDOW: usize = 32;
 
 /// Writes `bytes` bytes in messages of `each` bytes, and waits until all are committed.
@@ -33,7 +33,7 @@ pub async fn fill(store: &Store, name: String, bytes: usize, each: usize) -> moi
     Ok(())
 }
 
-/// Does something again as long as there is no quorum for it, as clients do. A busy machine may have none for a moment.
+/// Retries an operation as long as there is no quorum, as clients do. A busy machine may have none for a moment.
 async fn with_quorum<T, F: Future<Output = moim_raft::Result<T>>>(attempt: impl Fn() -> F) -> moim_raft::Result<T> {
     loop {
         match attempt().await {

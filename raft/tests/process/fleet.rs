@@ -1,4 +1,4 @@
-//! A cluster of processes, the record of what they said, and the check of their states.
+//! A cluster of processes, the record of their reports, and the check of their states.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ pub struct Options {
     pub snapshot_every: u64,
     /// Data folders of the nodes. They are in a temporary folder by default.
     pub data: Option<Vec<PathBuf>>,
-    /// Load that every node's proposers create after [`Fleet::load`].
+    /// Load that every node's proposers create after [`Fleet::start_load`].
     pub load: Load,
 }
 
@@ -90,7 +90,7 @@ impl Fleet {
         fleet
     }
 
-    /// Starts a process. It listens, and does not look at its data yet.
+    /// Starts a process. It listens, but does not open its data folder yet.
     pub async fn spawn(&mut self, i: usize) {
         let ledger = self.ledger.clone();
         let listen = match &self.links {
@@ -109,7 +109,7 @@ impl Fleet {
         self.incarnations[i].1 = self.incarnations[i].0;
     }
 
-    /// Opens the store of a process. If that fails, the reason is returned and the process ends.
+    /// Opens the store of a process. If that fails, the reason is returned and the process exits.
     pub async fn open(&mut self, i: usize) -> Result<(), String> {
         let Options { heartbeat, election, replace_after, snapshot_every, nodes, .. } = self.options;
         let order = format!(
@@ -166,8 +166,8 @@ impl Fleet {
         }
     }
 
-    /// Makes node `i` the leader. It may take several tries, because a new leader does not know yet which nodes can
-    /// take over.
+    /// Makes node `i` the leader. That may take several transfers, because a new leader does not know yet which nodes
+    /// can take over.
     pub async fn lead(&self, i: usize) {
         let began = Instant::now();
         while !self.leads(i).await {
@@ -179,7 +179,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until node `i` has ended by itself.
+    /// Waits until node `i` has exited by itself.
     pub async fn ended(&mut self, i: usize) -> ExitStatus {
         self.nodes[i].take().expect("it runs").ended().await
     }
@@ -192,12 +192,12 @@ impl Fleet {
         self.links.as_ref().expect("these nodes have links")
     }
 
-    /// The places of all nodes that run.
+    /// Indexes of all running nodes.
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|i| self.nodes[*i].is_some()).collect()
     }
 
-    /// True if node `i` says that it leads.
+    /// True if node `i` reports itself as leader.
     pub async fn leads(&self, i: usize) -> bool {
         let status = self.node(i).ask("status").await;
         status.is_ok_and(|status| parsed::<u64>(&status, "leader") == self.ids[i])
@@ -232,7 +232,7 @@ impl Fleet {
         began.elapsed()
     }
 
-    /// Asks node `i` until its answer is as wanted, for [`PATIENCE`] after `began`.
+    /// Polls node `i` with a request until the response is as wanted. The deadline is [`WAIT_TIMEOUT`] after `began`.
     pub async fn until(&self, i: usize, order: &str, wanted: impl Fn(&str) -> bool, began: Instant) -> String {
         loop {
             let answer = self.node(i).ask(order).await;
@@ -285,8 +285,8 @@ impl Fleet {
     }
 
     /// Checks all running nodes, after all faults have been repaired and the load has ended. Waits until all have
-    /// applied as much as the first of them, within [`PATIENCE`]. Then compares their hashes, and each state with
-    /// the ledger.
+    /// reached the highest applied index among them, within [`WAIT_TIMEOUT`]. Then compares their hashes, and each
+    /// state with the ledger.
     pub async fn agree(&mut self) {
         self.all_started().await;
         let mut index = 0;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A write: its proposer, and its number.
+/// The id of a write: its proposer, and its number.
 type Write = (String, u64);
 
 #[derive(Default)]
@@ -16,9 +16,9 @@ pub struct Ledger {
     refused: BTreeSet<Write>,
     pub unknown: usize,
     leaders: BTreeMap<u64, BTreeSet<u64>>,
-    /// Final messages of nodes that ended by themselves, with the node.
+    /// Final messages of nodes that exited by themselves, with the node.
     pub fatal: Vec<(usize, String)>,
-    /// Nodes among them that had answered all callers.
+    /// Nodes among them that had responded to all callers.
     pub answered: Vec<usize>,
     /// Failpoints that nodes have reached.
     pub hits: Vec<(usize, String)>,
@@ -27,7 +27,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Takes a line that node `i` printed unasked.
+    /// Records an event line of node `i`.
     pub fn hear(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
         let (word, who) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
@@ -56,7 +56,7 @@ impl Ledger {
         self.leaders.len()
     }
 
-    /// Everything in which `dump`, the state of one node, disagrees with what was said. Empty if it agrees.
+    /// Lists the contradictions between `dump`, the state of one node, and the nodes' reports. Empty if there are none.
     pub fn violations(&self, dump: &str) -> Vec<String> {
         let mut wrong = self.odd.clone();
         let two = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);

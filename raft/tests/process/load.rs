@@ -1,4 +1,4 @@
-//! Load inside a node: proposers that write one thing after another and report each outcome.
+//! Load inside a node: proposers that make one write after another and report each outcome.
 //!
 //! A proposer has its own session, user and room. Its writes are numbered, so the history of its room shows what was
 //! lost, doubled or out of order. When its session has ended, because its node was declared down, a new proposer with
@@ -26,16 +26,16 @@ use crate::{
     process::{parsed, value},
 };
 
-/// Pause before a proposer repeats a write that was not accepted.
+/// Delay before a proposer continues after a write that was not accepted.
 pub const PAUSE: Duration = Duration::from_millis(50);
 /// Number of rooms that a proposer of joins uses.
 const ROOMS: u64 = 100;
 
-/// Words of the order: `proposers=8 pause=0 write=publish|join acks=yes|no`.
+/// Arguments of the `load` request: `proposers=8 pause=0 write=publish|join acks=yes|no`.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub proposers: usize,
-    /// Milliseconds between an answer and the next write.
+    /// Milliseconds between a response and the next write.
     pub pause: u64,
     /// Joins and leaves rooms instead of sending messages. These writes cannot be counted afterwards, so they are for
     /// benches.

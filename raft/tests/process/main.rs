@@ -1,4 +1,4 @@
-//! Clusters whose nodes are processes, which are killed, paused and cut off, and whose disks fail.
+//! Tests of clusters whose nodes are processes, which are killed, paused and cut off, and whose disks fail.
 
 mod fill;
 mod fleet;
@@ -23,7 +23,7 @@ mod power;
 mod processes;
 mod snapshots;
 
-/// A node, if this process was started as one. See [`process`].
+/// Runs a node, if this process was started as one. See [`child_handle`].
 #[test]
 fn process_node() {
     process::enter();

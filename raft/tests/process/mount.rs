@@ -1,5 +1,4 @@
-//! File systems for one test: in an image file, a copy of which is what a power cut leaves, or in memory, where they
-//! fill up.
+//! File systems for one test: in an image file, whose copy simulates a power cut, or in memory, where they can fill up.
 
 use std::{
     fs,
@@ -9,13 +8,13 @@ use std::{
 
 /// Variable that makes these tests fail where nothing can be mounted, instead of skipping them.
 pub const MUST: &str = "MOIM_TEST_MOUNTS";
-/// Size of an image. Its holes take no room.
+/// Size of an image. Its holes take no disk space.
 const IMAGE_BYTES: u64 = 320 << 20;
 
-/// Reason why nothing can be mounted here, if so.
+/// Returns the reason why nothing can be mounted here, or `None` if mounting works.
 ///
 /// # Panics
-/// If nothing can be mounted although [`MUST`] is set.
+/// If nothing can be mounted although [`REQUIRE_MOUNTS_VAR`] is set.
 pub fn unavailable() -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
     let why = Image::new(dir.path(), "try", "ext4").err()?;
@@ -24,7 +23,7 @@ pub fn unavailable() -> Option<String> {
 }
 
 fn run(program: &str, args: &[&str]) -> Result<(), String> {
-    // Clusters in this process have no `PATH`. See `folder::without_sync`.
+    // Clusters in this process have no `PATH`. See `disable_sync_command`.
     let output = Command::new(program)
         .args(args)
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
@@ -62,7 +61,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // A node that a failed test has left may still use it. The mount disappears when that node ends.
+        // A node left over from a failed test may still use the mount. A lazy unmount removes it when that node exits.
         if run("umount", &[text(&self.path)]).is_err() {
             _ = run("umount", &["--lazy", text(&self.path)]);
         }
@@ -93,7 +92,7 @@ impl Image {
         Ok(Self { mount, file, kind, copies })
     }
 
-    /// A copy of what would be on the disk if the power went now. Taken until two copies agree, because the kernel may
+    /// Copies the image as a power cut would leave it now. The copy is repeated until two agree, because the kernel may
     /// be writing. Writers must be stopped. The copy is not mounted yet.
     pub fn cut(&self) -> Cut {
         let copy = |name: &str| {
@@ -111,7 +110,7 @@ impl Image {
         Cut(one)
     }
 
-    /// Continues with what a power cut has left. Nobody may still use the old mount.
+    /// Replaces the image by the copy from a power cut, and mounts that. The old mount must not be in use any more.
     pub fn go_on(self, cut: Cut) -> Self {
         let Self { mount, file, kind, copies } = self;
         drop(mount);
@@ -120,5 +119,5 @@ impl Image {
     }
 }
 
-/// A disk whose power was cut.
+/// The copy of an image at the moment of a power cut.
 pub struct Cut(PathBuf);

@@ -1,32 +1,32 @@
 //! The child's side of the harness: one store, controlled by lines on stdin.
 //!
 //! ```text
-//! parent   7 hash 812                    number, order, words
-//! child    @7 ok index=812 hash=9f…      the same number, `ok` or `no`, words
-//! child    @ack p0.1.3.0 17 812          or something that it says unasked
+//! parent   7 hash 812                    number, request, arguments
+//! child    @7 ok index=812 hash=9f…      the same number, `ok` or `no`, results
+//! child    @ack p0.1.3.0 17 812          or an event, which responds to no request
 //! ```
 //!
-//! | order | words | answer |
+//! | request | arguments | response |
 //! | --- | --- | --- |
 //! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` (milliseconds, entries) | `node=` |
-//! | `status` | | `node= leader= term= committed= applied= incarnation= started= voters= silent=` (milliseconds since a leader with a quorum was heard) |
+//! | `status` | | `node= leader= term= committed= applied= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
 //! | `hash` | an index | `index= hash=`, once that much is applied |
 //! | `load` | see [`Load`] | |
 //! | `acked` | | `acked=` of that load, so far |
-//! | `unload` | | see [`crate::load::Stats`] |
+//! | `unload` | | see [`crate::load::LoadStats`] |
 //! | `fill` | bytes, bytes of each | messages of that size were written, in a namespace that is not dumped |
 //! | `snapshot` | | `index=` of a new snapshot, which has everything that this node has applied |
-//! | `members` | | `silent=` a node's id and how long (milliseconds) the leader has not heard of it, joined by `:`, and so on by `,` |
+//! | `members` | | `silent=ID:MS,ID:MS`: each node's id, and the milliseconds since the leader's last contact with it |
 //! | `fresh` | | `applied=`, after a linearizable read |
 //! | `write` | | one session was opened, so proposals of this node take effect |
-//! | `transfer` | a node's id, or nothing | leadership was given away, or was not here |
-//! | `arm` | `POINT NTH kill\|eio\|enospc\|pause` | a fail point is armed (also before `open`) |
-//! | `go` | | who pauses at a fail point goes on |
+//! | `transfer` | a node's id, or nothing | leadership was transferred, or this node did not lead |
+//! | `arm` | `POINT NTH kill\|eio\|enospc\|pause` | a failpoint is armed (also before `open`) |
+//! | `go` | | threads that are paused at a failpoint resume |
 //! | `dump` | a path | all messages of all rooms are in that file: `room position text` a line |
-//! | `close` | | and ends with 0 |
+//! | `close` | | the node then exits with 0 |
 //!
-//! Unasked: `listening ADDR`, `term T LEADER` (whenever either changes), `ack`, `unknown` and `refused` of its load,
-//! `hit POINT`; `fatal WHY` and `answered` (or `hanging`, if somebody was not) before it ends with 1.
+//! Events: `listening ADDR`, `term T LEADER` (whenever either changes), `ack`, `unknown` and `refused` of its load,
+//! `hit POINT`; `fatal WHY` and `answered` (or `hanging`, if a caller got no response) before it exits with 1.
 
 use std::{
     fmt::Display,
@@ -58,17 +58,17 @@ use crate::{
     process::{parsed, value},
 };
 
-/// True once the order `go` has ended all pauses at failpoints.
+/// True once the request `go` has ended all pauses at failpoints.
 static GO: AtomicBool = AtomicBool::new(false);
 
 /// First character of every line that a node prints.
 pub const MARK: char = '@';
 
-/// Pause between two looks for a new term or leader.
+/// Interval of polling, such as for a new term or leader.
 const LOOK: Duration = Duration::from_millis(5);
-/// Time limit for closing a store that has failed, and for answering its callers.
+/// Timeout for closing a store that has failed, and for responding to its callers.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for carrying out an order.
+/// Timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Prints one line. It is a single write to a pipe and shorter than a page, so it arrives completely or not at all.
@@ -80,7 +80,7 @@ pub fn say(line: impl Display) {
     }
 }
 
-/// Runs as a node until the parent says `close` or goes away.
+/// Runs as a node until the parent sends `close` or exits.
 pub fn run(listen: &str) -> ! {
     // libtest may have printed half a line.
     println!();
@@ -103,7 +103,7 @@ async fn serve(listen: &str, mut orders: mpsc::UnboundedReceiver<String>) {
     let mut listener = Some(listener);
     let mut node: Option<Arc<Node>> = None;
     while let Some(line) = orders.recv().await {
-        let (number, order) = line.split_once(' ').expect("number and order");
+        let (number, order) = line.split_once(' ').expect("number and request");
         let (verb, words) = order.split_once(' ').unwrap_or((order, ""));
         match (verb, &node) {
             ("open", None) => match open(words, listener.take().expect("opened once")).await {
@@ -123,7 +123,7 @@ async fn serve(listen: &str, mut orders: mpsc::UnboundedReceiver<String>) {
             }
             (_, Some(node)) => {
                 let (node, number, order) = (node.clone(), number.to_owned(), order.to_owned());
-                // An order may take long, and others must not wait for it.
+                // A request may take long, and others must not wait for it.
                 tokio::spawn(async move {
                     let answered = timeout(PATIENCE, node.obey(&order)).await;
                     match answered.unwrap_or_else(|_| Err("it took too long".to_owned())) {
@@ -140,7 +140,7 @@ async fn serve(listen: &str, mut orders: mpsc::UnboundedReceiver<String>) {
     }
 }
 
-/// `POINT NTH kill|eio|enospc|pause`
+/// Arms a failpoint. The arguments are `POINT NTH kill|eio|enospc|pause`.
 #[cfg(debug_assertions)]
 fn arm(words: &str) {
     let [point, nth, what] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{words}") };
@@ -205,7 +205,7 @@ async fn open(words: &str, listener: TcpListener) -> moim_raft::Result<Node> {
     let guard = tokio::spawn(async move {
         let why = failing.fatal().await.to_string();
         say(format_args!("fatal {}", why.replace('\n', " ")));
-        // Like the server: callers get their answers, and then the process ends.
+        // As in the server, callers get their responses, and then the process exits.
         _ = timeout(CLOSE_TIMEOUT, failing.close()).await;
         let running = ended.lock().unwrap().take();
         let answered = match running {
@@ -220,7 +220,7 @@ async fn open(words: &str, listener: TcpListener) -> moim_raft::Result<Node> {
     Ok(Node { store, name, load, writes: AtomicU64::new(0), guard })
 }
 
-/// Answers the tickets of all commands, and does nothing else.
+/// Completes the tickets of all commands, and does nothing else.
 async fn play(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {

@@ -1,10 +1,11 @@
-//! Power cuts: what a node has acknowledged is on its disk, and not only in the memory of the system.
+//! Power cuts: the writes that a node has acknowledged are on its disk, and not only in the memory of the system.
 //!
 //! Each node has its own file system, in an image that is mounted through a loop device. The node is stopped while it
 //! writes, the image is copied, and the node continues with the copy. Everything that had not reached the image is
 //! lost, as in a power cut.
 //!
-//! The test needs root and loop devices. If they are missing it says so and passes, unless `MOIM_TEST_MOUNTS` is set.
+//! The test needs root and loop devices. If they are missing it reports that and passes, unless `MOIM_TEST_MOUNTS` is
+//! set.
 //! `MOIM_TEST_POWER_CUTS=200 cargo test --test process power` makes more cuts.
 
 use std::time::Duration;
@@ -36,7 +37,7 @@ async fn what_was_acknowledged_survives_power_cuts() {
         let mut seed = seed;
         while left > 0 {
             eprintln!("{kind}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
-            // A new cluster now and then, because nothing that was written is ever trimmed.
+            // A new cluster is started now and then, because its histories are never trimmed.
             let some = left.min(30);
             let mut power = Power::new(kind, seed).await;
             for n in 0..some {
@@ -108,7 +109,7 @@ impl Power {
             self.fleet.data[*i] = disk.mount.path.join("data");
             self.disks[*i] = Some(disk);
         }
-        // The other node of that quorum stays away.
+        // The other node of that quorum stays down.
         if let Cut::One = cut {
             self.fleet.kill(second).await;
         }

@@ -1,15 +1,16 @@
 //! Nodes as separate processes, so that they can be killed, paused and cut off like real ones.
 //!
-//! A node is this very program, started again: it runs its test [`ENTRY`] with [`ROLE`] in its environment.
+//! A node is this very program, started again: it runs its test [`ENTRY_TEST`] with [`NODE_ADDR_VAR`] in its
+//! environment.
 //!
-//! Orders and answers are lines on the child's stdin and stdout. See [`node`]. Invariants:
+//! Requests and responses are lines on the child's stdin and stdout. See [`child_node`]. Invariants:
 //!
-//! * A node answers only for itself. Its orders come through a pipe that no other process has, it opens its own
+//! * A node responds only for itself. Its requests come through a pipe that no other process has, it opens its own
 //!   listener, and each start has a higher incarnation than the one before, which [`Fleet`] checks.
-//! * A node ends with its parent, however that ends, because its stdin is closed. If the node is paused at that moment,
-//!   the kernel wakes it with a hang-up: it leads a process group that has lost its parent.
-//! * Everything that a node printed before it was killed is read. The pipe is read to its end before [`Process::ended`]
-//!   returns.
+//! * A node exits with its parent, however the parent ends, because its stdin is closed. If the node is paused at that
+//!   moment, the kernel wakes it with a hang-up: it leads a process group that has lost its parent.
+//! * Everything that a node printed before it was killed is read. The pipe is read to its end before
+//!   [`NodeProcess::wait_for_exit`] returns.
 
 use std::{
     collections::HashMap,
@@ -35,7 +36,7 @@ use crate::{folder, node};
 pub const ROLE: &str = "MOIM_PROCESS_NODE";
 /// The test that turns this program into a node.
 pub const ENTRY: &str = "process_node";
-/// Time limit of each wait. It only ends a test that hangs.
+/// Timeout of each wait. It only ends a test that hangs.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Becomes a node and never returns, if this process was started as one.
@@ -60,8 +61,8 @@ pub struct Process {
 type Answers = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>>;
 
 impl Process {
-    /// Starts a node that listens on `listen` (port 0 for any free port), and waits until it does. Lines that it prints
-    /// unasked go to `heard`.
+    /// Starts a node that listens on `listen` (port 0 for any free port), and waits until it does. Its event lines,
+    /// those that are not responses, go to `on_event`.
     pub async fn spawn(listen: &str, heard: impl Fn(&str) + Send + 'static) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", ENTRY, "--nocapture"])
@@ -82,7 +83,7 @@ impl Process {
         Self { pid, addr, child, stdin, orders: AtomicU64::new(1), answers, reader }
     }
 
-    /// Gives an order and waits for the answer. An error if the node refuses, is gone, or does not answer in time.
+    /// Sends a request and waits for the response. Fails if the node refuses, is gone, or does not respond in time.
     pub async fn ask(&self, order: &str) -> Result<String, String> {
         let number = self.orders.fetch_add(1, Ordering::Relaxed);
         let (tell, told) = oneshot::channel();
@@ -91,14 +92,14 @@ impl Process {
         if let Err(e) = self.stdin.lock().await.write_all(line.as_bytes()).await {
             return Err(format!("it is gone: {e}"));
         }
-        // When the node ends, its pipe is closed, and the reader drops all waiting callers.
+        // When the node exits, its pipe is closed, and the reader drops all pending requests.
         match timeout(PATIENCE, told).await {
             Ok(answer) => answer.unwrap_or_else(|_| Err("it is gone".to_owned())),
-            Err(_) => Err(format!("`{order}` was not answered in time")),
+            Err(_) => Err(format!("`{order}` got no response in time")),
         }
     }
 
-    /// Gives an order without waiting for its answer.
+    /// Sends a request without waiting for its response.
     pub async fn tell(&self, order: &str) {
         let number = self.orders.fetch_add(1, Ordering::Relaxed);
         // If the node is gone, nothing has to be done.
@@ -113,12 +114,12 @@ impl Process {
 
     /// Kills the node like `kill -9`. Returns when everything that it printed was read.
     pub async fn kill(mut self) {
-        // The node may have ended by itself meanwhile.
+        // The node may have exited by itself meanwhile.
         _ = self.child.start_kill();
         self.ended().await;
     }
 
-    /// Waits until the node has ended by itself.
+    /// Waits until the node has exited by itself.
     pub async fn ended(&mut self) -> ExitStatus {
         let status = timeout(PATIENCE, self.child.wait()).await.expect("it ends in time").unwrap();
         timeout(PATIENCE, &mut self.reader).await.expect("its pipe is closed").unwrap();
@@ -159,7 +160,7 @@ pub fn value<'a>(words: &'a str, key: &str) -> Option<&'a str> {
     words.split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
 
-/// The value as a number. A missing or malformed one is a bug of the harness.
+/// Parses the value of `key=value`. A missing or malformed one is a bug of the harness.
 #[track_caller]
 pub fn parsed<T: std::str::FromStr>(words: &str, key: &str) -> T {
     let found = value(words, key).and_then(|value| value.parse().ok());

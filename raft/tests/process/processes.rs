@@ -53,7 +53,7 @@ async fn each_way_of_a_link_is_cut_by_itself() {
     let mut fleet = Fleet::new(Options::default()).await;
     for mode in [Mode::Hold, Mode::Drop, Mode::Reset] {
         let leader = fleet.leader().await;
-        // Nobody hears the leader, but the leader hears everybody. Another one is elected.
+        // No node receives from the leader, but the leader receives from all. Another node is elected.
         for other in (0..3).filter(|i| *i != leader) {
             fleet.links().set(leader, other, mode);
         }
@@ -74,8 +74,8 @@ async fn each_way_of_a_link_is_cut_by_itself() {
     fleet.close().await;
 }
 
-/// A leader was paused and replaced, and is asked before it can learn that. A read that trusts a lease would return old
-/// data here.
+/// A leader was paused and replaced, and gets read requests before it can learn that. A read that trusts a lease would
+/// return stale data here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_paused_answers_no_stale_read() {
     let fleet = Fleet::new(Options::default()).await;
@@ -85,7 +85,7 @@ async fn a_leader_that_was_paused_answers_no_stale_read() {
         fleet.node(old).signal("STOP");
         fleet.until(other, "write", |_| true, Instant::now()).await;
         let written: u64 = parsed(&fleet.node(other).ask("status").await.unwrap(), "applied");
-        // The questions are waiting when the node wakes up.
+        // The requests are already queued when the node resumes.
         let asked = (0..5).map(|_| fleet.node(old).ask("fresh"));
         let waking = async {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -103,15 +103,14 @@ async fn a_leader_that_was_paused_answers_no_stale_read() {
 
 const PARENT: &str = "MOIM_PROCESS_PARENT";
 
-/// Run by the test below in its own process: starts a node, pauses it if told to, and exits without telling it.
+/// Run by the test below in its own process: starts a node, pauses it if requested, and exits without closing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn process_parent() {
     let Ok(what) = std::env::var(PARENT) else { return };
     let node = Process::spawn("127.0.0.1:0", |_| {}).await;
     if what == "stop" {
         node.signal("STOP");
-        // A process group hears of its parent's end only if it is fully stopped by then, which means every thread of
-        // it.
+        // A process group gets the hang-up at its parent's exit only if all of its threads are stopped by then.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
         while !threads().all(|thread| stat(thread).contains(") T ")) {

@@ -1,12 +1,12 @@
-//! Links between nodes that can be held, cut and reset, in each direction separately.
+//! A TCP proxy that injects faults: links between nodes can be held, cut and reset, in each direction separately.
 //!
-//! There is one listener in front of each node, whose address the node gives as its own. The first bytes of a
-//! connection, its hello, tell which node has connected. So each byte is known to go from one node to another,
-//! whichever connection it uses: requests and heartbeats from A to B, and A's answers to B, are one link. Connections
+//! There is one listener in front of each node, and the node advertises that listener's address. The first bytes of a
+//! connection, its hello, identify the node that has connected. So the sender and receiver of each byte are known,
+//! whichever connection it uses: requests and heartbeats from A to B, and A's responses to B, are one link. Connections
 //! of unknown nodes pass.
 //!
-//! A link can be narrow: its connections share the bandwidth and take turns, as on a wire. It can also be long: each
-//! byte arrives later than it was sent.
+//! A link can have a bandwidth limit, which its connections share as on a wire. It can also have a delay, which applies
+//! to each byte.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -53,7 +53,7 @@ struct Table {
     targets: Vec<String>,
 }
 
-/// Bytes per second, and the time until which they are used up.
+/// Bytes per second, and the time until which that bandwidth is used up.
 struct Width(u64, Mutex<Option<Instant>>);
 
 impl Width {
@@ -115,7 +115,7 @@ impl Links {
         self.set(b, a, mode);
     }
 
-    /// All links of one node.
+    /// Sets the mode of all links of one node.
     pub fn set_all_of(&self, i: usize, mode: Mode) {
         (0..self.addrs.len()).filter(|other| *other != i).for_each(|other| self.set_both(i, other, mode));
     }
@@ -148,12 +148,12 @@ async fn front(listener: TcpListener, to: usize, table: watch::Receiver<Table>) 
     }
 }
 
-/// A connection to the node `to`. The node that made it is not known at first.
+/// A connection to the node `to`. Its dialer is not known at first.
 struct Connection {
     to: usize,
     hello: Mutex<Hello>,
     table: watch::Receiver<Table>,
-    /// True for each direction in which bytes of it were dropped.
+    /// True for each direction in which bytes were dropped.
     holes: watch::Sender<[bool; 2]>,
 }
 
@@ -163,7 +163,7 @@ struct Hello {
     from: Option<usize>,
 }
 
-/// Pieces of one connection that may be under way at a time.
+/// Largest number of chunks in flight in one direction of a connection.
 const UNDER_WAY: usize = 16;
 
 const UP: usize = 0;
@@ -194,7 +194,7 @@ impl Connection {
         self.ends(way).map_or(Mode::Pass, |(from, to)| table.modes[from][to])
     }
 
-    /// Waits until the link has carried these bytes, which were sent at `at`.
+    /// Waits until the bandwidth limit and the delay of the link let these bytes arrive. They were sent at `at`.
     async fn carried(&self, way: usize, bytes: usize, at: Instant) {
         let Some((from, to)) = self.ends(way) else { return };
         let (width, delay) = {
@@ -243,10 +243,10 @@ impl Connection {
     async fn listen(&self, way: usize, mut from: OwnedReadHalf, said: mpsc::Sender<(Instant, Vec<u8>)>) {
         let mut bytes = vec![0; 64 << 10];
         loop {
-            // The end of a connection is passed on, or held up, like any byte.
+            // The end of a connection is forwarded, or held back, like any byte.
             let read = from.read(&mut bytes).await.unwrap_or(0);
             if way == UP && self.is_news(&bytes[..read]) {
-                // Wakes those who wait for the state of the connection.
+                // Wakes the tasks that wait for a change of the connection's state.
                 self.holes.send_modify(|_| {});
             }
             if said.send((Instant::now(), bytes[..read].to_vec())).await.is_err() || read == 0 {
@@ -279,7 +279,7 @@ impl Connection {
         }
     }
 
-    /// Takes the first bytes of the connection. True if they have just revealed who made it.
+    /// Collects the first bytes of the connection. Returns true if they have just identified the dialer.
     fn is_news(&self, bytes: &[u8]) -> bool {
         // The table is always locked before the hello, which avoids a deadlock.
         let table = self.table.borrow();
@@ -297,8 +297,8 @@ impl Connection {
     }
 }
 
-/// A prelude of twelve bytes, then a frame whose length begins at its third byte. Bytes after that frame may name any
-/// node.
+/// True if the hello contains this id. The hello is a prelude of twelve bytes, then a frame whose length begins at its
+/// third byte. Bytes after that frame are not searched, because they may name any node.
 fn holds(first: &[u8], id: &[u8; 8]) -> bool {
     let length = first.get(14..18).map_or(0, |length| u32::from_be_bytes(length.try_into().unwrap()) as usize);
     first[..first.len().min(12 + 10 + length)].windows(8).any(|eight| eight == id)

@@ -1,6 +1,6 @@
-//! Random numbers that can be repeated.
+//! Reproducible random numbers.
 
-/// Numbers that follow from a seed (xorshift64*).
+/// A seeded random number generator (xorshift64*).
 pub struct Random(u64);
 
 impl Random {

@@ -22,14 +22,14 @@ const MIB: u64 = 1 << 20;
 const MESSAGE_BYTES: u64 = 8 << 10;
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Three nodes. One was away while the others wrote so much that it needs a snapshot.
+/// Three nodes. One was down while the others wrote so much that it needs a snapshot.
 struct Behind {
     fleet: Fleet,
-    /// The node that was away.
+    /// The node that was down.
     behind: usize,
     leader: usize,
     other: usize,
-    /// Index that the absent node had applied.
+    /// Index that the lagging node had applied.
     applied: u64,
 }
 
@@ -44,20 +44,20 @@ impl Behind {
         for _ in 0..state_bytes / (2 * MIB) {
             fleet.node(old).ask(&format!("fill {} {MESSAGE_BYTES}", 2 * MIB)).await.expect("it is taken");
         }
-        // The log of a former follower is purged already. A leader would have kept what a node that was heard a moment
-        // ago still needs.
+        // The log of a former follower is purged already. A leader would have kept the entries that a node still needs,
+        // if it had contact with that node a moment ago.
         fleet.lead(leader).await;
         Self { fleet, behind, leader, other: old, applied }
     }
 
-    /// Limits the bandwidth to the node that is behind.
+    /// Limits the bandwidth to the lagging node.
     fn narrow(&self, bytes_per_second: Option<u64>) {
         for from in [self.leader, self.other] {
             self.fleet.links().narrow(from, self.behind, bytes_per_second);
         }
     }
 
-    /// The file of a snapshot that the node is receiving, and its present size.
+    /// The file of a snapshot that the node is receiving, and its current size.
     fn arrived(&self) -> Option<(PathBuf, u64)> {
         let mut files = files(&self.fleet.data[self.behind]).into_iter();
         let found = files.find(|path| name(path).starts_with("incoming-partial-"))?;
@@ -74,8 +74,8 @@ impl Behind {
         }
     }
 
-    /// Waits until the node has installed a snapshot that has arrived. The time for that grows with the snapshot and with the
-    /// other work of the machine, so the limit applies only to a node that has stopped writing.
+    /// Waits until the node has installed a received snapshot. That takes longer for a larger snapshot and on a busy
+    /// machine, so the timeout applies only to a node that has stopped writing.
     async fn installs(&self) {
         let (mut stored, mut since) = (0, Instant::now());
         while self.status::<u64>(self.behind, "applied").await <= self.applied {
@@ -93,7 +93,7 @@ impl Behind {
         files(&self.fleet.data[i].join("snapshots"))
     }
 
-    /// Waits until the leader and the node that is behind have heard each other once more.
+    /// Waits until the leader and the lagging node have each received another message from the other.
     async fn hear_each_other(&self) {
         let (now, id) = (Instant::now(), self.fleet.ids[self.behind].to_string());
         let is_heard = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < now.elapsed());
@@ -143,7 +143,7 @@ fn resident(pid: u32, what: &str) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
 }
 
-/// Resets the peak of the memory.
+/// Resets the peak memory (`VmHWM`) of a process.
 fn forget_peak(pid: u32) {
     fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
 }
@@ -154,7 +154,7 @@ async fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_elections_an
     let mut b = Behind::new(state, 40).await;
     b.narrow(Some(2 * MIB));
     // A checkpoint that is still to be written would take memory while the snapshot is sent. A snapshot comes after it.
-    b.fleet.node(b.leader).ask("snapshot").await.expect("there is room");
+    b.fleet.node(b.leader).ask("snapshot").await.expect("there is free space");
     let sender = b.fleet.node(b.leader).pid;
     forget_peak(sender);
     let (held, term) = (resident(sender, "VmRSS"), b.status::<u64>(b.leader, "term").await);
@@ -192,7 +192,7 @@ async fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_elections_an
     b.fleet.close().await;
 }
 
-/// A state whose snapshot takes long enough over a narrow link to be interrupted.
+/// Creates a fleet whose snapshot takes long enough over a throttled link to be interrupted.
 async fn small() -> Behind {
     let b = Behind::new(16 * MIB, 20).await;
     b.narrow(Some(MIB));
@@ -206,12 +206,12 @@ async fn a_receiver_that_is_killed_in_the_middle_takes_no_part_for_the_whole() {
     for round in 1..3 {
         b.arrives(round * 2 * MIB).await;
         b.fleet.kill(b.behind).await;
-        let (part, bytes) = b.arrived().expect("what arrived stays for as long as nobody looks");
+        let (part, bytes) = b.arrived().expect("the partial file stays while the node is down");
         let whole = b.snapshots(b.leader).iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
         assert!((round * 2 * MIB..whole).contains(&bytes), "{bytes} of {whole}");
         let before = b.snapshots(b.behind);
 
-        // The node has its old state, and nobody helps it now.
+        // The node has its old state, and is now cut off from the others.
         b.fleet.links().set_all_of(b.behind, Mode::Hold);
         b.fleet.start(b.behind).await.unwrap();
         assert!(b.status::<u64>(b.behind, "applied").await <= b.applied);
@@ -230,7 +230,7 @@ async fn a_sender_that_is_killed_in_the_middle_is_followed_by_another() {
     b.arrives(2 * MIB).await;
     let (part, _) = b.arrived().unwrap();
     b.fleet.kill(b.leader).await;
-    assert!(b.status::<u64>(b.behind, "applied").await <= b.applied, "half of it is nothing");
+    assert!(b.status::<u64>(b.behind, "applied").await <= b.applied, "a partial snapshot is not installed");
     // There is one complete file at the end, whichever leader sends which snapshot next.
     b.fleet.load(b.other).await;
     b.narrow(None);

@@ -1,8 +1,8 @@
-//! Checkpoints that empty leaves again and again while others read.
+//! Checkpoints that empty sled's leaves again and again, during reads.
 //!
 //! sled's batches were seen to leave empty leaves behind, and later versions fix a deadlock between two batches that
-//! merge such leaves. Therefore one thread does all writes, and keys are removed one by one. If sled hangs all the
-//! same, the watch ends the process, and with it this test.
+//! merge such leaves. Therefore one thread does all writes, and keys are removed one by one. If sled still hangs, the
+//! watchdog ends the process, and with it this test.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use moim_raft::{
 
 use crate::{folder, size::size};
 
-/// Number of pairs that come and go in a round. They fill a dozen leaves.
+/// Number of pairs that are added, and deleted, in a round. They fill a dozen leaves.
 const PAIRS: u64 = 1500;
 /// Number of rounds for which a pair stays.
 const STAYS: u64 = 3;
 
 fn key(round: u64, n: u64) -> Vec<u8> {
-    // These keys lie between pairs that stay for good, so that leaves are emptied next to full ones.
+    // These keys lie between pairs that stay permanently, so that leaves are emptied next to full ones.
     [&[0x30][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
 }
 

@@ -1,5 +1,5 @@
-//! openraft's own test suite for storage, on our log and our state machine: once as they are, and once opened again
-//! before each step.
+//! openraft's storage test suite, run on our log and our state machine: once as they are, and once reopened before each
+//! step.
 
 use std::{
     io,
@@ -45,7 +45,7 @@ fn open_machine(dir: &Path) -> (Machine, oneshot::Receiver<()>) {
         .expect("the machine opens")
 }
 
-/// Log and state machine as a node has them.
+/// Builds the log and the state machine as a node has them.
 struct Plain(Options);
 
 impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Plain {

@@ -1,4 +1,4 @@
-//! Damage to sled's files: the node notices it, says so, and has its state back after at most one more start.
+//! Damage to sled's files: the node detects it, reports it, and has its state back after at most one more start.
 //!
 //! Each start runs in its own process, because sled may search forever in damaged files.
 
@@ -77,7 +77,7 @@ enum Damage {
     Halved,
     /// One bit is flipped, this many eighths into the file.
     Flipped(u64),
-    /// A block is overwritten with zeros at that place.
+    /// A block is overwritten with zeros, this many eighths into the file.
     Zeroed(u64),
 }
 
@@ -138,7 +138,7 @@ fn one_start() {
     }
 }
 
-/// Starts again until a start succeeds. Returns the number of starts and the sum of the state.
+/// Retries the start until it succeeds. Returns the number of starts and the sum of the state.
 fn recover(dir: &Path) -> (usize, String) {
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());

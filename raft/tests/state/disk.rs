@@ -69,7 +69,7 @@ impl Disk {
         self.replay();
     }
 
-    /// Applies the log from the present state to its end.
+    /// Applies the log from the current state to its end.
     fn replay(&mut self) {
         for (batch, expected) in &self.log[self.applied..] {
             assert_eq!(self.state.apply(batch), *expected);
@@ -104,7 +104,7 @@ impl Disk {
         }
     }
 
-    /// Writes a snapshot, which must be of the present state.
+    /// Writes a snapshot, and checks that it is of the current state.
     pub fn snapshot(&mut self) -> PathBuf {
         self.checkpoint();
         let (path, point) = self.checkpoints().snapshot().blocking_recv().unwrap().unwrap();
@@ -159,7 +159,7 @@ impl Disk {
         assert_eq!(self.failed(), None);
     }
 
-    /// Waits until everything was read again. Returns the message of the node if it would exit.
+    /// Waits until the checkpoint is verified or has failed. Returns the message with which a node would exit, if any.
     pub fn failed(&mut self) -> Option<String> {
         let health = self.checkpoints().health();
         while !health.is_verified() && health.failed().is_none() {

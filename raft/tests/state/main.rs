@@ -1,4 +1,4 @@
-//! The state machine, and its state on disk.
+//! Tests of the state machine, and of its state on disk.
 
 mod disk;
 #[path = "../common/folder.rs"]

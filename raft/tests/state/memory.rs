@@ -124,7 +124,7 @@ fn one_step() {
     }
 }
 
-/// Memory before the step, and its growth.
+/// Runs a step in a child process. Returns the memory before the step, and its growth.
 fn step(dir: &Path, step: &str) -> (u64, u64) {
     fs::create_dir_all(dir).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());

@@ -1,5 +1,5 @@
-//! Random histories, compared with a model of sets and vectors. The state must know the same as the model.
-//! Checkpoints, snapshots, installations and restarts on the way must not change a reply or a byte.
+//! Random histories, compared with a model of sets and vectors. The state must agree with the model. Checkpoints,
+//! snapshots, installations and restarts on the way must not change a reply or a byte.
 //!
 //! `MOIM_TEST_NIGHTLY=1 cargo test --test state model` tries ten times as many histories.
 
@@ -29,7 +29,7 @@ const THREADS: u64 = 4;
 /// The same limit as in the state.
 const EXITS_KEPT: usize = 16;
 
-/// xorshift64*: small, and the same everywhere.
+/// A random number generator (xorshift64*): small, and the same on every platform.
 pub struct Rng(pub u64);
 
 impl Rng {
@@ -82,7 +82,7 @@ impl Run {
 
     fn wish(&mut self) -> Wish {
         let (by, room) = (self.holder(), self.rng.below(ROOMS));
-        // People come and go all the time in half of the histories, so that joins and leaves reach their limit.
+        // Half of the histories have a high rate of joins and leaves, so that these reach their limit.
         let restless = self.restless && self.rng.below(2) == 0;
         match if restless { 12 + self.rng.below(8) } else { self.rng.below(48) } {
             0..4 => {
@@ -171,7 +171,7 @@ impl Run {
         assert!(matches!(self.apply(&batch), Outcome::Applied(_)));
     }
 
-    /// Applies a batch of a few commands from some node. Each command is chosen after the model has carried out those
+    /// Applies a batch of a few commands from some node. Each command is chosen after the model has applied those
     /// before it.
     fn step(&mut self) {
         let node = 1 + self.rng.below(NODES);
@@ -289,8 +289,8 @@ impl Run {
                         let missing = model.events_floor(r) > since || forgotten;
                         assert!(missing, "{n} from {offset} lacks events of room {r} without a reason");
                     }
-                    // If nothing else is known of a room any more, the client learns from its list of rooms that it
-                    // is not in it.
+                    // If the state has no other record of a room any more, the client learns from its list of rooms
+                    // that it is not in that room.
                     let has_entered = |r| seat.entered.contains_key(&r) || seat.exited.iter().any(|exit| exit.0 == r);
                     let has_spans = |r| state.spans(&ns(), &user(seat.user), &room(r)).is_some();
                     let is_known = |r| !model.apart() || has_spans(r) || has_entered(r);
@@ -312,7 +312,7 @@ impl Run {
                     let dropped = (0..ROOMS).any(|r| spans(r) >= if apart { 1 } else { 2 });
                     let exits = seat.exited.iter().filter(|exit| exit.2 > since).count();
                     let dropped = (dropped || exits > EXITS_KEPT) && due.iter().any(|entry| matters(&entry));
-                    // Once the history is trimmed, nobody knows whether anything was said between an enter and an
+                    // Once the history is trimmed, it is unknown whether any message was sent between an enter and an
                     // exit.
                     let unknown =
                         |(room, from, to): &(u64, u64, u64)| *to > since && model.floor(*room) > since.max(*from);
@@ -337,7 +337,8 @@ fn in_short(entries: &[RoomEntry]) -> Vec<(u64, String)> {
     entries.iter().map(|entry| (entry.position.0, short(entry))).collect()
 }
 
-/// Runs one history. Returns the numbers of compared replays, refused replays, forgotten `mid`s and untold rooms.
+/// Runs one history. Returns the numbers of compared replays, refused replays, forgotten `mid`s, and rooms whose joins
+/// and leaves a replay left out.
 fn history(seed: u64, commands: u64) -> [usize; 4] {
     let mut run = Run {
         rng: Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
@@ -379,7 +380,7 @@ fn history(seed: u64, commands: u64) -> [usize; 4] {
     }
     run.compare();
     run.disk.compare(&run.state);
-    // Only some short histories are started again, because that takes longer than the rest of them.
+    // Only some short histories end with a restart, because a restart takes longer than the history itself.
     if seed.is_multiple_of(4) {
         run.disk.restart();
         run.disk.compare(&run.state);
@@ -407,7 +408,7 @@ fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
         threads.into_iter().for_each(|thread| add(&mut sums, thread.join().expect("a history does not agree")));
     });
     let [replays, refusals, forgotten, untold] = sums;
-    println!("{replays} replays, {refusals} refused; {forgotten} `mid`s forgotten; {untold} rooms untold");
+    println!("{replays} replays, {refusals} refused; {forgotten} `mid`s forgotten; {untold} rooms omitted");
     assert!(sums.iter().all(|sum| *sum > 0), "these seeds do not try everything: {sums:?}");
 }
 
@@ -415,7 +416,7 @@ fn add(sums: &mut [usize; 4], more: [usize; 4]) {
     sums.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
 }
 
-/// Names the history that did not agree.
+/// Prints the seed of a history that failed, when it is dropped.
 struct Context(u64, u64);
 
 impl Drop for Context {

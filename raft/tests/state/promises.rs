@@ -91,7 +91,7 @@ impl Script {
         script
     }
 
-    /// Starts a node again. It also proposes the next commands.
+    /// Starts a new incarnation of a node, which also proposes the next commands.
     fn start(&mut self, node: u64) {
         self.at = node;
         self.nodes[node as usize] = (self.nodes[node as usize].0 + 1, 0);

@@ -1,8 +1,8 @@
 //! Golden scripts: commands with their output, which shows what each command does to the state, and what a snapshot
 //! consists of.
 //!
-//! A script in `tests/scripts` is a list of commands. Each block is followed by its output. `UPDATE_GOLDENFILES=1
-//! cargo test --test state scripts` writes the present output; read the difference before you commit it.
+//! A script in `tests/scripts` is a list of commands. Each block is followed by its output. `UPDATE_GOLDENFILES=1 cargo
+//! test --test state scripts` writes the current output; read the difference before you commit it.
 
 use std::{fs, path::Path};
 

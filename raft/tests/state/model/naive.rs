@@ -9,7 +9,7 @@ pub const NODES: u64 = 3;
 /// Time for which `mid`s are recognised, and their largest number for one user.
 pub const MID_WINDOW: u64 = 2000;
 pub const MIDS: usize = 3;
-/// Largest number of members with which a room is told of joins, leaves and presence.
+/// Largest number of members with which a room is notified of joins, leaves and presence.
 pub const PRESENCE: u64 = 4;
 /// Milliseconds by which a stamp must lie below the clock to set it back at level 3.
 const CLOCK_AHEAD: u64 = 15_000;
@@ -19,8 +19,8 @@ pub const HISTORY_ROWS: u8 = 0x30;
 pub const MEMBER_EVENT_ROWS: u8 = 0x31;
 /// The table of single values.
 pub const META: u8 = 0x01;
-/// Tables whose rows need a row of another table. They are a session's takeovers and silences, the end of a dropped
-/// span of a user with sessions, and a room's member events.
+/// Tables whose rows need a row of another table, each with that table. They hold a session's takeovers and silences,
+/// the end of a dropped span of a user with sessions, and a room's member events.
 pub const EACH_OF: [(u8, u8); 4] = [(0x15, 0x10), (0x16, 0x10), (0x25, 0x12), (0x32, 0x23)];
 /// Largest number of takeovers and their period, at level 1 and from level 2 on.
 const TAKEOVERS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
@@ -57,7 +57,7 @@ impl Seat {
         self.silences.iter_mut().filter(|s| s.0 == room && s.2 == u64::MAX).for_each(|s| s.2 = position);
     }
 
-    /// Exits a room. Returns whether the session had entered it.
+    /// Exits a room. Returns true if the session had entered it.
     fn exit(&mut self, room: u64, position: u64) -> bool {
         let since = self.entered.remove(&room);
         self.exited.extend(since.map(|since| (room, since, position)));
@@ -176,7 +176,7 @@ impl Model {
         self.seats.get_mut(&by.0).filter(|seat| seat.generation == by.1)
     }
 
-    /// True if the session was taken over too often. Otherwise it records one more takeover.
+    /// Returns true if the session was taken over too often. Otherwise records one more takeover.
     pub fn is_contested(&mut self, by: &(u64, u64)) -> bool {
         let Some(seat) = self.held(by).cloned().filter(|seat| self.attached(seat)) else { return false };
         let (now, (max, within)) = (self.clock, TAKEOVERS[usize::from(self.level >= 2)]);
@@ -191,7 +191,7 @@ impl Model {
     }
 
     pub fn is_old(&self, mid: &Mid) -> bool {
-        // Each shift that has held within the window may be the one under which the `mid` came.
+        // The `mid` may have been stored under any shift that was in force within the window.
         let first = self.shifts.iter().rposition(|(since, _)| since + MID_WINDOW < self.clock);
         let before = if first.is_none() { Some(0) } else { None };
         let held = self.shifts.iter().skip(first.unwrap_or(0)).map(|shift| shift.1).chain(before);
@@ -333,7 +333,7 @@ impl Model {
         self.log.iter().filter(|e| e.position > offset && e.position <= seam).filter(heard).collect()
     }
 
-    /// Carries out a command in the model. Returns whether it took effect.
+    /// Applies a command to the model. Returns true if it took effect.
     pub fn carry_out(&mut self, node: u64, incarnation: u64, wish: Wish) -> bool {
         self.position += 1;
         let position = self.position;
@@ -426,7 +426,7 @@ impl Model {
     }
 }
 
-/// A command in the model's terms. A holder is (sid, generation).
+/// A command in the model's terms. A session epoch is (sid, generation).
 pub enum Wish {
     Open(u64, u64),
     Resume((u64, u64)),

@@ -1,4 +1,4 @@
-//! Batches: which of them take effect, and what a start or a removal of a node means for them.
+//! Batches: which of them take effect, and how a start or a removal of a node fences off its earlier ones.
 
 use super::*;
 

@@ -20,7 +20,7 @@ impl Script {
         self.reply(Command::Delete { by: by.clone(), room: room(name), message })
     }
 
-    /// A session of this user that is a member of `r`.
+    /// Opens a session of this user, and joins the room `r`.
     pub(super) fn member(&mut self, name: &str, who: &str) -> Holder {
         let by = self.open(name, who);
         self.join(&by, "r");
@@ -28,7 +28,7 @@ impl Script {
     }
 }
 
-/// A client's cache of a room, which it makes right with `since`.
+/// A client's cache of a room, which it keeps up to date with `since`.
 #[derive(Default)]
 pub(super) struct Cache {
     pub since: Position,
@@ -59,7 +59,7 @@ impl Cache {
     }
 }
 
-/// A message's text and its reactions.
+/// Formats a message's text and its reactions.
 pub(super) fn shown(state: &State, of: &Room, message: &RoomEntry) -> String {
     format!("{} {:?}", in_short(message), state.reactions(&ns(), of, message, None).counts)
 }

@@ -1,4 +1,4 @@
-//! `mid`s: a repeated message is recognised, and old `mid`s are forgotten.
+//! `mid`s make a publish idempotent: a repeated message is recognised. Old `mid`s are forgotten.
 
 use super::*;
 
@@ -51,7 +51,7 @@ fn the_mids_of_users_who_say_nothing_more_are_forgotten_past_their_window() {
     assert_eq!(s.reply(Command::ForgetMids(both.clone())), Reply::Done);
     assert_eq!(rows_of_mids(&s), [1, 1, 1], "only bob's second one is left");
     assert_eq!(s.say_once(&bob, "lobby", "2", Some("2")).reply, second.reply, "and it is still recognised");
-    // A command that comes late forgets nothing that came meanwhile.
+    // A late command does not forget `mid`s that were stored in the meantime.
     s.say_once(&alice, "lobby", "3", Some("3"));
     s.run(Command::ForgetMids(both.clone()));
     assert_eq!(rows_of_mids(&s), [2, 2, 2]);

@@ -1,5 +1,5 @@
-//! Seeded histories of all commands of level 6. Caches and replays must agree with the state, a state that is loaded again must
-//! go on in the same way, and no row may be left when all users have gone.
+//! Seeded histories of all commands of level 6. Caches and replays must agree with the state, a reloaded state must
+//! behave in the same way, and no row may be left when all users have gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,8 +102,8 @@ impl Run {
         assert_eq!(above, kept, "{of}");
     }
 
-    /// The messages of `r` as a client has them that had `before` at `offset`, and gets a replay. `None` if it is told to read
-    /// them again.
+    /// The messages of `r` at a client that had `before` at `offset` and then gets a replay. `None` if the client has
+    /// to fetch them again.
     fn recovered(
         &self,
         session: &Holder,

@@ -131,7 +131,7 @@ fn what_a_session_missed_before_its_exit_is_still_due_to_it() {
     s.say(&other, "r", "3");
     assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:3"]);
     assert_eq!(s.replay("m", exited).unwrap(), ["r:3"]);
-    // Only some exits are kept. Nobody knows any more what was missed before those.
+    // Only some exits are kept. The entries that were missed before those can no longer be determined.
     let kept = s.state.position();
     for _ in 0..16 {
         s.enter(&me, "other");

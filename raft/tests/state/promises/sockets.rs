@@ -1,4 +1,4 @@
-//! Rooms, data and kept events of a team's own handlers.
+//! Rooms, data and stored events of application handlers.
 
 use moim_raft::command::{Broadcast, SocketChange};
 

@@ -33,7 +33,7 @@ fn a_room_that_nobody_speaks_in_is_swept_when_its_history_is_too_old() {
     assert_eq!(s.state.room(&ns(), &room("entered")), None);
     assert_eq!(s.replay("t", Position(heard.0 - 1)), Err(Incomplete::Trimmed));
     assert_eq!(s.replay("t", heard).unwrap(), [""; 0]);
-    // The client is told that something is missing, also when the room exists again.
+    // The client is notified that something is missing, also when the room exists again.
     assert_eq!(s.replay("t", missed), Err(Incomplete::Trimmed));
     let again = s.join(&me, "left").position;
     assert_eq!(s.replay("t", missed), Err(Incomplete::Trimmed));
@@ -57,7 +57,7 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     s.say(&me, "r", &"y".repeat(90));
     assert_eq!(s.texts("r").len(), 2);
     s.say(&me, "r", &"z".repeat(1000));
-    assert_eq!(s.texts("r"), ["z".repeat(1000)], "the sender was just told that it is stored");
+    assert_eq!(s.texts("r"), ["z".repeat(1000)], "the sender was just notified that it is stored");
     s.say(&me, "r", "6");
     s.stamp += 10_000;
     s.say(&me, "r", "7");
@@ -100,7 +100,7 @@ fn a_shift_of_the_time_of_day_deletes_nothing_before_its_time() {
             s.texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
         };
         assert_eq!(sweep(&mut s, first + WEEK - 2 * HOUR), ["before", "meanwhile", "after"], "{wrong}");
-        // A message that was stamped with a later time stays longer, and so do those behind it, but not for ever.
+        // A message that was stamped with a later time stays longer, and so do those behind it, but not forever.
         let left: &[&str] = if wrong > 0 { &["meanwhile", "after"] } else { &[] };
         assert_eq!(sweep(&mut s, last + WEEK + HOUR), left, "{wrong}");
         assert!(sweep(&mut s, last + WEEK + 31 * DAY).is_empty(), "{wrong}");

@@ -50,7 +50,7 @@ const TABLES: &[(u8, &str, &str)] = &[
     (0x61, "ban ends", "nt"),
 ];
 
-/// Writes a key as its table and its parts. The namespace is left out, because it is always the same.
+/// Formats a key as its table and its parts. The namespace is left out, because it is always the same.
 pub fn in_words(key: &[u8]) -> String {
     let (table, mut rest) = key.split_first().expect("a table");
     let (_, name, parts) = TABLES.iter().find(|(byte, ..)| byte == table).expect("a table of this list");

@@ -1,4 +1,4 @@
-//! The languages of the golden scripts.
+//! Runners of the golden scripts, one for each script language.
 
 pub mod keys;
 pub mod snapshot;

@@ -56,7 +56,7 @@ impl SnapshotScript {
         self.apply(Command::Publish { by, room, text: text.to_owned(), mid: None });
     }
 
-    /// Compares disk and memory, and returns what both have.
+    /// Compares the states on disk and in memory, and returns their position and hash.
     fn same(&mut self) -> String {
         self.disk.compare(&self.memory);
         format!("position {}, hash {:032x}", self.memory.position().0, self.memory.hash())
@@ -67,7 +67,7 @@ impl SnapshotScript {
     }
 }
 
-/// Parts of a file in order, and the pairs in them.
+/// Describes the parts of a snapshot file in order, and the pairs in them.
 fn parts(path: &Path) -> Result<String> {
     let mut lines = Vec::new();
     let bytes = fs::read(path)?;

@@ -3,7 +3,8 @@
 //! Each command is a batch of its own. The node that holds the session proposes it, or the one given by `from=N`. The output has
 //! its position and reply, then its effects (`»`), then the keys that were added (`+`), changed (`~`) and deleted (`-`).
 //!
-//! `away` lists the users that are away, and `offline late` names those whom the last `away` has found.
+//! `away` lists the users that are away, and `offline late` proposes `Offline` for those that the last `away` has
+//! found.
 
 mod chat;
 
@@ -89,7 +90,7 @@ fn pid(name: &str) -> [u8; 32] {
 }
 
 impl StateScript {
-    /// A session at its present generation, or at the one given by `generation=`.
+    /// Parses a session, at its current generation or at the one given by `generation=`.
     fn holder(&self, words: &mut Words) -> Result<Holder> {
         let sid = sid(&words.next("a session")?)?;
         let now = self.state.session(&sid).map_or(1, |session| session.generation);
@@ -105,7 +106,8 @@ impl StateScript {
         Ok(holders)
     }
 
-    /// The command of a line, and the node that proposes it unless the line says another. `None` if the line only reads.
+    /// Parses the command of a line, and returns it with the node that proposes it unless the line names another.
+    /// `None` if the line is a query.
     fn command(&self, line: &str, words: &mut Words) -> Result<Option<(u64, Command)>> {
         let held = |by: &Holder| self.state.session(&by.sid).map_or(1, |session| session.node);
         let in_room = |words: &mut Words, command: fn(Holder, Room) -> Command| -> Result<(u64, Command)> {

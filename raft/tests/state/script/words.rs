@@ -1,4 +1,4 @@
-//! Replies, effects and entries in words.
+//! Replies, effects and entries as text, for the output of the scripts.
 
 use moim_raft::command::{Attached, Effect, Holder, MessageChange, Reply, Room, RoomEntry, Sid, Stamp, What};
 

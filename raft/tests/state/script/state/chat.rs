@@ -64,7 +64,7 @@ impl StateScript {
     }
 }
 
-/// The changes and marks of a replay.
+/// Formats the changes and marks of a replay.
 pub fn changes(replay: &Replay) -> impl Iterator<Item = String> {
     let changes =
         replay.changes.iter().map(|(room, at, change)| format!("{room}: at {}: {}", at.0, words::change(change)));
