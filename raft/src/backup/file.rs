@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! moim backup 1⏎                 name, and number of the format
-//! [length][envelope: About]      origin and contents
+//! [length][envelope: header]     origin and contents
 //! [a snapshot]                   the durable rows of the state, in parts of a megabyte, each with its checksum
 //! ```
 //!
-//! Invariants: a file that is cut, damaged or of a newer format is refused when it is read to its end, and each reader
-//! does that before it writes anything. The formats of released versions are read for ever: a change is a new number in
-//! the first line.
+//! Invariants: a file that is truncated, damaged or of a newer format is refused when it is read to its end, and each
+//! reader does that before it writes anything. The formats of released versions stay readable forever: a change is a
+//! new number in the first line.
 
 use std::{
     fs::File,
@@ -32,31 +32,31 @@ use crate::{
     wire::{WireMembership, WireStoredMembership},
 };
 
-/// First word of the file, before the number of its format.
+/// Start of the first line, before the number of the format.
 const NAME: &str = "moim backup ";
 const FORMAT: u32 = 1;
 /// Bytes of the longest first line.
 const LINE_MAX: u64 = 32;
-/// Bytes of the longest [`About`].
+/// Bytes of the longest [`BackupHeader`].
 const ABOUT_MAX: u32 = 4096;
 
 /// Origin and contents of a backup. They are stored, so a change needs a new format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     pub cluster: ClusterId,
-    /// Program that wrote the file, followed by " (stale)" if the data may lack the newest.
+    /// Program that wrote the file, followed by " (stale)" if the newest data may be missing.
     pub version: String,
-    /// Wall clock at which it was begun.
+    /// Wall clock time at which the backup was begun.
     pub made_at: Stamp,
     /// Time of day of the last command.
     pub clock: Stamp,
-    /// Last position that is in it.
+    /// Last position that the backup contains.
     pub position: Position,
     pub level: Option<Level>,
     pub counts: Counts,
 }
 
-/// Mark of a backup that one node has written without asking the others.
+/// Suffix of the version in a backup that one node has written without contacting the others.
 pub const STALE: &str = " (stale)";
 
 impl About {
@@ -66,7 +66,7 @@ impl About {
     }
 }
 
-/// Writes a backup: `durable` was found in the same snapshot.
+/// Writes a backup. `durable` must be the result of scanning the same snapshot.
 pub(super) fn write<W: Write>(mut out: W, about: &About, durable: &Durable, snapshot: SnapshotReader) -> Result<W> {
     let about = codec::encode(Kind::Backup, about)?;
     let length = (about.len() as u32).to_be_bytes();
@@ -129,7 +129,7 @@ impl Backup {
         self.survey().map(|_| ())
     }
 
-    /// Reads the whole file, and finds out what is in it.
+    /// Reads the whole file, and returns a summary of its rows.
     pub(super) fn survey(&self) -> Result<Durable> {
         let found = self.rows().and_then(Durable::survey).map_err(|e| unusable(e.why()))?;
         // The header has a checksum of its own, so this only fails if two backups were mixed.
@@ -147,7 +147,7 @@ impl Backup {
     }
 }
 
-/// The first line without its end; `None` if there is no short one.
+/// Reads the first line without its line feed; `None` if there is no short one.
 fn first_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
     input.take(LINE_MAX).read_until(b'\n', &mut line)?;

@@ -1,4 +1,5 @@
-//! Founding a new cluster from the durable rows of an earlier one: the first node's files, complete, and then put in place.
+//! Creates a new cluster from the durable rows of an earlier one: writes all files of its first node, then installs
+//! them.
 
 use std::path::Path;
 
@@ -23,11 +24,12 @@ use crate::{
 
 /// The entry at which the new log begins. It stands for the whole state.
 const FIRST: WireLogId = WireLogId { term: 1, node: 0, index: 1 };
-/// Size of the new node's files in sizes of its snapshot. They are the snapshot and the checkpoint built from it.
+/// Size of the new node's files, as a multiple of its snapshot's size. They are the snapshot and the checkpoint built
+/// from it.
 const TIMES: u64 = 3;
 
-/// Prepares the first node of a new cluster, with these rows, and puts it in place. The folder stays as it was until
-/// that is decided.  Returns the new cluster's id.
+/// Prepares the first node of a new cluster, with these rows, and installs it. The folder is unchanged until the
+/// installation commits. Returns the new cluster's id.
 ///
 /// `peer` is the name and address that the node is known by until it starts.
 pub(super) async fn found(
@@ -57,7 +59,7 @@ pub(super) async fn found(
     Ok(cluster)
 }
 
-/// Refuses when there is no room for the files of a state of this size.
+/// Fails when the disk has no free space for the files of a state of this size.
 pub(super) fn check_room(dir: &Path, bytes: u64) -> Result<()> {
     let nearest = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
     disk::check_room(nearest, bytes.saturating_mul(TIMES))
@@ -69,8 +71,8 @@ fn first_point(node: NodeId, peer: Peer, durable: &Durable) -> Point {
     Point { applied: Some(FIRST), membership, hash: durable.sum().hash, pairs: durable.sum().pairs }
 }
 
-/// Writes a log that goes on behind the snapshot. The vote is that of the term in which the snapshot was "written", so the
-/// node leads in a later one.
+/// Writes a log that continues after the snapshot. The vote is that of the term in which the snapshot was "written", so
+/// the node leads in a later one.
 async fn write_log(dir: &Path, node: NodeId) -> Result<()> {
     let mut log = Log::open(dir, wal::Options::default())?;
     let vote = WireVote { term: FIRST.term, node, committed: true };

@@ -1,4 +1,4 @@
-//! Backup, and what begins with one: a new cluster.
+//! Backups, and new clusters that start from a backup or from the last node of another cluster.
 //!
 //! ```text
 //! running node ─▶ snapshot ─▶ durable rows ─▶ file ─▶ restore ─────────┐
@@ -9,10 +9,10 @@
 //! Invariants:
 //!
 //! - A backup holds what outlives sessions: rooms, members, messages, `mid`s and bans. Nodes, sessions and guests are
-//!   left out (`rows`).
-//! - A new cluster has a new id, and its positions go on far above the old ones. So no id names two messages, and a
-//!   client's offset in the old cluster is never taken for one in the new cluster ([`Predecessor`]).
-//! - A folder holds the old node or the new one, never half of each (`disk::successor`).
+//!   left out (`durable_rows`).
+//! - A new cluster has a new id, and its positions continue far above the old ones. So no id names two messages, and a
+//!   client's offset in the old cluster is never mistaken for one in the new cluster ([`Predecessor`]).
+//! - A folder holds the old node or the new one, never half of each (`disk::successor_node`).
 //!
 //! [`Predecessor`]: crate::state::Predecessor
 

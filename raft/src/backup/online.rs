@@ -15,7 +15,7 @@ use crate::{
     store::Store,
 };
 
-/// A backup that is ready to be written. It reads the snapshot's file, which may be deleted meanwhile.
+/// A backup that is ready to be written. It keeps the snapshot's file open, so the file may be deleted meanwhile.
 pub struct TakenBackup {
     pub about: About,
     durable: Durable,
@@ -36,7 +36,7 @@ impl TakenBackup {
     /// Writes the file, a part at a time, and reads the snapshot for the second time. Memory does not grow with it.
     ///
     /// # Errors
-    /// `Unavailable` when nobody takes the bytes any more.
+    /// `Unavailable` when the receiver has gone.
     pub fn write(self, out: impl Write) -> Result<()> {
         write(out, &self.about, &self.durable, self.rows).map(|_| ())
     }
@@ -46,7 +46,7 @@ impl Store {
     /// Takes a backup that has everything which was acknowledged anywhere before the call. `version` names the program.
     ///
     /// # Errors
-    /// `Unavailable` without a quorum, or without room for one more snapshot.
+    /// `Unavailable` without a quorum, or without free space for one more snapshot.
     pub fn backup<'a>(&'a self, version: &'a str) -> BoxFuture<'a, Result<TakenBackup>> {
         async move {
             self.linearizable().await.map_err(|error| {
@@ -57,11 +57,11 @@ impl Store {
         .boxed()
     }
 
-    /// Takes a backup of the data that this node has, which may lack the newest. It works without a quorum, and is marked as
-    /// stale.
+    /// Takes a backup of the data that this node has, which may lack the newest commands. The backup needs no quorum,
+    /// and is marked as stale.
     ///
     /// # Errors
-    /// `Unavailable` without room for one more snapshot.
+    /// `Unavailable` without free space for one more snapshot.
     pub fn stale_backup<'a>(&'a self, version: &'a str) -> BoxFuture<'a, Result<TakenBackup>> {
         self.backup_of_this_node(format!("{version}{STALE}")).boxed()
     }

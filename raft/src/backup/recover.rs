@@ -1,8 +1,9 @@
-//! Recovering the last node of a cluster whose majority is lost for ever: it begins a new cluster with all that it holds.
+//! Recovers the last node of a cluster whose majority is permanently lost: the node starts a new cluster with all its
+//! data.
 //!
 //! Invariants:
 //!
-//! - Nothing changes in the folder while another voter answers.
+//! - Nothing changes in the folder while another voter responds.
 //! - The new cluster has every entry of the log, whether this node knew it to be committed or not: the lost majority may have
 //!   acknowledged it.
 //! - The old files are only read, until the new node is complete. The log is applied to a copy, because an entry that
@@ -127,7 +128,7 @@ impl Survivor {
             let voters: Vec<NodeId> = members.voter_ids().collect();
             if !voters.contains(&me) && members.get_node(&me).is_none() {
                 return Err(Error::refused(format!(
-                    "the node in {} has not heard from its cluster {cluster} yet, and holds nothing",
+                    "the node in {} has not received anything from its cluster {cluster} yet, and holds nothing",
                     data.display()
                 )));
             }
@@ -141,7 +142,8 @@ impl Survivor {
         .boxed()
     }
 
-    /// Those of the other nodes that answer at the address where they were last, or take connections there without a word.
+    /// Returns the other nodes that respond at their last known address, or accept connections there without
+    /// responding.
     pub fn answering(&self) -> LocalBoxFuture<'_, Vec<Other>> {
         async move {
             let answers = join_all(self.others.iter().map(|other| async move {
@@ -161,7 +163,7 @@ impl Survivor {
     /// Makes the folder that of the first node of a new cluster. Call it only if no other voter can ever come back.
     ///
     /// # Errors
-    /// `Refused` while another voter answers. The folder is as it was after any error.
+    /// `Refused` while another voter responds. The folder is unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<Recovered>> {
         async move {
             if let Some(up) = self.answering().await.into_iter().find(|other| other.voter) {
@@ -201,8 +203,8 @@ fn meta<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T> {
     Ok(kv.get(&keys::meta(name)).map(|row| read_value(&row)).transpose()?.unwrap_or_default())
 }
 
-/// Applies the whole log to the newest snapshot, in a folder of its own. Returns a way to read the state, as often as it is
-/// needed, while the file exists.
+/// Applies the whole log to the newest snapshot, in a separate folder. Returns a function that opens the resulting
+/// state; it can be called repeatedly while the file exists.
 async fn apply_all(
     log: &Log,
     snapshots: Snapshots,

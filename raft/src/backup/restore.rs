@@ -1,4 +1,4 @@
-//! Restoring a backup: a new cluster begins with it.
+//! Restores a backup as the first state of a new cluster.
 
 use std::{fs, path::Path};
 
@@ -41,9 +41,9 @@ pub struct Restored {
 /// addresses of the cluster that it is to replace.
 ///
 /// # Errors
-/// `Refused`, before anything is written, when the file is damaged, cut or from a newer version, when the folder is not
-/// empty, or when a node is at one of the addresses. `Unavailable` when there is no room. The folder is as it was after any
-/// error.
+/// `Refused`, before anything is written, when the file is damaged, truncated or from a newer version, when the folder
+/// is not empty, or when a node is at one of the addresses. `Unavailable` when the disk has too little free space. The
+/// folder is unchanged after any error.
 pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<Restored>> {
     async move {
         must_be_empty(data)?;
@@ -56,15 +56,15 @@ pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFutu
         let folder = Folder::hold(data)?;
         // Somebody may have started a node there meanwhile.
         must_be_empty(&folder.path)?;
-        // The node takes its own name and address when it starts.
+        // The node sets its own name and address when it starts.
         let cluster = found(Successor::prepare(&folder)?, &durable, backup.rows()?, Peer::default()).await?;
         Ok(Restored { about: backup.about, cluster })
     }
     .boxed()
 }
 
-/// Refuses while a node of any cluster is at one of these addresses: there would be two chats. One that takes connections
-/// without a word counts too, because it may go on.
+/// Refuses while a node of any cluster is at one of these addresses: there would be two chats. An address that accepts
+/// connections but does not respond counts too, because a node that hangs there may resume.
 async fn must_be_gone(addrs: &[String]) -> Result<()> {
     for (addr, greeted) in join_all(addrs.iter().map(async |addr| (addr, greet(addr).await))).await {
         match greeted {
@@ -76,7 +76,7 @@ async fn must_be_gone(addrs: &[String]) -> Result<()> {
             }
             Greeted::Silent => {
                 return Err(Error::refused(format!(
-                    "{addr} takes connections and does not answer. If a node hangs there, it may go on later, and there would be \
+                    "{addr} takes connections and does not answer. If a node hangs there, it may resume later, and there would be \
                      two chats: stop it first"
                 )));
             }

@@ -1,8 +1,8 @@
 //! The durable part of a state: everything but nodes, sessions and what ends with them.
 //!
-//! The rows are read twice, in key order, so memory does not grow with the state. [`Durable::survey`] finds out which of
-//! them stay and what they add up to; [`Durable::copy`] then passes them on. Memory only holds the few rows of the table
-//! `meta`, the guests, and the rooms that have no members but a session.
+//! The rows are read twice, in key order, so memory does not grow with the state. [`DurableRows::scan`] determines
+//! which of them are kept, and their checksum; [`DurableRows::copy_to`] then copies them. Memory only holds the few
+//! rows of the table `meta`, the guests, and the rooms that have no members but a session.
 
 use std::{
     borrow::Cow,
@@ -92,7 +92,7 @@ struct Empty {
 }
 
 impl Durable {
-    /// Reads a whole snapshot.
+    /// Scans a whole snapshot: the first pass.
     ///
     /// # Errors
     /// `Refused` when it is damaged.
@@ -103,7 +103,7 @@ impl Durable {
         Ok(found)
     }
 
-    /// Passes the durable rows of the same snapshot on, in key order.
+    /// Copies the durable rows of the same snapshot, in key order: the second pass.
     pub fn copy(&self, snapshot: SnapshotReader, to: &mut dyn Sink) -> Result<()> {
         self.meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
         snapshot.for_each(|key, value| match self.durable(key, value)? {
@@ -112,7 +112,7 @@ impl Durable {
         })
     }
 
-    /// Sum of the rows that [`Durable::copy`] passes on.
+    /// Checksum of the rows that [`DurableRows::copy_to`] copies.
     pub fn sum(&self) -> Sum {
         let mut sum = self.sum;
         self.meta.iter().for_each(|(key, value)| sum.add(key, value));
@@ -150,7 +150,8 @@ impl Durable {
         self.meta.insert(keys::meta(name), write_value(value));
     }
 
-    /// Takes a row of the first pass. The rows that it depends on are in tables before its own, except for empty rooms.
+    /// Processes a row of the first pass. The rows that it depends on are in tables before its own, except for empty
+    /// rooms.
     fn look(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         if is_of(key, Table::Meta) {
             if !OF_NODES.iter().any(|name| *keys::meta(name) == *key) {
@@ -209,7 +210,8 @@ impl Durable {
         Ok(())
     }
 
-    /// Deletes rooms as the state does when the last one has left: the end of their history is remembered in one value.
+    /// Excludes empty rooms, as the state deletes a room when the last one has left it: the end of their history is
+    /// remembered in one value.
     fn leave_out(&mut self, empty: EmptyRooms) -> Result<()> {
         let mut swept: Position = self.meta("swept")?.unwrap_or_default();
         for empty in empty.values() {
@@ -225,7 +227,7 @@ impl Durable {
         Ok(())
     }
 
-    /// The value with which a row stays, or `None` if it does not. Rows of `meta` are passed on separately.
+    /// The value with which a row is kept, or `None` if it is excluded. Rows of `meta` are copied separately.
     fn durable<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
         let leaves = is_of(key, Table::Meta)
             || LEFT_OUT.iter().any(|table| is_of(key, *table))

@@ -1,11 +1,11 @@
-//! Checkpoints: the applied state in sled. It is derived and can always be rebuilt.
+//! Checkpoints: the applied state in sled. A checkpoint is derived data and can always be rebuilt.
 //!
 //! ```text
-//! state/CURRENT      the number of the directory that counts
+//! state/CURRENT      the number of the current directory
 //! state/7/           sled: all pairs of one point of the log, and that point
 //! state/unusable     the number of a directory that was found damaged
 //! state/aside/       the last damaged directory, kept for examination
-//! state/scratch      written for a moment, to test whether the disk answers
+//! state/scratch      written briefly, to probe whether the disk responds
 //! ```
 //!
 //! The log and the snapshot files are the primary data. The checkpoint saves a start from applying all of the log
@@ -14,10 +14,10 @@
 //!   at a time: it writes a checkpoint, writes a snapshot of the present one (the next checkpoint waits), or installs a
 //!   received snapshot.
 //! - A checkpoint is atomic: all of its changes and its point reach the disk in one flush, or none of them.
-//! - No promise depends on sled. A start uses the checkpoint at once and verifies it in the background. Damage that is
-//!   found at any time ends the node with a clear message, and the next start rebuilds the checkpoint by itself.
-//! - An installed snapshot goes to a new directory, which counts as soon as `CURRENT` names it. The old one is deleted
-//!   when nobody reads it any more.
+//! - No guarantee depends on sled. A start uses the checkpoint at once and verifies it in the background. Damage that
+//!   is found at any time ends the node with a clear message, and the next start rebuilds the checkpoint by itself.
+//! - An installed snapshot goes to a new directory, which takes effect as soon as `CURRENT` names it. The old one is
+//!   deleted when it has no readers any more.
 
 mod cpu_wait;
 mod directory;
@@ -58,8 +58,8 @@ use directory::Directory;
 use watch::Pulse;
 use writer::{CheckpointJob, CheckpointWriter};
 
-/// A point of the log at which a checkpoint or snapshot was taken, and the sum of its pairs. It is stored, so fields
-/// may only be added at the end.
+/// A point of the log at which a checkpoint or snapshot was taken, and the checksum of its pairs. The value is stored,
+/// so fields may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     pub applied: Option<WireLogId>,
@@ -82,13 +82,13 @@ impl Point {
 #[derive(Clone, Debug, Default)]
 struct CheckpointProgress {
     written: u64,
-    /// The first failure, which is final for the node.
+    /// The first failure, which is fatal for the node.
     failed: Option<String>,
-    /// True once everything was read again and adds up, whether it was found at the start or built since.
+    /// True once all pairs were read back and match the checksum, whether they were found at the start or built since.
     verified: bool,
 }
 
-/// Health of sled's files. Everybody who uses them watches it and reports to it.
+/// Health of sled's files. Every user of the files watches it and reports to it.
 #[derive(Clone, Debug)]
 pub struct SledHealth {
     progress: Arc<latest::Sender<CheckpointProgress>>,
@@ -104,7 +104,7 @@ impl SledHealth {
         Self { progress, reading: Pulse::default(), writing: Pulse::default(), cpu_wait: CpuWait::default() }
     }
 
-    /// Waits for the first failure, which is final for the node. If sled hangs, the process is ended by force and this
+    /// Waits for the first failure, which is fatal for the node. If sled hangs, the watchdog exits the process and this
     /// does not return.
     pub async fn failure(&self) -> String {
         let mut progress = self.progress.subscribe();
@@ -117,7 +117,7 @@ impl SledHealth {
         self.progress.borrow().failed.clone()
     }
 
-    /// True if everything that was found at the start was read again and adds up.
+    /// True if all pairs that were found at the start were read back and match the checksum.
     pub fn is_verified(&self) -> bool {
         self.progress.borrow().verified
     }
@@ -162,7 +162,7 @@ pub struct Found {
 
 impl Checkpoints {
     /// Opens the checkpoint below `dir`, or the newest usable snapshot if that is newer; it is built into a checkpoint
-    /// first. The pairs are not read here: a background task proves that they add up.
+    /// first. The pairs are not read here: a background task verifies their checksum.
     ///
     /// # Errors
     /// `Fatal` when the disk fails.
@@ -170,7 +170,7 @@ impl Checkpoints {
         Self::open_watched(dir, snapshots, SledPatience::default())
     }
 
-    /// Like [`Checkpoints::open`], with time limits for sled.
+    /// Like [`Checkpoints::open`], with these timeouts for sled.
     pub fn open_watched(dir: &Path, snapshots: &Snapshots, patience: SledPatience) -> Result<(Self, Found)> {
         let health = SledHealth::new();
         let found = directory::open(dir, snapshots)?;
@@ -206,7 +206,7 @@ impl Checkpoints {
         self.send(CheckpointJob::Checkpoint(changes, point));
     }
 
-    /// Drops changes on the writing thread, because that takes time and nobody waits there.
+    /// Drops changes on the writer thread, because that takes time and the thread is off the critical path.
     pub fn discard(&self, changes: Arc<Overlay>) {
         self.send(CheckpointJob::Discard(changes));
     }
@@ -237,7 +237,7 @@ impl Checkpoints {
 
     fn send(&self, job: CheckpointJob) {
         if let Some(jobs) = &self.jobs {
-            // If the thread is gone, it has reported why.
+            // If the thread is gone, it has reported the reason.
             _ = jobs.send(job);
         }
     }

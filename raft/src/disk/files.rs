@@ -1,4 +1,4 @@
-//! Small files that survive a power cut, files that are locked for a moment, and room for large files.
+//! File helpers: atomic writes of small files, retries on briefly locked files, and free space checks for large files.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -11,13 +11,13 @@ use std::{
 
 use crate::error::{Error, Result};
 
-/// Room that a large file must leave for the log and the checkpoints written beside it, as an estimate.
+/// Free space that a large file must leave for the log and the checkpoints written meanwhile. An estimate.
 const BESIDE_BYTES: u64 = 64 << 20;
-/// Pause between two tries to get a lock.
+/// Delay between two attempts to get a lock.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Replaces the contents of `path`, or leaves the file as it was; never a mix, even after a power cut. Only this user
-/// can read it. It is written under another name, synced and renamed, and then the folder is synced.
+/// Replaces the contents of `path` atomically: the file is old or new, never a mix, even after a power cut. Only this
+/// user can read the file. It is written under a temporary name, synced and renamed, and then the folder is synced.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<()> {
     let mut aside = path.as_os_str().to_owned();
     aside.push(".tmp");
@@ -37,9 +37,9 @@ pub fn sync_parent(path: &Path) -> Result<()> {
     File::open(parent).and_then(|folder| folder.sync_all()).map_err(|e| failed("sync", parent, &e))
 }
 
-/// Opens or locks a file that another process may hold for a moment: a process that is being started holds its parent's
-/// files until it runs its own program, and a killed one holds its own until it is gone. `WouldBlock` if the file stays
-/// locked for longer than `within`. Blocks.
+/// Retries `open` while another process holds the file's lock. That may happen briefly: a process that is being started
+/// holds its parent's files until it runs its own program, and a killed one holds its own until it is gone. Returns
+/// `WouldBlock` if the file is still locked after `timeout`. Blocks.
 pub fn unlocked<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let began = Instant::now();
     loop {
@@ -50,12 +50,12 @@ pub fn unlocked<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Re
     }
 }
 
-/// An I/O error as a final error of the node, with the path.
+/// Converts an I/O error into a fatal error of the node that names the path.
 pub fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} {}: {error}", path.display()))
 }
 
-/// Room of a file system, and the part of it that this process may still use.
+/// Capacity of a file system, and the part of it that this process may still use.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Capacity {
     pub bytes: u64,
@@ -66,7 +66,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Capacity of the file system that a folder is on. `None` if the system does not say.
+    /// Capacity of the file system that a folder is on. `None` if the system does not report it.
     pub fn of(dir: &Path) -> Option<Self> {
         let found = rustix::fs::statvfs(dir).ok()?;
         Some(Self {
@@ -78,10 +78,11 @@ impl Capacity {
     }
 }
 
-/// Checks that this many bytes find room and leave some for other files.
+/// Checks that this many bytes fit on the disk and leave some free space for other files.
 ///
 /// # Errors
-/// `Unavailable` when there is no room. If the file system cannot be asked, there is no error: the write will tell.
+/// `Unavailable` when they do not. If the file system cannot be queried, the check passes: the write will reveal a full
+/// disk.
 pub fn check_room(dir: &Path, bytes: u64) -> Result<()> {
     let left = Capacity::of(dir).map_or(u64::MAX, |capacity| capacity.free_bytes);
     if left >= bytes.saturating_add(BESIDE_BYTES) {

@@ -42,19 +42,20 @@ pub type ClusterId = String;
 /// Voters of a cluster that is being formed, by ascending id.
 pub type Members = Vec<(NodeId, Peer)>;
 
-/// Relation of a folder to a cluster. It is stored, so variants may only be added at the end.
+/// Binding of a folder to a cluster. The value is stored, so variants may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Belongs {
     /// The folder belongs to no cluster yet.
     Nowhere,
-    /// `founder`, perhaps this very node, wants to form this cluster. Nobody knows yet whether it exists.
+    /// `founder`, which may be this node, has proposed to form this cluster. It is not known yet whether the cluster
+    /// exists.
     Proposed { cluster: ClusterId, founder: NodeId, members: Members },
-    /// The folder belongs to this cluster for good. `founding` holds the members with which the founder initialises
-    /// Raft, again after a crash; it is empty on all others.
+    /// The folder belongs to this cluster permanently. `founding` holds the members with which the founder initialises
+    /// Raft, again after a crash; it is empty on all other nodes.
     Settled { cluster: ClusterId, founding: Members },
 }
 
-/// Contents of the file. A changed layout is a new struct under a new codec format.
+/// Contents of the identity file. A changed layout is a new struct under a new codec format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Stored {
     pub node: NodeId,
@@ -62,7 +63,7 @@ pub(crate) struct Stored {
     pub belongs: Belongs,
 }
 
-/// One opening of a data folder: 16 random bytes, which also tell a folder from its copy.
+/// Token for one opening of a data folder: 16 random bytes, which also distinguish a folder from its copy.
 pub type Process = [u8; 16];
 
 /// The identity of an opened, locked data folder.
@@ -97,7 +98,7 @@ impl Identity {
             Some(bytes) => codec::decode(Kind::Identity, &bytes).map_err(|e| damaged(dir, &e))?,
             None => Stored { node: random_id()?, incarnation: 0, belongs: Belongs::Nowhere },
         };
-        // Decided by the contents and not by whether the folder is new: the second start must not forget that the
+        // Decided by the contents and not by whether the folder is new, so that the second start still knows that the
         // folder was lost.
         let lost = marker.cluster().filter(|_| stored.belongs == Belongs::Nowhere);
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
@@ -116,7 +117,7 @@ impl Identity {
         self.stored.node
     }
 
-    /// This opening of the folder, which no other has.
+    /// The unique token of this opening of the folder.
     pub fn process(&self) -> Process {
         self.process
     }
@@ -147,7 +148,7 @@ impl Identity {
         self.dir().join(SERVED).exists()
     }
 
-    /// Notes the same for later starts.
+    /// Records for later starts that this node has served: see [`Identity::has_served`].
     pub(crate) fn set_served(&self) -> Result<()> {
         disk::replace(&self.dir().join(SERVED), b"")
     }
@@ -156,7 +157,7 @@ impl Identity {
         matches!(self.stored.belongs, Belongs::Settled { .. })
     }
 
-    /// True if a node has lived in this folder before. Then there must be a log of its votes and acknowledgements.
+    /// True if a node has run in this folder before. Then there must be a log of its votes and acknowledgements.
     pub fn is_used(&self) -> bool {
         self.stored.incarnation > 0 || self.stored.belongs != Belongs::Nowhere
     }
@@ -181,8 +182,9 @@ impl Identity {
         ))
     }
 
-    /// Counts one more start of the node, and returns the number. It is on disk then, and after that in the marker. `known` is the
-    /// last start that the cluster has seen. It is the higher number if an older identity file was put back.
+    /// Increments the node's incarnation and returns it. The new number is synced to the identity file first, and then
+    /// to the marker. `known` is the last incarnation that the cluster has seen. It is the higher number if an older
+    /// identity file was put back.
     pub fn next_incarnation(&mut self, known: u64) -> Result<u64> {
         let mut next = self.stored.clone();
         next.incarnation = next.incarnation.max(known) + 1;
@@ -201,7 +203,7 @@ impl Identity {
         Arc::clone(&self.folder.marker)
     }
 
-    /// Changes the relation to a cluster. The identity file, and the marker if the cluster is settled, are on disk when
+    /// Changes the binding to a cluster. The identity file, and the marker if the cluster is settled, are on disk when
     /// this returns.
     ///
     /// # Errors
@@ -210,11 +212,11 @@ impl Identity {
         if let (Belongs::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
             && !matches!(new, Belongs::Settled { cluster, .. } if cluster == old)
         {
-            return Err(Error::refused(format!("the data folder belongs to cluster {old} for good")));
+            return Err(Error::refused(format!("the data folder belongs to cluster {old} permanently")));
         }
         if let Belongs::Settled { cluster, .. } = &belongs {
-            // The marker is written first. A needless marker causes a refusal that says why, but a missing one would allow a
-            // second cluster.
+            // The marker is written first. A needless marker causes a refusal with a reason, but a missing one would
+            // allow a second cluster.
             self.folder.marker.settle(cluster)?;
         }
         self.store(Stored { belongs, ..self.stored.clone() })?;
@@ -222,8 +224,8 @@ impl Identity {
         Ok(())
     }
 
-    /// Leaves a cluster that never let this node in. The folder holds nothing of it. It may join another one, and forms
-    /// none.
+    /// Leaves a cluster that never admitted this node, so the folder holds none of its data. The node may join another
+    /// cluster, but not form one.
     pub(crate) fn forget_cluster(&mut self) -> Result<()> {
         let lost = self.cluster().cloned();
         self.store(Stored { belongs: Belongs::Nowhere, ..self.stored.clone() })?;

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Invariants:
-//! - A read looks in the overlay, then in the frozen changes (newest first), then in the checkpoint. The first that
-//!   knows the key decides, and a deleted key is known. So it makes no difference when checkpoints begin or end.
+//! - A read checks the overlay, then the frozen changes (newest first), then the checkpoint. The first layer that has
+//!   the key decides, and a deletion (tombstone) counts. So it makes no difference when checkpoints begin or end.
 //! - Everything is in the overlay if there is no checkpoint (tests, small tools). Nothing else differs.
 //! - The hash is a sum over all pairs. It depends neither on the order of changes nor on when checkpoints and snapshots
 //!   were taken. Equal contents have equal hashes.
@@ -31,14 +31,14 @@ pub use scan::{KeyRange, Scan};
 
 use super::checkpoint::{Reader, Stored};
 
-/// Memory that a change takes beside its bytes, roughly.
+/// Approximate memory overhead of one change, in addition to its bytes.
 const CHANGE_BYTES: usize = 128;
 
-/// A key. Most keys are short enough to be stored in place. A search mostly costs access to memory, and comparing a key
-/// in place needs none beyond the map's own.
+/// A key. Most keys are short enough to be stored inline. The cost of a search is mostly memory access, and comparing
+/// an inline key needs none beyond the map's own.
 pub type KeyBytes = SmallVec<[u8; 56]>;
 
-/// A value. It has no room to grow, because a changed value replaces it.
+/// A value. It has no spare capacity, because a changed value replaces it.
 pub type ValueBytes = Box<[u8]>;
 
 /// Bytes of a key or a value, in memory or in the checkpoint.
@@ -105,7 +105,7 @@ pub struct Kv {
     sum: Sum,
 }
 
-/// A value that changed since the last checkpoint began. See [`Kv::changed`].
+/// A value that changed since the last checkpoint began. See [`Kv::changed_value`].
 pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
@@ -129,7 +129,7 @@ impl ChangedValue<'_> {
     }
 }
 
-/// Number and hash of a set of pairs.
+/// Checksum of a set of pairs: their number, and the sum of their hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     pub pairs: u64,
@@ -143,7 +143,7 @@ impl Sum {
     }
 
     pub fn remove(&mut self, key: &[u8], value: &[u8]) {
-        // A damaged checkpoint may know fewer pairs than were counted. The hash reveals that.
+        // A damaged checkpoint may hold fewer pairs than were counted. The hash reveals that.
         self.pairs = self.pairs.wrapping_sub(1);
         self.hash = self.hash.wrapping_sub(pair_hash(key, value));
     }
@@ -165,7 +165,7 @@ impl Kv {
         self.cache.borrow_mut().get(key, || checkpoint.get(key)).map(Slice::Checkpoint)
     }
 
-    /// Reads rows that will not be needed again soon, so that they do not take the place of others in the cache.
+    /// Runs `read` without adding to the cache, so that rows that will not be needed again soon do not evict others.
     pub fn in_passing<T>(&self, read: impl FnOnce() -> T) -> T {
         self.cache.borrow_mut().is_closed = true;
         let found = read();
@@ -236,7 +236,7 @@ impl Kv {
         self.sources((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
-    /// Like [`Kv::scan`] in falling key order, beginning below `before`.
+    /// Like [`Kv::scan`] in descending key order, beginning below `before`.
     pub fn scan_back(&self, prefix: &[u8], before: &[u8]) -> Scan<'_> {
         self.sources((Bound::Included(prefix), Bound::Excluded(before)), true)
     }
@@ -259,15 +259,15 @@ impl Kv {
         self.overlay.map.len()
     }
 
-    /// Takes the changes since the last call, for a checkpoint. Reads still see them until [`Kv::thaw`].
+    /// Freezes and returns the changes since the last call, for a checkpoint. Reads see them until [`Kv::pop_frozen`].
     pub fn freeze(&mut self) -> Arc<Overlay> {
         let frozen = Arc::new(std::mem::take(&mut self.overlay));
         self.frozen.push_back(frozen.clone());
         frozen
     }
 
-    /// Takes out the oldest frozen changes, because the checkpoint has them now. The caller can drop them where nobody
-    /// waits.
+    /// Removes the oldest frozen changes, because the checkpoint has them now. They are returned so that the caller can
+    /// drop them off the critical path.
     pub fn thaw(&mut self) -> Option<Arc<Overlay>> {
         self.frozen.pop_front()
     }
@@ -299,8 +299,8 @@ impl Kv {
     }
 }
 
-/// The key is the seed for the hash of the value. If both were hashed separately, two values that change places would
-/// not change the sum.
+/// Hashes a pair, with the key as the seed for the hash of the value. If both were hashed separately, swapping two
+/// values would not change the sum.
 fn pair_hash(key: &[u8], value: &[u8]) -> u128 {
     xxh3_128_with_seed(value, xxh3_64(key))
 }
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(keys(kv.scan(b"ab")), ["ab", "abc"]);
         assert_eq!(keys(kv.scan_from(b"a", Bound::Excluded(b"ab"))), ["abc"]);
         assert_eq!(keys(kv.scan_back(b"a", b"abc")), ["ab", "a"]);
-        assert_eq!(keys(kv.scan_from(b"a", Bound::Included(b"b"))), [""; 0], "a place behind all of it");
+        assert_eq!(keys(kv.scan_from(b"a", Bound::Included(b"b"))), [""; 0], "a start after the whole prefix");
         let high = Kv::load([(vec![0xff, 0xff], vec![]), (vec![0xff], vec![]), (vec![0xfe], vec![])]);
         assert_eq!(high.scan(&[0xff]).count(), 2, "a prefix that has nothing behind it");
     }

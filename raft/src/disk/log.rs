@@ -1,4 +1,4 @@
-//! Raft's log and vote, as openraft wants them, on the write-ahead log in [`crate::disk::wal`].
+//! Raft's log and vote: openraft's storage traits, implemented on the write-ahead log in [`crate::disk::wal`].
 //!
 //! Requirements of openraft 0.10 (`RaftLogStorage`, `RaftLogReader`):
 //!
@@ -11,8 +11,8 @@
 //! * The purged id is the last id after a purge beyond the last entry.
 //!
 //! The newest entries are in memory, bounded by [`Options::cache_bytes`] and by the queue for the disk. Memory holds
-//! only the place of an older entry, in 16 bytes. The entry itself is read from its file, and its checksum is verified.
-//! A wrong checksum is as final as a failed write.
+//! only the position of an older entry, in 16 bytes. The entry itself is read from its file, and its checksum is
+//! verified. A wrong checksum is fatal, like a failed write.
 
 mod tail;
 
@@ -46,7 +46,7 @@ use crate::{
     wire::{WireEntry, WireLogId, WireVote},
 };
 
-/// Largest size of one read for replication or apply, which then ask for the rest. A longer entry is still read alone.
+/// Largest size of one read for replication or apply, which then request the rest. A longer entry is read alone.
 pub const READ_BYTES_MAX: u64 = 4 << 20;
 
 /// The log of one node. Clones are the same log. openraft owns one of them and is the only writer.
@@ -56,11 +56,11 @@ pub struct Log(Arc<LogInner>);
 struct LogInner {
     dir: PathBuf,
     wal: Wal,
-    /// Shared with the queued writes, which note here where they were written.
+    /// Shared with the queued writes, which record their positions here once they are written.
     tail: Arc<Mutex<Tail>>,
 }
 
-/// Takes one record of the file. Entries are decoded, so that one of a later version is refused at the start.
+/// Replays one record of the file. Entries are decoded, so that one of a later version is refused at the start.
 fn replay(tail: &mut Tail, record: Record<'_>, place: LogPlace) -> Result<()> {
     match record {
         Record::Entry { index, .. } => {
@@ -98,7 +98,7 @@ impl Log {
         tokio::task::spawn_blocking(move || log.0.wal.close()).await.map_err(Error::fatal)?
     }
 
-    /// Waits for the first disk error, which is final: the process has to exit. Never returns if the log works or was
+    /// Waits for the first disk error, which is fatal: the process has to exit. Never returns if the log works or was
     /// closed without an error.
     pub async fn fatal(&self) -> Error {
         let mut failure = self.0.wal.failure();
@@ -328,7 +328,7 @@ fn record(entry: &Entry) -> Result<Record<'static>> {
     Ok(Record::Entry { index: entry.log_id.index, body: body.into() })
 }
 
-/// The opposite of [`record`].
+/// The inverse of [`encode_entry`].
 fn entry(record: &Record<'_>) -> Result<Entry> {
     let Record::Entry { index, body } = record else {
         return Err(Error::fatal(format!("{record:?} stands where an entry should")));

@@ -1,6 +1,6 @@
-//! The marker: a file beside a data folder that tells when the folder was lost, or replaced by an old copy of itself.
+//! The marker: a file beside a data folder that reveals when the folder was lost, or replaced by an old copy of itself.
 //!
-//! It is a text with one line for the cluster, and one for each node that has lived in the folder, newest last:
+//! The file is text, with one line for the cluster and one for each node that has run in the folder, newest last:
 //!
 //! ```text
 //! abcdefghijklmnop
@@ -9,13 +9,13 @@
 //!
 //! Invariants:
 //!
-//! * The marker lags behind the folder, and is never ahead of it: an incarnation or an applied index is noted only
-//!   after the folder has synced it. So a folder that knows less than its marker is an older copy. A crash cannot cause
-//!   that.
+//! * The marker lags behind the folder, and is never ahead of it: an incarnation or an applied index is recorded only
+//!   after the folder has synced it. So a folder that is behind its marker is an older copy. A crash cannot cause that.
 //! * A node on an older copy does not start. Its vote could make a majority that lacks acknowledged commands.
-//! * A copy of a folder in another place has no marker, and starts. So does a folder whose marker was deleted by an
+//! * A copy of a folder at another path has no marker, and starts. So does a folder whose marker was deleted by an
 //!   operator.
-//! * A node that was given up for a successor has an incarnation that it can never reach, so no copy of it starts.
+//! * Fencing: a node that was given up for a successor gets an incarnation that it can never reach, so no copy of it
+//!   starts.
 //!
 //! The first version wrote only the first line. Lines that this version does not know are dropped.
 
@@ -39,9 +39,9 @@ use crate::{
 
 /// Number of nodes that are remembered for one folder. Each one but the newest is a disk that was lost.
 const LIVES_MAX: usize = 8;
-/// Incarnation of a node that was given up.
+/// Incarnation that fences a node which was given up.
 const GIVEN_UP: u64 = u64::MAX;
-/// Pause between two notes of a running node. A copy of the folder that lags by less than this is not recognised.
+/// Interval at which a running node updates its marker. A copy of the folder that lags by less is not recognised.
 const NOTE_EVERY: Duration = Duration::from_secs(10);
 
 /// Progress of one node, as far as its folder has synced it.
@@ -58,7 +58,7 @@ struct Text {
     lives: Vec<FolderProgress>,
 }
 
-/// The marker of one data folder. The process that has the folder has the marker, too.
+/// The marker of one data folder. The process that holds the folder's lock also owns the marker.
 #[derive(Debug)]
 pub struct Marker {
     path: PathBuf,
@@ -85,7 +85,7 @@ impl Marker {
         self.text.lock().as_ref().map(|text| text.cluster.clone())
     }
 
-    /// Notes that the folder belongs to that cluster. The marker is synced when this returns.
+    /// Records that the folder belongs to that cluster. The marker is synced when this returns.
     pub fn settle(&self, cluster: &str) -> Result<()> {
         let mut held = self.text.lock();
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
@@ -94,7 +94,7 @@ impl Marker {
         self.write(&mut held, Text { cluster: cluster.to_owned(), lives: Vec::new() })
     }
 
-    /// Notes that the folder goes on with a new node in another cluster, and that all earlier ones were given up.
+    /// Records that the folder continues with a new node in another cluster, and fences all earlier nodes.
     pub(crate) fn hand_on(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
         let mut held = self.text.lock();
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
@@ -108,17 +108,17 @@ impl Marker {
         self.write(&mut held, Text { cluster: cluster.to_owned(), lives })
     }
 
-    /// Notes the start of an incarnation. The folder must have synced it.
+    /// Records the start of an incarnation. The folder must have synced it.
     pub fn started(&self, node: NodeId, incarnation: u64) -> Result<()> {
         self.note(node, |life| life.incarnation = life.incarnation.max(incarnation))
     }
 
-    /// Notes how far the node has applied the log. The folder must have synced that.
+    /// Records how far the node has applied the log. The folder must have synced that.
     pub fn applied(&self, node: NodeId, applied: u64) -> Result<()> {
         self.note(node, |life| life.applied = life.applied.max(applied))
     }
 
-    /// Notes the applied index again and again. Never returns.
+    /// Records the applied index periodically. Never returns.
     pub(crate) async fn follow(self: Arc<Self>, node: NodeId, applied: watch::Receiver<u64>, log: Log) {
         let mut failed = false;
         loop {
@@ -138,16 +138,16 @@ impl Marker {
         }
     }
 
-    /// Checks that the folder was started at least as often as the marker knows.
+    /// Checks that the folder was started at least as often as the marker has recorded.
     ///
     /// # Errors
     /// `Refused` when it was not, so that it is an older copy.
     pub fn check_incarnation(&self, dir: &Path, node: NodeId, incarnation: u64) -> Result<()> {
         match self.life(node).incarnation {
             GIVEN_UP => Err(Error::refused(format!(
-                "the data folder {} is a copy of a node that was given up: its data went on in cluster {}, by \"moim node \
-                 recover\" or \"moim restore\". Two live clusters would come of it. Move this folder away, and start with the \
-                 one that was here or with an empty one",
+                "the data folder {} is a copy of a node that was given up: its data was moved to cluster {}, by \"moim node \
+                 recover\" or \"moim restore\". Starting it would create two live clusters. Move this folder away, and start \
+                 with the one that was here or with an empty one",
                 dir.display(),
                 self.cluster().unwrap_or_default()
             ))),
@@ -175,7 +175,7 @@ impl Marker {
         Error::refused(format!(
             "the data folder {} is older than what this node last ran with ({what}): it lacks what the node voted and \
              acknowledged since. Put the newer folder back; or move this one aside, start with an empty one, and let the new \
-             node take the place of the old (\"moim node replace\"); or, if you know that nothing is missing, delete {}",
+             node replace the old one (\"moim node replace\"); or, if you know that nothing is missing, delete {}",
             dir.display(),
             self.path.display()
         ))
@@ -185,7 +185,8 @@ impl Marker {
         self.text.lock().as_ref().map(|text| text.life(node)).unwrap_or_default()
     }
 
-    /// Changes the line of a node. Nothing is noted before there is a cluster, because nobody relies on the folder yet.
+    /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the folder
+    /// yet.
     fn note(&self, node: NodeId, change: impl FnOnce(&mut FolderProgress)) -> Result<()> {
         let mut held = self.text.lock();
         let Some(mut text) = held.clone() else { return Ok(()) };
@@ -208,8 +209,8 @@ impl Marker {
     }
 }
 
-/// Refuses a place in which no marker can be created. The check comes first, because a node that failed later would
-/// have joined a cluster already.
+/// Refuses a data folder beside which no marker can be created. The check comes first, because a node that failed later
+/// would have joined a cluster already.
 pub(crate) fn check_place(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {
@@ -220,7 +221,7 @@ pub(crate) fn check_place(dir: &Path) -> Result<()> {
     let Some(above) = above.find(|above| above.exists()) else { return Ok(()) };
     let may_write = |folder: &Path| access(folder, Access::WRITE_OK | Access::EXEC_OK);
     may_write(above).map_err(|e| {
-        // An example must work when somebody follows it.
+        // Suggest an example only if it would work.
         let example = match may_write(dir) {
             Ok(()) => format!(", such as --data {}", dir.join("n1").display()),
             Err(_) => " (--data)".to_owned(),
@@ -236,12 +237,12 @@ pub(crate) fn check_place(dir: &Path) -> Result<()> {
     })
 }
 
-/// Logs that the marker could not be updated. It protects less while it lags, but no promise of the node rests on it.
+/// Logs that the marker could not be updated. A lagging marker protects less, but no guarantee depends on it.
 pub(crate) fn warn_not_noted(error: &Error) {
     tracing::warn!("moim cannot notice if an old copy of the data folder is used: {}", error.why());
 }
 
-/// `<data>.cluster`. It lies outside of the folder, so that it is still there when the folder is gone.
+/// Path of the marker: `<data>.cluster`. The file is outside of the folder, so that it survives the loss of the folder.
 pub fn path(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".cluster");

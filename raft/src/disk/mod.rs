@@ -6,9 +6,9 @@
 //! DATA/log/         Raft's log and vote                                    log, on wal
 //! DATA/snapshots/   the whole state at two points of the log               snapshot
 //! DATA/state/       the newest checkpoint, derived from the two above      checkpoint, kv
-//! DATA/reserve      room for a start on a full disk                        space
-//! DATA/successor/   a new node that takes the place of all this            successor
-//! DATA.cluster      beside the folder: tells if it was lost                marker
+//! DATA/reserve      reserved space for a start on a full disk              space
+//! DATA/successor/   a new node that replaces all of this                   successor_node
+//! DATA.cluster      beside the folder: shows whether the folder was lost   marker
 //! ```
 //!
 //! `cluster::retention` decides when a snapshot is written and how much of the log is kept behind it.

@@ -2,14 +2,14 @@
 //! behind.
 //!
 //! ```text
-//! [header envelope] [rows envelope] … [end envelope]      each behind its length in four bytes, big-endian
-//! row: shared, rest, [rest of the key], length, [value]   a key leaves out what it shares with the one before
+//! [header envelope] [rows envelope] … [end envelope]      each after its length in four bytes, big-endian
+//! row: shared, rest, [rest of the key], length, [value]   a key omits the prefix that it shares with the one before
 //! ```
 //!
-//! Rows are written in parts of about a megabyte, in key order, each with its checksum. The header names the point and
-//! the sum of all pairs, and the end names what was written. A file is written under another name, synced and renamed,
-//! and its folder is synced. So a file with the right name is complete, and it is verified all the same before a node
-//! uses it. Writer and reader never have more than one part in memory.
+//! Rows are written in parts of about a megabyte, in key order, each with its checksum. The header holds the point and
+//! the checksum of all pairs, and the end holds the checksum of what was written. A file is written under a temporary
+//! name, synced and renamed, and its folder is synced. So a file with its final name is complete; it is still verified
+//! before a node uses it. Writer and reader never have more than one part in memory.
 
 mod file;
 mod rows;
@@ -28,7 +28,7 @@ use crate::{disk, error::Result, fail};
 /// Number of files that are kept: the newest, and the one before it in case the newest is damaged. The log reaches back
 /// to that one (see `retention`).
 const KEPT: usize = 2;
-/// Name of a damaged file.
+/// Name under which a damaged file is quarantined.
 const ASIDE: &str = "damaged";
 
 /// The folder of a node's snapshots.
@@ -54,7 +54,7 @@ impl Snapshots {
     /// Writes the pairs of a point, which must be in key order, as a file. Returns its path.
     ///
     /// # Errors
-    /// `Refused` when the pairs do not add up to the sum in `point`. `Unavailable` when there is no room; the
+    /// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full; the
     /// unfinished file is deleted then. Errors among the pairs are returned as they are.
     pub fn write<B: AsRef<[u8]>>(&self, pairs: impl Iterator<Item = Result<(B, B)>>, point: &Point) -> Result<PathBuf> {
         self.fill(point, |file| {
@@ -92,7 +92,7 @@ impl Snapshots {
         Ok(path)
     }
 
-    /// Renames a damaged file, so that it can be examined. It replaces the last one that was damaged.
+    /// Renames a damaged file, so that it can be examined. It replaces the one that was quarantined before.
     pub fn set_aside(&self, damaged: &Path) -> Result<()> {
         fs::rename(damaged, self.dir.join(ASIDE)).map_err(|e| disk::failed("move aside", damaged, &e))?;
         disk::sync_parent(damaged)
@@ -134,7 +134,7 @@ impl Snapshots {
     fn keep_newest(&self) {
         let paths = self.paths();
         for path in &paths[..paths.len().saturating_sub(KEPT)] {
-            // The file may still be on its way to a peer, which can read it to the end.
+            // The file may still be in transfer to a peer, which can read it to the end.
             _ = fs::remove_file(path);
         }
     }

@@ -1,13 +1,13 @@
-//! Room on the disk: how a node reacts before there is none.
+//! Free disk space: how a node reacts before it runs out.
 //!
-//! A node ends when its log cannot be written. So it stops accepting work while there is still some room: it refuses
-//! proposals, gives leadership away (see `leadership`) and is not ready. It resumes by itself once
-//! there is room again. But it goes on writing what its leader replicates, because the other nodes would have to wait
-//! for a follower that refused entries.
+//! A node exits when its log cannot be written. So it stops accepting work while some space is still free: it refuses
+//! proposals, transfers leadership (see `leadership`) and is not ready. It resumes by itself once there is free space
+//! again. But it continues to write what its leader replicates, because the other nodes would have to wait for a
+//! follower that refused entries.
 //!
-//! Invariants: nothing changes between the two limits, so a node at the edge does not switch back and forth. A start
-//! has to write some files (an incarnation, sled's own). So the data folder has a [reserve](RESERVE_BYTES) that is
-//! deleted when a node starts on a full disk.
+//! Invariants: the thresholds have hysteresis, so a node near one of them does not switch back and forth. A start has
+//! to write some files (an incarnation, sled's own). So the data folder has a [reserve](RESERVE_BYTES) that is deleted
+//! when a node starts on a full disk.
 
 mod usage;
 
@@ -35,14 +35,14 @@ pub const RESERVE_BYTES: u64 = 4 << 20;
 const RESERVE: &str = "reserve";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Percentages of a file system above which it counts as low on room, and as full.
+/// Usage in percent above which a file system counts as low on space, and as full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     pub warn: u64,
     pub stop: u64,
 }
 
-/// A state that was entered above one of the [`Bounds`] is left this many percent below it.
+/// Hysteresis: a state that was entered above one of the [`DiskThresholds`] is left this many percent below it.
 const GAP_PERCENT: u64 = 5;
 
 impl Default for Bounds {
@@ -51,12 +51,12 @@ impl Default for Bounds {
     }
 }
 
-/// Room on the disk, as the [`Bounds`] judge it.
+/// Free space on the disk, classified by the [`DiskThresholds`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum DiskRoom {
     #[default]
     Enough,
-    /// The operator is warned, and the node goes on.
+    /// The operator is warned, and the node continues.
     Low,
     /// The node accepts no work.
     None,
@@ -74,7 +74,7 @@ impl Bounds {
     }
 }
 
-/// Room on the file system of the data folder. Cheap to clone.
+/// Monitors the free space on the file system of the data folder. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Space(Arc<SpaceInner>);
 
@@ -87,30 +87,30 @@ struct SpaceInner {
 }
 
 impl Space {
-    /// Looks at the file system, and deletes the reserve if it is full.
+    /// Checks the usage of the file system, and deletes the reserve if it is full.
     ///
     /// # Errors
-    /// `Fatal` when the file system cannot be asked.
+    /// `Fatal` when the file system cannot be queried.
     pub fn open(dir: &Path, bounds: Bounds) -> Result<Self> {
-        let usage = Usage::of(dir, 0).map_err(|e| disk::failed("ask for the room in", dir, &e))?;
+        let usage = Usage::of(dir, 0).map_err(|e| disk::failed("read the free space in", dir, &e))?;
         let (used, scarce) = usage.counted();
         let room = bounds.judge(DiskRoom::Enough, used);
         if room == DiskRoom::None && fs::remove_file(dir.join(RESERVE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
-        // A disk that is low on room is reported by the first look.
+        // A disk that is low on space is reported by the first poll.
         let room = if room == DiskRoom::None { room } else { DiskRoom::Enough };
         let (dir, room) = (dir.to_path_buf(), watch::channel(room).0);
         Ok(Self(Arc::new(SpaceInner { dir, bounds, room, scarce: Mutex::new(scarce) })))
     }
 
-    /// Reason why the node accepts no work; `None` while there is room.
+    /// Reason why the node accepts no work; `None` unless the disk is full.
     pub fn full(&self) -> Option<String> {
         let (Bounds { stop, .. }, scarce) = (self.0.bounds, *self.0.scarce.lock());
         (*self.0.room.borrow() == DiskRoom::None).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.stop): make room until it is below {} %, or {}; then the node \
-                 goes on by itself",
+                 resumes by itself",
                 self.0.dir.display(),
                 scarce.used(stop),
                 stop.saturating_sub(GAP_PERCENT),
@@ -119,7 +119,7 @@ impl Space {
         })
     }
 
-    /// Warning that the disk will soon be full; `None` while there is enough room, and when there is none left.
+    /// Warning that the disk will soon be full; `None` while there is enough space, and when it is full already.
     pub fn low(&self) -> Option<String> {
         let (Bounds { warn, stop }, scarce) = (self.0.bounds, *self.0.scarce.lock());
         (*self.0.room.borrow() == DiskRoom::Low).then(|| {
@@ -137,7 +137,7 @@ impl Space {
         self.full().map_or(Ok(()), |why| Err(Error::unavailable(why)))
     }
 
-    /// Looks again and again. Never returns.
+    /// Polls the usage of the disk. Never returns.
     pub async fn run(self) {
         loop {
             let space = self.clone();

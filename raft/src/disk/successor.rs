@@ -1,17 +1,16 @@
-//! The successor: a new node that takes the place of whatever its folder held.
+//! The successor node: a new node that replaces whatever its data folder held.
 //!
 //! ```text
-//! DATA/successor.tmp/    being prepared; worth nothing
-//! DATA/successor/        complete: whoever opens the folder next puts it in place
+//! DATA/successor.tmp/    staging: being prepared, and may be deleted
+//! DATA/successor/        ready: the next process that opens the folder installs it
 //! ```
 //!
 //! A restored backup and a recovered node are both made in this way. Invariants:
 //!
-//! - A folder holds the old node or the new one, never a mix: renaming `successor.tmp` decides, and each step after it can
-//!   be repeated.
-//! - The marker beside the folder then knows the old node as given up. So a copy of the old folder, if it is put back,
-//!   is refused.
-//! - Everything happens inside the folder, which may be the place where a disk is mounted.
+//! - A folder holds the old node or the new one, never a mix: renaming `successor.tmp` is the commit point, and each
+//!   step after it is idempotent.
+//! - The marker beside the folder then fences the old node. So a copy of the old folder, if it is put back, is refused.
+//! - Everything happens inside the folder, which may be a mount point.
 
 use std::{
     fs, io,
@@ -30,12 +29,12 @@ use crate::{
 
 /// Folder of a complete successor.
 pub(crate) const READY: &str = "successor";
-/// Folder of one that is being prepared.
+/// Staging folder of a successor that is being prepared.
 pub(crate) const UNFINISHED: &str = "successor.tmp";
 /// Folders of a successor, beside its identity file.
 const PARTS: [&str; 3] = ["log", "snapshots", "state"];
 
-/// A successor that is being prepared. If it is dropped before that is done, its files are deleted.
+/// A successor that is being prepared. If it is dropped before it is installed, its files are deleted.
 pub(crate) struct Successor<'a> {
     folder: &'a Folder,
     /// Folder for its files while it is being prepared.
@@ -51,7 +50,7 @@ impl<'a> Successor<'a> {
         Ok(Self { folder, dir })
     }
 
-    /// Puts it in place. Nobody may use the old files any more.
+    /// Installs the successor as the node of the folder. The old files must not be in use any more.
     pub fn adopt(self) -> Result<()> {
         let ready = self.folder.path.join(READY);
         disk::sync_parent(&self.dir.join(identity::FILE))?;
@@ -63,7 +62,7 @@ impl<'a> Successor<'a> {
 
 impl Drop for Successor<'_> {
     fn drop(&mut self) {
-        // If this fails, whoever opens the folder next deletes it.
+        // If this fails, the next process that opens the folder deletes it.
         _ = fs::remove_dir_all(&self.dir);
     }
 }
@@ -73,7 +72,7 @@ pub(crate) fn discard(dir: &Path) -> Result<()> {
     remove(&dir.join(UNFINISHED))
 }
 
-/// Completes what [`Successor::adopt`] has begun. Does nothing if there is no successor.
+/// Completes what [`SuccessorNode::install`] has begun. Does nothing if there is no successor.
 pub(crate) fn complete(dir: &Path, marker: &Marker) -> Result<()> {
     let (ready, old) = (dir.join(READY), dir.join(identity::FILE));
     if !ready.exists() {
@@ -116,7 +115,7 @@ fn remove(path: &Path) -> Result<()> {
     gone(fs::remove_dir_all(path)).map_err(|e| disk::failed("remove", path, &e))
 }
 
-/// Result of deleting something that may not have been there.
+/// Treats the deletion of a missing file or folder as a success.
 fn gone(deleted: io::Result<()>) -> io::Result<()> {
     match deleted {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),

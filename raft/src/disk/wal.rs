@@ -1,13 +1,14 @@
-//! A write-ahead log: an ordered stream of records in numbered files, synced in groups by one thread.
+//! A write-ahead log: an ordered stream of records in numbered files, synced in groups by one thread (group commit).
 //!
-//! It holds Raft's log and vote, on which every promise rests. So it is small, and refuses to start rather than guess.
+//! The log holds Raft's entries and vote, on which every guarantee depends. So it is small, and refuses to start rather
+//! than guess.
 //!
 //! # Invariants
 //!
-//! * A job is answered `Ok` only after everything up to it was synced. Answers come in the order of the jobs.
+//! * A job completes with `Ok` only after everything up to it was synced. Jobs complete in the order of submission.
 //! * A commit point is a hint, and nobody waits for it. It is written with the next group or when the mark moves, after
-//!   the entries that it is about.
-//! * The first error of a write or sync is final: that job and all later ones get it. Nothing is tried again.
+//!   the entries that it covers.
+//! * The first error of a write or sync is fatal: that job and all later ones get it. Nothing is retried.
 //! * A segment is synced before the next one is created. The folder is synced when a file is created or removed.
 //! * The last segment may end with zeros ([`Options::ahead_bytes`]); no record consists of zeros. Older segments, and
 //!   the last one of a log that was closed, end with their last record.
@@ -17,12 +18,12 @@
 //! # Damage that is found at opening
 //!
 //! A crash may damage the end of the log, where it was not synced yet. If anything else is not as it was written, the
-//! log refuses to open and says why in one line. Three things tell the two cases apart:
+//! log refuses to open and gives the reason in one line. Three things distinguish the two cases:
 //!
-//! 1. Each group starts with an empty record, which is written only after the group before it was synced. So a damaged
-//!    place that has such a record after it was synced once.
+//! 1. Each group starts with an empty record, which is written only after the group before it was synced. So damaged
+//!    bytes that have such a record after them were synced once.
 //! 2. Each segment names the length of the one before it.
-//! 3. The *mark*, a separate file, holds a place up to which the log was synced. It is moved and synced at each new
+//! 3. The *mark*, a separate file, holds a position up to which the log was synced. It is moved and synced at each new
 //!    segment, at [`Wal::close`], at opening, and no later than [`Options::mark_every`] after a write. A log that is
 //!    shorter than that, or has lost its last segment, refuses to open.
 //!
@@ -30,14 +31,15 @@
 //! was last moved, so at most [`Options::mark_every`] (one second):
 //!
 //! * damage to the last group: it looks like a write that a crash has interrupted, and is dropped as one;
-//! * the loss of whole groups after the mark, because the file was cut or its end overwritten with zeros: the log looks
-//!   as if it had never been longer.
+//! * the loss of whole groups after the mark, because the file was truncated or its end overwritten with zeros: the log
+//!   looks as if it had never been longer.
 //!
 //! Either needs a disk that loses synced data, or somebody who changes the files. Both are found after [`Wal::close`],
 //! and before the mark.
 //!
-//! The header of a record has its own checksum, which also covers the place where the record was written. So a damaged
-//! length cannot swallow the records that follow, and old bytes at the end of a file are never taken for a record.
+//! The header of a record has its own checksum, which also covers the position at which the record was written. So a
+//! damaged length cannot swallow the records that follow, and old bytes at the end of a file are never mistaken for a
+//! record.
 
 mod flusher;
 mod mark;
@@ -71,7 +73,7 @@ use self::{
 };
 use crate::error::{Error, Result};
 
-/// Bytes that may wait for the disk. When there are more, [`Wal::room`] waits, and so does the writer.
+/// Bytes that may be queued for the disk. Beyond that, [`Wal::reserve_queue`] waits: backpressure on the writer.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A group is closed once it has this many bytes. The remaining jobs form the next group.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
@@ -88,10 +90,10 @@ pub struct Options {
     /// Memory for the newest entries in [`crate::disk::log`], including its own overhead. Older entries are read from the
     /// files.
     pub cache_bytes: usize,
-    /// Number of zeros that are kept behind the end of the log. A sync is faster by a third when the file does not
-    /// grow.
+    /// Number of zeros that are preallocated after the end of the log. A sync is faster by a third when the file does
+    /// not grow.
     pub ahead_bytes: u64,
-    /// Longest time by which the mark may lag behind the log.
+    /// Interval at which the mark is moved: the most that it may lag behind the log.
     pub mark_every: Duration,
     /// Syncs a file: [`File::sync_data`]. Tests replace it to count, delay or fail syncs.
     pub sync: SyncFn,
@@ -115,14 +117,14 @@ impl fmt::Debug for Options {
     }
 }
 
-/// Reserved room in the queue. It is free again when the job that holds it is answered.
+/// Reserved capacity in the queue. It is released when the job that holds it completes.
 pub struct QueueRoom(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
 
 type OnWritten = dyn FnOnce(io::Result<LogPlace>) + Send;
 
-/// Called exactly once with the outcome of a job, on the thread that writes, so it must not block. The place is that of
-/// the job's first record; the others follow without a gap. The place has no meaning for a commit point. If this is
-/// dropped without a call, the job counts as failed because the log is closed.
+/// Callback that gets the outcome of a job exactly once. It runs on the flusher thread, so it must not block. The
+/// position is that of the job's first record; the others follow without a gap. The position has no meaning for a
+/// commit point. If the callback is dropped without a call, the job counts as failed because the log is closed.
 pub struct OnDone(Option<Box<OnWritten>>);
 
 impl OnDone {
@@ -153,7 +155,7 @@ impl Drop for OnDone {
 /// Records that are written together, in order.
 struct LogJob {
     records: Vec<Record<'static>>,
-    /// Place of the first record, once it was written.
+    /// Position of the first record, once it was written.
     place: LogPlace,
     done: OnDone,
     _room: QueueRoom,
@@ -189,9 +191,9 @@ impl SyncedTo {
 #[derive(Default)]
 struct Hint {
     /// The commit point, and the progress that the file needs before the point may be written. A point that is written
-    /// earlier would be about other entries.
+    /// earlier would refer to other entries.
     committed: Option<(SyncedTo, Record<'static>)>,
-    /// True while the thread sleeps until a job comes.
+    /// True while the flusher thread sleeps until a job arrives.
     resting: bool,
 }
 
@@ -219,8 +221,8 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir` and passes every record to `visit`, in order, with its place. A missing folder or log is
-    /// created. Blocks while it reads, and has one segment in memory at a time.
+    /// Opens the log in `dir` and passes every record to `visit`, in order, with its position. A missing folder or log
+    /// is created. Blocks while it reads, and has one segment in memory at a time.
     ///
     /// Refused if the log is damaged, in use, or shorter than what was synced. An error of `visit` is returned as it
     /// is.
@@ -265,14 +267,14 @@ impl Wal {
         let job = LogJob { records, place: LogPlace::default(), done, _room: room };
         if let Some(queue) = &*self.queue.lock() {
             self.jobs.fetch_add(1, Ordering::Relaxed);
-            // If the thread is gone, the job is dropped, which answers it.
+            // If the thread is gone, the job is dropped, which fails it.
             let _ = queue.send(job);
         }
     }
 
-    /// Notes that all entries up to `index` are committed, as they were submitted so far. The record `committed` will
-    /// say so in the file. The thread is woken only if it would otherwise sleep forever, because waking it each time
-    /// would cost as much as a message to a peer.
+    /// Records that all entries up to `index`, as submitted so far, are committed. The record `committed` is written to
+    /// the file later. The thread is woken only if it would otherwise sleep forever, because waking it each time would
+    /// cost as much as a message to a peer.
     pub async fn hint(&self, index: u64, committed: Record<'static>) {
         let woken = {
             let mut hint = self.hint.lock();
@@ -290,12 +292,12 @@ impl Wal {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// The first error, which is final; `None` while there was none.
+    /// The first error, which is fatal; `None` while there was none.
     pub fn failure(&self) -> watch::Receiver<Option<LogFailure>> {
         self.failure.subscribe()
     }
 
-    /// Stops the log because records could not be read back. That is as final as a failed write.
+    /// Stops the log because records could not be read back. That is fatal, like a failed write.
     pub fn fail(&self, why: &Error) {
         let (Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) = why;
         tracing::error!("{why}");
@@ -306,12 +308,12 @@ impl Wal {
         });
     }
 
-    /// Writes what is queued, moves the mark to the end, and ends the thread. Later jobs get an error. Blocks. Closing
-    /// twice does no harm.
+    /// Writes what is queued, moves the mark to the end, and ends the thread. Later jobs get an error. Blocks.
+    /// Idempotent.
     pub fn close(&self) -> Result<()> {
         drop(self.queue.lock().take());
         if let Some(thread) = self.thread.lock().take() {
-            // If the thread has panicked, the failure says so.
+            // If the thread has panicked, `failure` reports it.
             let _ = thread.join();
         }
         match &*self.failure.borrow() {
@@ -334,7 +336,7 @@ pub fn is_there(dir: &Path) -> Result<bool> {
     match segment::list(dir) {
         Ok(numbers) => Ok(!numbers.is_empty()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(e) => Err(Error::fatal(format!("cannot look into {}: {e}", dir.display()))),
+        Err(e) => Err(Error::fatal(format!("cannot list {}: {e}", dir.display()))),
     }
 }
 

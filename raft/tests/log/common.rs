@@ -45,7 +45,7 @@ pub fn id(term: u64, index: u64) -> LogId {
     WireLogId { term, node: 1, index }.into()
 }
 
-/// An entry whose payload names its place. Every third one is long.
+/// An entry whose payload names its term and index. Every third one is long.
 pub fn entry(term: u64, index: u64) -> Entry {
     let text = format!("{term}/{index} ").repeat(if index.is_multiple_of(3) { 12 } else { 1 });
     let payload = WirePayload::Normal(Bytes::from(text));
@@ -85,7 +85,7 @@ impl Written {
         Self { entries: Entries(entries), purged: state.last_purged_log_id, vote }
     }
 
-    /// True if the log is right as far as it goes. Entries at the end may be missing.
+    /// True if these contents equal `whole`, except that entries at the end may be missing.
     pub fn same_but_shorter(&self, whole: &Self) -> bool {
         self.vote == whole.vote
             && self.purged == whole.purged
@@ -100,7 +100,7 @@ fn content(entry: Entry) -> (u64, Bytes) {
     }
 }
 
-/// A log with a model of its contents. Every call waits until it is acknowledged, and only then `written` changes.
+/// A log with a model of its contents. Every call waits until it is acknowledged, and only then changes `expected`.
 pub struct Rig {
     pub log: Log,
     pub written: Written,

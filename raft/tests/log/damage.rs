@@ -178,8 +178,8 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     assert_eq!(found.as_ref(), Ok(&without_last), "cut at {torn} of {}", bytes.len());
 }
 
-/// A file that was cut looks as if it had never been longer. Only the mark can tell, and here it is at the beginning of
-/// the segment.
+/// A truncated file looks as if it had never been longer. Only the mark reveals the loss, and here it is at the
+/// beginning of the segment.
 #[tokio::test]
 async fn a_killed_log_cut_anywhere_holds_all_before_the_cut_and_refuses_below_the_mark() {
     let image = Image::killed().await;
@@ -232,7 +232,7 @@ async fn zeros_garbage_and_old_records_in_the_unsynced_tail_open() {
     }
 }
 
-/// Zeros that a killed log had prepared after its end are no damage. A closed log ends with its last record.
+/// Zeros that a killed log had preallocated after its end are no damage. A closed log ends with its last record.
 #[tokio::test]
 async fn zeros_that_were_kept_ready_are_written_over() {
     let image = Image::killed().await;
@@ -241,7 +241,7 @@ async fn zeros_that_were_kept_ready_are_written_over() {
     let mut rig = Rig::new(Log::open(&dir, options(100 * SEGMENT_BYTES)).unwrap());
     rig.written = image.written.clone();
     rig.append(3, 45..50).await;
-    assert_eq!(segments(&dir), image.segments, "the last segment goes on");
+    assert_eq!(segments(&dir), image.segments, "the last segment is continued");
     let written = rig.written.clone();
     rig.log.close().await.unwrap();
     drop(rig);

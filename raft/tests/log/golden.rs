@@ -8,7 +8,7 @@ use openraft::storage::RaftLogStorage;
 use crate::common::{self, Rig, Written, options, segments};
 use crate::folder;
 
-/// The operations that are in the golden folder.
+/// Runs the operations that are in the golden folder.
 async fn history(rig: &mut Rig) {
     rig.vote(1).await;
     rig.append(1, 0..6).await;

@@ -1,4 +1,4 @@
-//! The log: what is in its files, what damage does to them, and which system calls it makes.
+//! Tests of the log: the contents of its files, the effect of damage to them, and its system calls.
 
 mod common;
 #[path = "../common/folder.rs"]

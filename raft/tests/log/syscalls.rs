@@ -1,5 +1,5 @@
-//! System calls of the log, observed and disturbed by `strace`: the order of writes and syncs, and an error at each of
-//! them. If there is no `strace`, these tests say so and check nothing.
+//! System calls of the log under `strace`: the order of writes and syncs, and an injected error at each of them. If
+//! there is no `strace`, these tests report that and check nothing.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -30,7 +30,7 @@ async fn child_that_writes() {
     let next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |id| id.index + 1);
     for index in next..ENTRIES {
         let outcome = match queue(&mut log, 1, index..index + 1).await {
-            Ok(outcome) => outcome.await.expect("everybody is answered"),
+            Ok(outcome) => outcome.await.expect("every append completes"),
             Err(e) => Err(e),
         };
         if let Err(e) = outcome {
@@ -124,7 +124,7 @@ fn seen(trace: &str) -> Vec<Seen> {
             Some(file) if call.starts_with("openat") && call.contains("O_CREAT") && !resumed => {
                 out.push(Seen::Made(file))
             }
-            // Zeros for later groups, for which nobody waits.
+            // Preallocated zeros for later groups, for which nobody waits.
             Some(_) if write && call.contains(ZEROS) => {}
             Some(file) if write && !resumed => out.push(Seen::Wrote(file)),
             Some(file) if sync && done => out.push(Seen::Synced(file)),

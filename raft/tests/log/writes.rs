@@ -1,4 +1,4 @@
-//! Writes of the log: groups, final errors, conflicts, removed files, and a random history compared with a model.
+//! Writes of the log: groups, fatal errors, conflicts, removed files, and a random history compared with a model.
 
 use std::{
     env,
@@ -46,14 +46,14 @@ async fn what_gathers_during_a_sync_is_synced_at_once_and_answered_in_order() {
     let mut outcomes = Vec::new();
     for index in 0..APPENDS {
         let mut outcome = queue(&mut log, 1, index..index + 1).await.unwrap();
-        assert!(outcome.try_recv().is_err(), "answered before its sync");
+        assert!(outcome.try_recv().is_err(), "completed before its sync");
         assert_eq!(log.try_get_log_entries(index..=index).await.unwrap(), [entry(1, index)], "readable at once");
         outcomes.push(outcome);
     }
     drop(open_gate);
     outcomes.pop().unwrap().await.unwrap().unwrap();
     for outcome in &mut outcomes {
-        outcome.try_recv().expect("answered before the last one").unwrap();
+        outcome.try_recv().expect("completed before the last one").unwrap();
     }
     let syncs = syncs.load(Ordering::SeqCst);
     assert!(syncs <= 3, "{syncs} syncs for {APPENDS} appends");
@@ -64,7 +64,7 @@ async fn the_first_failed_sync_is_final_for_all_that_wait_and_all_that_come() {
     let dir = folder::temporary();
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
-    // Only the second sync fails, so a log that tried again would succeed.
+    // Only the second sync fails, so a log that retried would succeed.
     let options = gated(1 << 20, move |_| match counted.fetch_add(1, Ordering::SeqCst) {
         1 => Err(io::Error::other("no more disk")),
         _ => Ok(()),
@@ -79,7 +79,7 @@ async fn the_first_failed_sync_is_final_for_all_that_wait_and_all_that_come() {
         }
     }
     for outcome in waiting {
-        let error = outcome.await.expect("everybody is answered").unwrap_err();
+        let error = outcome.await.expect("every append completes").unwrap_err();
         assert!(error.to_string().contains("no more disk"), "{error}");
     }
     assert!(matches!(rig.log.fatal().await, Error::Fatal(why) if why.contains("no more disk")));
@@ -88,7 +88,7 @@ async fn the_first_failed_sync_is_final_for_all_that_wait_and_all_that_come() {
     assert!(queue(&mut rig.log, 1, 50..51).await.is_err());
     assert!(rig.log.truncate_after(None).await.is_err());
     assert!(matches!(rig.log.close().await, Err(Error::Fatal(_))));
-    assert_eq!(syncs.load(Ordering::SeqCst), 2, "nothing is tried again");
+    assert_eq!(syncs.load(Ordering::SeqCst), 2, "nothing is retried");
 
     let Rig { log, written } = rig;
     drop(log);
@@ -113,7 +113,7 @@ async fn when_the_flusher_dies_everybody_who_waits_is_answered() {
     }
     drop(open_gate);
     for outcome in waiting {
-        outcome.await.expect("answered").unwrap_err();
+        outcome.await.expect("every append completes").unwrap_err();
     }
     assert!(matches!(log.fatal().await, Error::Fatal(why) if why.contains("panicked")));
     assert!(queue(&mut log, 1, 20..21).await.is_err());
@@ -282,7 +282,7 @@ async fn one_read_is_bounded_in_bytes_but_never_empty() {
     assert_eq!(log.try_get_log_entries(0..4).await.unwrap().len(), 4);
 }
 
-/// A small generator of numbers, the same in every run.
+/// A small random number generator that is deterministic for its seed.
 struct Dice(u64);
 
 impl Dice {

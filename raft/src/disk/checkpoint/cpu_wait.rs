@@ -27,7 +27,8 @@ impl CpuWait {
     }
 }
 
-/// Reads a line of `schedstat`: nanoseconds on a processor, nanoseconds of waiting for one, and the number of turns.
+/// Parses a line of `schedstat`: nanoseconds on a processor, nanoseconds of waiting for one, and the number of time
+/// slices.
 fn waited(line: &[u8]) -> Option<Duration> {
     str::from_utf8(line).ok()?.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
 }

@@ -37,7 +37,7 @@ const CACHE_BYTES: usize = 96 << 20;
 /// Interval of sled's own flush thread, so long that it never runs. If the thread were switched off, a dropped handle
 /// would flush.
 const NEVER_MS: usize = 1 << 50;
-/// A directory that is locked for longer than this is unusable.
+/// Timeout for the lock of a directory. A directory that stays locked for longer is unusable.
 const LOCKED_MAX: Duration = Duration::from_secs(2);
 /// Level of zstd. Higher ones save little on such small pairs.
 const COMPRESSION: i32 = 1;
@@ -91,13 +91,13 @@ impl Directory {
     }
 }
 
-/// Turns an error of sled into a final error of the node.
+/// Converts an error of sled into a fatal error of the node.
 pub fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
     disk::failed(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), reason(error)))
 }
 
 /// Text of an error without the source locations that sled puts in front. They are paths on the machine that built
-/// sled, and tell an operator nothing.
+/// sled, and are of no use to an operator.
 pub fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     text.rsplit(" -> ").next().unwrap_or_default().to_owned()
@@ -150,8 +150,8 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
     }
 }
 
-/// Builds a new directory from a snapshot, verified and on disk. It is not used before [`adopt`]. The progress is
-/// reported to `pulse`.
+/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current`].
+/// Progress is reported to `heartbeat`.
 pub fn build(dir: &Path, before: Option<&Path>, file: &Path, pulse: &Pulse) -> Result<Directory> {
     let reading = SnapshotReader::open(file)?;
     let path = next(dir, before);
@@ -166,15 +166,15 @@ pub fn build(dir: &Path, before: Option<&Path>, file: &Path, pulse: &Pulse) -> R
 
 /// Makes this directory the current one.
 pub fn adopt(dir: &Path, directory: &Directory) -> Result<()> {
-    let name = directory.path.file_name().expect("made by next").to_string_lossy();
+    let name = directory.path.file_name().expect("the path ends in a number").to_string_lossy();
     disk::replace(&dir.join(CURRENT), name.as_bytes())
 }
 
-/// Notes that a directory must not be used again. The next start moves it away.
+/// Records that a directory must not be used again. The next start quarantines it.
 pub fn mark_unusable(path: &Path) {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return };
     if let Err(e) = disk::replace(&dir.join(UNUSABLE), name.as_encoded_bytes()) {
-        tracing::error!("the damage could not be noted for the next start, which will look for it again: {e}");
+        tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
     }
 }
 
@@ -239,7 +239,8 @@ fn load(path: &Path) -> Result<Directory> {
     }
 }
 
-/// sled writes when it opens. So a full disk or a missing permission does not mean that the files are damaged.
+/// Classifies an error of opening. sled writes when it opens, so a full disk or a missing permission does not mean that
+/// the files are damaged.
 fn unreadable(path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     let failed = failed("open", path, error);
@@ -263,7 +264,7 @@ pub fn current(dir: &Path) -> Result<Option<PathBuf>> {
     }
 }
 
-/// Renames an unusable directory, so that it can be examined. It replaces the last one.
+/// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.
 fn set_aside(dir: &Path, path: Option<&Path>) -> Result<()> {
     if let Some(path) = path.filter(|path| path.exists()) {
         let aside = dir.join(ASIDE);
@@ -309,7 +310,7 @@ mod tests {
         let path = open(&dir, &snapshots).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
-        disk::unlocked(LOCKED_MAX, take).expect("it was let go");
+        disk::unlocked(LOCKED_MAX, take).expect("the lock was released");
         let holder = thread::spawn(move || {
             thread::sleep(Duration::from_millis(100));
             drop(lock);

@@ -1,7 +1,7 @@
-//! Fills a new directory of sled with the pairs of a snapshot.
+//! Bulk load: fills a new directory of sled with the pairs of a snapshot.
 //!
-//! Invariants: memory does not grow with the snapshot. Nobody reads the directory yet, so it can be flushed, closed and
-//! opened again at any time.
+//! Invariants: memory does not grow with the snapshot. The directory has no readers yet, so it can be flushed, closed
+//! and opened again at any time.
 
 use std::{
     cell::Cell,
@@ -23,8 +23,8 @@ const FLUSH_BYTES: usize = 16 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
 const REOPEN_BYTES: usize = 128 << 20;
 
-/// Fills the directory. The pairs are verified and on disk when this returns; after an error, half of them may be
-/// there. The progress is reported to `pulse`.
+/// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
+/// them may be there. Progress is reported to `heartbeat`.
 pub fn fill(path: &Path, reading: SnapshotReader, pulse: &Pulse) -> Result<Directory> {
     let point = reading.point().clone();
     let mut filling = Filling::new(path, pulse)?;
@@ -108,7 +108,7 @@ impl Filling {
         self.apply()?;
         self.flush()?;
         self.held = 0;
-        // The old handle has to go first, because it locks the files.
+        // The old handle must be dropped first, because it locks the files.
         self.db = None;
         self.db = Some(open(&self.path, &self.pulse)?);
         Ok(())
@@ -130,7 +130,7 @@ impl Drop for Filling {
     }
 }
 
-/// Opens sled's files without a time limit, because [`open_db`] waits for every disk of the machine.
+/// Opens sled's files without a timeout, because [`open_db`] waits for every disk of the machine.
 fn open(path: &Path, pulse: &Pulse) -> Result<Db> {
     pulse.unwatched(|| open_db(path))
 }

@@ -33,14 +33,13 @@ impl Reader {
         self.sound(|| self.db.get(key))
     }
 
-    /// Pairs in key order, or in falling key order.
+    /// Pairs in ascending key order, or in descending order if `back` is true.
     pub fn rows(&self, range: KeyRange<'_>, back: bool) -> impl Iterator<Item = (Stored, Stored)> + use<'_> {
         let from = match range.0 {
             Bound::Included(from) | Bound::Excluded(from) if from > POINT => range.0,
             _ => Bound::Excluded(POINT),
         };
-        // sled gets no end for a forward scan, because it would look for keys below that end through the rest of the
-        // tree.
+        // A forward scan passes no end to sled, which would search the rest of the tree for keys below that end.
         let end = |to: &[u8]| Stored::from(to);
         let (told, end) = match range.1 {
             to if back => (to, Bound::Unbounded),
@@ -55,8 +54,8 @@ impl Reader {
         })
     }
 
-    /// Runs a read of sled. A reader needs the right answer, because a wrong one would fork the state. So damage ends
-    /// the reader with a panic, and through [`SledHealth`] the node.
+    /// Runs a read of sled. The result must be correct, because a wrong one would make this node's state diverge. So
+    /// damage ends the reader with a panic, and through [`SledHealth`] the node.
     fn sound<T>(&self, read: impl FnOnce() -> io::Result<T>) -> T {
         let what = match self.health.reading.within(|| catch_unwind(AssertUnwindSafe(read))) {
             Ok(Ok(found)) => return found,
@@ -64,7 +63,7 @@ impl Reader {
             Err(_) => "sled panicked".to_owned(),
         };
         self.health.damaged(&self.path, &what);
-        // The operator has got the message above. An ordinary panic would print another one with a backtrace.
+        // The damage is logged above. An ordinary panic would print another message with a backtrace.
         resume_unwind(Box::new(what));
     }
 }

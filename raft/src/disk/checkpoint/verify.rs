@@ -1,7 +1,8 @@
-//! Proves in the background that the pairs which a start believed add up, one slice at a time between checkpoints.
+//! Verifies the checksum of the pairs that a start used unchecked: in the background, one batch at a time between
+//! checkpoints.
 //!
-//! Pairs are read in key order and added up. A checkpoint also changes the sum for keys that were read already; the
-//! other keys are read later, with their new values. So at the end the sum is that of the newest point.
+//! Pairs are read in key order and added to a sum. A checkpoint also changes the sum for keys that were read already;
+//! the other keys are read later, with their new values. So at the end the sum is that of the newest point.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +12,9 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Number of pairs in one slice.
+/// Number of pairs in one batch.
 const SLICE_PAIRS: usize = 4096;
-/// Reading takes one part in this many of the thread's time.
+/// Throttle: verification takes one part in this many of the thread's time.
 const SHARE: u32 = 4;
 
 pub struct Verify {
@@ -42,7 +43,7 @@ impl Verify {
         Ok(())
     }
 
-    /// Reads the next slice. Returns true at the end, if the pairs add up.
+    /// Reads the next batch. Returns true at the end, if the pairs match the checksum.
     ///
     /// # Errors
     /// `Refused` if they do not.

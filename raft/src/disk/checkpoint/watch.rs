@@ -1,8 +1,8 @@
-//! Ends the process when sled hangs.
+//! The watchdog that exits the process when sled hangs.
 //!
 //! sled was seen to search damaged files forever for a leaf that does not exist, without an error. The thread that
-//! searches holds locks that everybody else needs, and only the end of the process stops it. So a thread of our own
-//! checks that calls into sled return. If one does not, it logs why, marks the checkpoint as damaged and ends the
+//! searches holds locks that all other threads need, and only the end of the process stops it. So a watchdog thread
+//! checks that calls into sled return. If one does not, it logs why, marks the checkpoint as damaged and exits the
 //! process. The next start rebuilds the checkpoint.
 //!
 //! Invariants: a slow machine ends no process. Storage or processors that many nodes share may stall for a minute, and
@@ -24,13 +24,12 @@ use std::{
 
 use super::{SledHealth, directory};
 
-/// Time limits for sled.
+/// Timeouts for calls into sled.
 #[derive(Clone, Copy, Debug)]
 pub struct SledPatience {
-    /// Limit for reading one pair. It reads at most one page from the disk, so only a disk that no longer works takes
-    /// this long.
+    /// Timeout for reading one pair. That reads at most one page from the disk, so only a broken disk takes this long.
     pub read: Duration,
-    /// Limit for a checkpoint, or for a part of a snapshot.
+    /// Timeout for a checkpoint, or for a part of a snapshot.
     pub write: Duration,
 }
 
@@ -42,13 +41,13 @@ impl Default for SledPatience {
 
 /// A disk that takes longer than this for one small write has stalled.
 const STALLED: Duration = Duration::from_secs(1);
-/// File that is written to test the disk.
+/// File that is written to probe the disk.
 const SCRATCH: &str = "scratch";
 
 /// Exit code of a process that is ended because of sled.
 const EXIT_CODE: i32 = 1;
 
-/// Counter of one user of sled. It is odd during a call.
+/// Heartbeat of one user of sled: a counter that is odd during a call.
 #[derive(Clone, Debug, Default)]
 pub struct Pulse(Arc<AtomicU64>);
 
@@ -65,7 +64,7 @@ impl Pulse {
         self.within(part)
     }
 
-    /// Notes that a long call makes progress.
+    /// Reports that a long call makes progress.
     pub fn step(&self) {
         self.0.fetch_add(2, Ordering::Relaxed);
     }
@@ -75,39 +74,39 @@ impl Pulse {
     }
 }
 
-/// Checks the users of sled until the other end of `closed` is dropped.
+/// Polls the heartbeats of sled's users until the other end of `closed` is dropped.
 pub fn run(dir: &Path, health: &SledHealth, patience: SledPatience, closed: &Receiver<()>) {
     let tick = patience.read / 8;
     let mut users =
         [WatchedCall::new(&health.reading, patience.read), WatchedCall::new(&health.writing, patience.write)];
     let mut waited = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(tick) {
-        // Ticks are counted instead of reading a clock, which goes on while the process is paused. The writing thread's
-        // wait is taken off for readers too, because they may need a lock that it holds.
+        // Poll intervals are counted instead of reading a clock, which keeps running while the process is paused. The
+        // writer thread's wait is subtracted for readers too, because they may need a lock that it holds.
         let before = mem::replace(&mut waited, health.cpu_wait.total());
         let passed = tick.saturating_sub(waited.saturating_sub(before));
         if let Some(stuck) = look(&mut users, passed, || answers(dir)) {
             let path = directory::current(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
-            health.damaged(&path, &format!("sled has not answered for {stuck:?}"));
+            health.damaged(&path, &format!("sled has not responded for {stuck:?}"));
             std::process::exit(EXIT_CODE);
         }
     }
 }
 
-/// Adds the time that has `passed` to the calls, and returns the duration of one that takes too long. The disk is tested
-/// from half of the limit on. If it has stalled, the time of all users starts again: so a call that waited for a disk
-/// which has just come back does not count as stuck.
+/// Adds `elapsed` to the calls, and returns the duration of one that has timed out. The disk is probed from half of the
+/// timeout on. If it has stalled, the durations of all calls are reset: so a call that waited for a disk which has just
+/// recovered does not count as stuck.
 fn look(users: &mut [WatchedCall], passed: Duration, disk_answers: impl FnOnce() -> bool) -> Option<Duration> {
     users.iter_mut().for_each(|user| user.add(passed));
     if users.iter().any(|user| user.inside >= user.patience / 2) && !disk_answers() {
         users.iter_mut().for_each(|user| user.inside = Duration::ZERO);
     }
-    // A call may have ended while the disk was tested.
+    // A call may have ended while the disk was probed.
     users.iter_mut().for_each(|user| user.add(Duration::ZERO));
     users.iter().find(|user| user.inside >= user.patience).map(|user| user.inside)
 }
 
-/// True if the disk completes a small write in time. An error counts as an answer.
+/// True if the disk completes a small write in time. An error counts as a response.
 fn answers(dir: &Path) -> bool {
     let (scratch, began) = (dir.join(SCRATCH), Instant::now());
     _ = File::create(&scratch).and_then(|mut file| file.write_all(b"?").and_then(|()| file.sync_all()));
@@ -119,7 +118,7 @@ struct WatchedCall {
     pulse: Pulse,
     patience: Duration,
     seen: u64,
-    /// Duration of the present call since its last progress.
+    /// Duration of the current call since its last progress.
     inside: Duration,
 }
 
@@ -128,7 +127,7 @@ impl WatchedCall {
         Self { pulse: pulse.clone(), patience, seen: pulse.now(), inside: Duration::ZERO }
     }
 
-    /// Adds time to the present call. Its duration starts again if it has made progress or has ended.
+    /// Adds time to the current call. Its duration is reset if it has made progress or has ended.
     fn add(&mut self, passed: Duration) {
         let now = self.pulse.now();
         let is_waiting = mem::replace(&mut self.seen, now) == now && !now.is_multiple_of(2);

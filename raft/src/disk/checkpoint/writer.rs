@@ -1,4 +1,4 @@
-//! The thread that writes to sled. There is only one.
+//! The single thread that writes to sled.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -32,11 +32,11 @@ use crate::{
 /// Advice for a disk that failed.
 const FAILED: &str = "Make room or repair the disk, then start this node again: what it has acknowledged is kept";
 
-/// Priority of this thread: the higher, the more it gives way to others.
+/// Nice value of this thread: the higher, the lower its priority.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 5;
 
-/// A request to the thread. Requests are carried out in order.
+/// A request to the thread. Requests are executed in order.
 pub enum CheckpointJob {
     Checkpoint(Arc<Overlay>, Point),
     Discard(Arc<Overlay>),
@@ -50,7 +50,7 @@ pub struct CheckpointWriter {
     snapshots: Snapshots,
     health: SledHealth,
     stopping: Arc<AtomicBool>,
-    /// `None` once everything was read and adds up.
+    /// `None` once all pairs were read and match the checksum.
     verify: Option<Verify>,
 }
 
@@ -67,7 +67,7 @@ impl CheckpointWriter {
                 Some(verify) => jobs.recv_timeout(verify.pause),
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
-            // sled panics in places where it could return an error. Such a checkpoint would otherwise seem to run
+            // sled panics in some cases where it could return an error. Such a checkpoint would otherwise seem to run
             // forever.
             let pulse = self.health.writing.clone();
             let work = || match job {
@@ -144,12 +144,12 @@ impl CheckpointWriter {
     fn snapshot(&mut self) -> Result<(PathBuf, Point)> {
         let point = self.on.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
         let path = self.snapshots.write(self.read(self.on.rows()), &point)?;
-        // Writing the snapshot has read all pairs, and they add up.
+        // Writing the snapshot has read all pairs, and they match the checksum.
         self.verified();
         Ok((path, point))
     }
 
-    /// Turns rows into results. The rows may be very many, so this stops when the node is stopping.
+    /// Converts rows into results. There may be very many rows, so this is cancelled when the node is stopping.
     fn read(&self, rows: directory::SledRows) -> impl Iterator<Item = Result<(Stored, Stored)>> {
         rows.map(|row| {
             self.health.writing.step();
@@ -178,9 +178,9 @@ impl CheckpointWriter {
         self.on.path.parent().expect("made below a folder").to_path_buf()
     }
 
-    /// Installs a snapshot. A start can continue from the folder after each step: with the old state before `adopt`,
-    /// and after the file has got its own name, by building the new state again. The old directory stays until it is
-    /// retired.
+    /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
+    /// `add_received`, and once the file has its final name, by building the new state again. The old directory stays
+    /// until it is retired.
     fn install(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<Found> {
         let dir = self.dir();
         let built = directory::build(&dir, Some(&self.on.path), file, &self.health.writing)?;
@@ -213,8 +213,8 @@ fn give_way() {
     }
 }
 
-/// Answers a request, and returns the error if it is one that ends the thread. The caller gets it too, and may end the
-/// node first.
+/// Responds to a request, and returns the error if it is one that ends the thread. The requester gets the error too,
+/// and may end the node first.
 fn answer<T>(tell: oneshot::Sender<Result<T>>, done: Result<T>, harmless: impl Fn(&Error) -> bool) -> Result<()> {
     let fatal = done.as_ref().err().filter(|e| !harmless(e)).cloned();
     // openraft does not wait any more while it is being stopped.

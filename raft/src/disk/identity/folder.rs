@@ -1,4 +1,4 @@
-//! A data folder: whether it can be one, its lock, and its marker.
+//! A data folder: the checks that a path is usable as one, its lock, and its marker.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -22,18 +22,18 @@ use crate::{
 };
 
 pub(super) const LOCK: &str = "lock";
-/// Longest wait for a locked folder.
+/// Timeout for acquiring the lock of a folder.
 const LOCKED_MAX: Duration = Duration::from_millis(500);
-/// Longest wait of a node that starts for the end of the process before it.
+/// Timeout for the previous process to exit, when a node starts.
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 /// `lost+found`: some file systems create it in their root. Ignored.
 pub(super) const FOUND: &str = "lost+found";
 /// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
 const KNOWN: [&str; 8] = [LOCK, "reserve", "log", "state", "snapshots", FOUND, READY, UNFINISHED];
-/// Those of them that a node creates after its identity.
+/// Subfolders that a node creates after its identity file.
 pub(super) const MADE_LATER: [&str; 3] = ["log", "state", "snapshots"];
 
-/// A folder that this process has for itself until it is dropped.
+/// A data folder that this process holds exclusively until the value is dropped.
 #[derive(Debug)]
 pub(crate) struct Folder {
     pub path: PathBuf,
@@ -42,7 +42,8 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Locks the folder, which is created if it is missing, and completes a successor that was made in it.
+    /// Locks the folder, which is created if it is missing, and finishes installing a successor node that is ready in
+    /// it.
     ///
     /// # Errors
     /// `Refused` when another process uses the folder, it belongs to something else, or no marker can be created beside it.
@@ -71,10 +72,10 @@ impl Drop for Folder {
     }
 }
 
-/// Waits until no other process uses the folder: the one before this one may still be ending.
+/// Waits until no other process uses the folder: the previous process may still be exiting.
 ///
 /// # Errors
-/// `Unavailable` if it is still in use after some seconds.
+/// `Unavailable` if the folder is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
 pub(crate) async fn becomes_free(dir: &Path) -> Result<()> {
     // Opening the folder reports all other errors.
     let Ok(lock) = OpenOptions::new().write(true).open(dir.join(LOCK)) else { return Ok(()) };
@@ -110,7 +111,7 @@ pub(crate) fn must_be_empty(path: &Path) -> Result<()> {
     )))
 }
 
-/// Deletes a successor that was not finished, if the folder has a node to go on with.
+/// Deletes an unfinished successor node, if the folder has a node to continue with.
 ///
 /// # Errors
 /// `Refused` when it has none: a backup was being restored into an empty folder.
@@ -127,9 +128,9 @@ pub(super) fn discard_unfinished(path: &Path, has_node: bool) -> Result<()> {
     }
 }
 
-/// Names in a folder; none if it is missing.
+/// Lists the file names in a folder; none if the folder is missing.
 fn names(path: &Path) -> Result<Vec<String>> {
-    let failed = |e: io::Error| failed(path, "look into", &e);
+    let failed = |e: io::Error| failed(path, "list", &e);
     let files = match fs::read_dir(path) {
         Ok(files) => files.collect::<io::Result<Vec<_>>>().map_err(failed)?,
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -152,7 +153,7 @@ fn refuse_foreign(dir: &Path) -> Result<()> {
             dir.display()
         )));
     }
-    // An empty one may be the place where a disk is mounted.
+    // An empty subfolder may be a mount point.
     let left = MADE_LATER.iter().map(|name| dir.join(name)).find(|path| holds_something(path));
     left.map_or(Ok(()), |left| Err(identity_is_gone(dir, &left)))
 }
@@ -161,7 +162,8 @@ fn holds_something(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != FOUND))
 }
 
-/// A node with a new id would not know its cluster, and would not be bound by the votes in this folder.
+/// Error for a folder with data but no identity file. A node with a new id would not know its cluster, and would not be
+/// bound by the votes in this folder.
 fn identity_is_gone(dir: &Path, left: &Path) -> Error {
     Error::refused(format!(
         "the data folder {} has lost its file {FILE}, which says whose it is; {} is still there. Put the file back; or move the \
@@ -171,7 +173,7 @@ fn identity_is_gone(dir: &Path, left: &Path) -> Error {
     ))
 }
 
-/// Creates the folder. Only its owner may read it, because it holds what people wrote. A mounted volume may belong to
+/// Creates the folder. Only its owner may read it, because it holds users' messages. A mounted volume may belong to
 /// another user who lets this one write; its mode cannot be changed then, and is the operator's choice.
 fn make_folder(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -185,7 +187,7 @@ fn make_folder(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives the folder a name in the folder above it, because the marker is named after it. `.` and `..` have none.
+/// Returns a path to the folder that ends in a name, because the marker is named after it. `.` and `..` are no names.
 fn named(dir: PathBuf) -> Result<PathBuf> {
     match dir.file_name() {
         Some(_) => Ok(dir),

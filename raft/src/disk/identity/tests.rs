@@ -51,7 +51,7 @@ fn an_empty_folder_beside_a_marker_may_not_form_but_may_join() {
     identity.may_form().unwrap();
 }
 
-/// A copy of the identity file, which counts how often the folder was started.
+/// Reads the identity file, which counts how often the folder was started.
 fn copy(dir: &Path) -> Vec<u8> {
     fs::read(dir.join(FILE)).unwrap()
 }
@@ -74,7 +74,7 @@ fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
     assert_eq!(copy(&dir), old, "it is left as it was");
     fs::write(dir.join(FILE), &new).unwrap();
     drop(Identity::open(&dir).unwrap());
-    // A copy in another place has no marker, so it starts: the operator may have a reason.
+    // A copy at another path has no marker, so it starts: the operator may have a reason.
     let elsewhere = temp.path().join("n2");
     fs::create_dir(&elsewhere).unwrap();
     fs::write(elsewhere.join(FILE), &old).unwrap();
@@ -143,7 +143,7 @@ fn a_folder_of_somebody_else_is_refused_and_left_as_it_is() {
     assert!(why.starts_with("refused") && why.contains("it holds letter"), "{why}");
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     assert_eq!(fs::metadata(temp.path()).unwrap().permissions().mode() & 0o777, 0o755);
-    // These are the root of a disk, and a first start that was interrupted.
+    // These names come from the root of a disk, and from a first start that was interrupted.
     fs::remove_file(temp.path().join("letter")).unwrap();
     for name in ["lost+found", "reserve", "identity.tmp"] {
         fs::write(temp.path().join(name), "").unwrap();

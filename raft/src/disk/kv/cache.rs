@@ -1,9 +1,9 @@
 //! A cache of rows that were read from the checkpoint.
 //!
-//! Every command reads the same few rows again and again, above all its session, and a search in sled costs ten times
-//! as much as one in memory. Invariants: an entry is the checkpoint's value for that key, and whoever changes the key
-//! removes the entry before the next checkpoint is written. Missing keys are not cached: they are rarely asked for
-//! twice (was this user ever in that room?), and so a new key has no entry to remove.
+//! Every command reads the same few rows repeatedly, above all its session, and a search in sled costs ten times as
+//! much as one in memory. Invariants: an entry is the checkpoint's value for that key, and a change of the key
+//! invalidates the entry before the next checkpoint is written. Missing keys are not cached: they are rarely read twice
+//! (was this user ever in that room?), and so a new key has no entry to invalidate.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ const VALUE_BYTES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct Cache {
     rows: HashMap<KeyBytes, Stored>,
-    /// True while nothing is added.
+    /// True while reads must not add entries.
     pub is_closed: bool,
 }
 

@@ -1,4 +1,4 @@
-//! An ordered scan over several layers. The newest layer that knows a key decides its value.
+//! An ordered scan that merges several layers. The newest layer that has a key decides its value.
 
 use std::{cmp::Ordering, iter::Peekable, ops::Bound};
 
@@ -6,10 +6,10 @@ use super::Slice;
 
 /// Begin and end of a range of keys.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-/// A key that a layer knows, with its value, or `None` if it was deleted.
+/// A key of a layer with its value, or with `None` if it was deleted.
 pub type Known<'a> = (Slice<'a>, Option<Slice<'a>>);
 
-/// Pairs in key order, or in falling key order.
+/// Iterator over pairs in ascending or descending key order.
 pub struct Scan<'a> {
     /// The layers, newest first.
     layers: Vec<Peekable<Box<dyn Iterator<Item = Known<'a>> + 'a>>>,
@@ -27,7 +27,7 @@ impl<'a> Scan<'a> {
         self.layers.push(rows.peekable());
     }
 
-    /// The next key that any layer knows. Older layers skip it.
+    /// Returns the next key of any layer, with its newest value. Older layers skip that key.
     fn known(&mut self) -> Option<Known<'a>> {
         let mut next: Option<usize> = None;
         for at in 0..self.layers.len() {

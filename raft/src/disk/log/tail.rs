@@ -1,11 +1,11 @@
-//! The log in memory: the vote, the place of each entry, and the newest entries themselves.
+//! The log in memory: the vote, the position of each entry, and the newest entries themselves.
 //!
 //! Pure. Invariants:
 //!
-//! * There is a [`Location`] of 16 bytes for each entry of the log. The entries in memory are the last ones.
+//! * There is an [`EntryLocation`] of 16 bytes for each entry of the log. The entries in memory are the last ones.
 //! * Everything is found by index, and ids are never compared. So entries of an older term that replace newer ones are
 //!   read like any others. A truncation removes locations and entries alike.
-//! * An entry leaves memory only after it is in the file, and its location then says where.
+//! * An entry is evicted from memory only after it is in the file, and its location then holds its position.
 
 use std::collections::VecDeque;
 
@@ -14,15 +14,15 @@ use crate::{
     raft::{Entry, LogId, Vote},
 };
 
-/// Memory that an entry takes beside its bytes.
+/// Memory overhead of an entry, in addition to its bytes.
 const ENTRY_BYTES: u64 = size_of::<Entry>() as u64;
 
-/// Place of an entry in the files. Its length is the difference to the end of the entry before it.
+/// Position of an entry in the files. Its length is the difference to the end of the entry before it.
 #[derive(Clone, Copy, Debug)]
 struct Location {
     /// Number of the segment; 0 while the entry is queued.
     segment: u32,
-    /// Offset in the file. While the entry is queued, the number of its append.
+    /// Offset in the file. While the entry is queued, the id of its append.
     offset: u32,
     /// Total size of all entries up to the end of this one, counted from the first entry that this process saw.
     end: u64,
@@ -30,17 +30,17 @@ struct Location {
 
 const _: () = assert!(size_of::<Location>() == 16);
 
-/// One append that is on its way to the file.
+/// One append that is queued for the file.
 #[derive(Clone, Copy, Debug)]
 pub struct Queued {
     first: u64,
     count: usize,
     ticket: u32,
-    /// Total size of all entries before it, as in [`Location::end`].
+    /// Total size of all entries before it, as in [`EntryLocation::end`].
     start: u64,
 }
 
-/// Sources for a read: first places in the files, then entries in memory.
+/// Sources for a read: first extents in the files, then entries in memory.
 #[derive(Debug, Default)]
 pub struct Plan {
     pub first: u64,
@@ -56,7 +56,7 @@ pub struct Tail {
     last: Option<LogId>,
     /// Index of the first location.
     first: u64,
-    /// Total size of all entries before it, as in [`Location::end`].
+    /// Total size of all entries before it, as in [`EntryLocation::end`].
     start: u64,
     locations: VecDeque<Location>,
     cached: VecDeque<Entry>,
@@ -109,8 +109,8 @@ impl Tail {
         Queued { first, count, ticket: self.ticket, start }
     }
 
-    /// Notes that an append was written at `place`; entries that were truncated since are skipped. Then removes entries
-    /// from memory that exceed the limit and are in the files.
+    /// Records that an append was written at `position`; entries that were truncated since are skipped. Then evicts
+    /// entries that exceed the cache limit and are in the files.
     pub fn written(&mut self, queued: Queued, place: LogPlace) {
         for index in queued.first.max(self.first)..queued.first + queued.count as u64 {
             let at = (index - self.first) as usize;
@@ -148,7 +148,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Place of the last entry, once the whole file was read.
+    /// Extent of the last entry, once the whole file was read.
     pub fn last_extent(&self) -> Option<Extent> {
         self.locations.len().checked_sub(1).map(|at| self.extent(at))
     }

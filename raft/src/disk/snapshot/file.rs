@@ -32,7 +32,7 @@ enum FilePart {
 /// Writes the pairs of a point, which `fill` pushes in key order, and syncs the file.
 ///
 /// # Errors
-/// `Refused` when the pairs do not add up to the sum in `point`. `Unavailable` when there is no room. Errors of `fill`
+/// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full. Errors of `fill`
 /// are returned as they are.
 pub fn write(aside: &Path, point: &Point, fill: impl FnOnce(&mut dyn Sink) -> Result<()>) -> Result<()> {
     let io = |e| unwritten("write", aside, &e);
@@ -42,12 +42,12 @@ pub fn write(aside: &Path, point: &Point, fill: impl FnOnce(&mut dyn Sink) -> Re
     synced.writer.finish()?.sync_all().map_err(io)
 }
 
-/// Takes pairs in key order.
+/// Receives pairs in key order.
 pub trait Sink {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 }
 
-/// A file that is synced as it grows.
+/// A snapshot writer that syncs its file as the file grows.
 struct Synced<'a> {
     writer: SnapshotWriter<'a, File>,
     parts: usize,
@@ -65,7 +65,7 @@ impl Sink for Synced<'_> {
     }
 }
 
-/// Writes the form of a snapshot to a file or a stream, one part at a time.
+/// Writes the snapshot format to a file or a stream, one part at a time.
 pub struct SnapshotWriter<'a, W> {
     out: W,
     /// Name for errors.
@@ -95,7 +95,7 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
     /// Writes the end.
     ///
     /// # Errors
-    /// `Refused` when the pairs do not add up to the sum of the point.
+    /// `Refused` when the pairs do not match the checksum of the point.
     pub fn finish(mut self) -> Result<W> {
         let Sum { pairs, hash } = self.sum;
         if self.sum != self.expected {
@@ -114,11 +114,11 @@ impl<W: Write> Sink for SnapshotWriter<'_, W> {
 }
 
 /// Error for a file that nothing relies on yet. A full disk only means that there is no snapshot for now; any other
-/// error is final.
+/// error is fatal.
 pub fn unwritten(what: &str, aside: &Path, error: &io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Error::unavailable(format!("there is no room for the snapshot {}: {error}", aside.display()))
+            Error::unavailable(format!("there is no free space for the snapshot {}: {error}", aside.display()))
         }
         _ => disk::failed(what, aside, error),
     }
@@ -137,7 +137,7 @@ impl SnapshotReader {
         Self::of(BufReader::new(file), path)
     }
 
-    /// Reads on from where a file stands. It ends with the snapshot.
+    /// Reads a snapshot that begins at the current offset of `input`. The file must end with the snapshot.
     pub fn of(mut input: BufReader<File>, path: &Path) -> Result<Self> {
         match read_part(&mut input, path)? {
             FilePart::Header(point) => Ok(Self { input, path: path.to_path_buf(), point }),
@@ -185,7 +185,7 @@ impl SnapshotReader {
     }
 }
 
-/// Reads the whole file, which must be of that point.
+/// Verifies the whole file, which must be a snapshot of the point `last`.
 ///
 /// # Errors
 /// `Refused` when the file is damaged or of another point.

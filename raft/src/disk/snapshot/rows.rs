@@ -1,5 +1,4 @@
-//! Encoding of the pairs in one part of a file: in key order, each key without the beginning that it shares with the
-//! one before.
+//! Encoding of the pairs in one part of a file: in key order, with prefix compression against the previous key.
 
 use bytes::Bytes;
 
@@ -32,14 +31,14 @@ impl Rows {
         self.bytes.len()
     }
 
-    /// Takes the rows out. The next key is written in full, because it begins a new part.
+    /// Returns the encoded rows. The next key is written in full, because it begins a new part.
     pub fn take(&mut self) -> Bytes {
         self.last.clear();
         std::mem::replace(&mut self.bytes, Vec::with_capacity(PART_BYTES + (PART_BYTES >> 2))).into()
     }
 }
 
-/// Passes the rows of one part to `each`. The error `None` means that the bytes are no rows.
+/// Passes the rows of one part to `each`. The error `None` means that the bytes are malformed.
 pub fn read_rows(
     mut rows: &[u8],
     mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
@@ -54,7 +53,7 @@ pub fn read_rows(
     Ok(())
 }
 
-/// Writes seven bits per byte, the lowest first.
+/// Writes a varint: seven bits per byte, the lowest first.
 fn put_number(to: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         to.push(number as u8 | 0x80);

@@ -1,14 +1,14 @@
-//! Usage of a file system: of its bytes, and of the files (inodes) that it has room for.
+//! Usage of a file system: of its bytes, and of its files (inodes).
 
 use std::{io, path::Path};
 
 /// A file system with this many free bytes is never full, however large it is. A tenth of a large disk is more than a
 /// node ever writes.
 const PLENTY_BYTES: u64 = 4 << 30;
-/// The same for the number of files that can still be made. A node has some hundreds.
+/// A file system that can still create this many files is never out of files. A node has some hundreds.
 const PLENTY_FILES: u64 = 10_000;
 
-/// A file system has room for so many bytes, and often for so many files (inodes).
+/// A resource that a file system can run out of: bytes, and often files (inodes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Bytes,
@@ -35,16 +35,16 @@ impl Resource {
 /// Percentage of a folder's file system that is in use, as `df` counts it: of its bytes or of its files, whichever is more.
 ///
 /// # Errors
-/// If the file system cannot be asked.
+/// If the file system cannot be queried.
 pub fn used_percent(dir: &Path) -> io::Result<u64> {
     Usage::of(dir, 0).map(|usage| usage.percent.max(usage.files_percent))
 }
 
-/// Usage of a file system. Room that is reserved for root counts as neither used nor free.
+/// Usage of a file system. Space that is reserved for root counts as neither used nor free.
 pub(super) struct Usage {
     pub percent: u64,
     is_plenty_left: bool,
-    /// The same for files. Some file systems set no limit on them, and are never full.
+    /// Percentage of the files that are in use. Some file systems set no limit on them, and never run out.
     files_percent: u64,
     are_many_files_left: bool,
 }
@@ -63,7 +63,7 @@ impl Usage {
         })
     }
 
-    /// Percentage that is compared with the bounds, and the resource that it is about. 0 while there is plenty of both.
+    /// Percentage that is compared with the thresholds, and the resource that it measures. 0 while both are ample.
     pub fn counted(&self) -> (u64, Resource) {
         let bytes = if self.is_plenty_left { 0 } else { self.percent };
         let files = if self.are_many_files_left { 0 } else { self.files_percent };

@@ -1,11 +1,11 @@
-//! The thread that writes the log. There is only one.
+//! The single thread that writes the log.
 //!
-//! It takes everything that is queued as one group: one write, one sync, then all answers in order. The next group
-//! gathers in the queue during the sync. So a busy log syncs for many callers at once, and an idle one never waits for
-//! more.
+//! The thread batches everything that is queued into one group: one write, one sync, then all callbacks in order. The
+//! next group collects in the queue during the sync. So a busy log syncs for many callers at once, and an idle one
+//! never waits for more.
 //!
-//! The first error is final. Nobody knows then what has reached the disk, and `fdatasync` must not be tried again,
-//! because a second call can succeed without having written anything. So all later jobs get the same error.
+//! The first error is fatal. It is unknown then what has reached the disk, and `fdatasync` must not be retried, because
+//! a second call can succeed without having written anything. So all later jobs get the same error.
 
 use std::{
     fs::{self, File},
@@ -42,7 +42,7 @@ pub struct Flusher {
     state: LogState,
     header: SegmentHeader,
     file: File,
-    /// Place of the next record. Everything before it is synced.
+    /// Position of the next record. Everything before it is synced.
     end: LogPlace,
     /// End of the file. There are zeros between `end` and this.
     file_end: u64,
@@ -141,8 +141,8 @@ impl Flusher {
         Some((group, self.marked.elapsed() >= self.options.mark_every))
     }
 
-    /// True if there is nothing to do until a job comes. The next commit point then queues a job too, which wakes this
-    /// thread.
+    /// Marks the thread as idle and returns true if there is nothing to do until a job arrives. The next commit point
+    /// then queues a job too, which wakes this thread.
     fn rests(&self) -> bool {
         let mut hint = self.hint.lock();
         hint.resting = hint.point(self.reach()).is_none() && self.mark.at() == self.end;
@@ -189,7 +189,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// Writes zeros behind the end once half of them are used up. The sync of the next group covers them.
+    /// Preallocates zeros after the end once half of them are used up. The sync of the next group covers them.
     fn write_ahead(&mut self) -> io::Result<()> {
         let ahead = self.options.ahead_bytes;
         if self.file_end - self.end.offset < ahead.div_ceil(2) {
@@ -200,7 +200,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// Cuts off the zeros behind the last record.
+    /// Truncates the zeros after the last record.
     fn trim(&mut self) -> io::Result<()> {
         if self.file_end > self.end.offset {
             self.file.set_len(self.end.offset)?;
@@ -210,8 +210,8 @@ impl Flusher {
         Ok(())
     }
 
-    /// Does what can wait until everybody has an answer: removes files that are not needed, writes zeros for the next
-    /// groups, and moves the mark.
+    /// Does the work that can wait until the group's jobs have completed: removes obsolete files, preallocates zeros
+    /// for the next groups, and moves the mark.
     fn tidy(&mut self, mark_is_due: bool) -> io::Result<()> {
         let mut removed = false;
         while let Some(segment) = self.state.take_unneeded() {
@@ -234,7 +234,7 @@ impl Flusher {
     }
 }
 
-/// Reports a panic as a final failure. The jobs that are waiting are answered when they are dropped.
+/// Reports a panic as a fatal failure. Pending jobs fail when they are dropped.
 impl Drop for Flusher {
     fn drop(&mut self) {
         if thread::panicking() {

@@ -1,11 +1,11 @@
-//! The mark: a small file with a place up to which the log was certainly synced.
+//! The sync mark: a small file with a position up to which the log was certainly synced.
 //!
-//! It has two slots, written in turn and synced each time, so one of them is always intact. The mark is moved only
-//! after the log was synced up to there. It may lag behind the log and is never ahead of it. The open file also carries
-//! the lock that keeps other processes away.
+//! The file has two slots, written alternately and synced each time, so one of them is always intact. The mark is moved
+//! only after the log was synced up to there. It may lag behind the log and is never ahead of it. The open file also
+//! holds the lock that excludes other processes.
 //!
 //! ```text
-//! slot at 0 and at 4096: [u64 turn][u64 segment][u64 offset][u32 crc32 of these]      integers big-endian
+//! slot at 0 and at 4096: [u64 sequence][u64 segment][u64 offset][u32 crc32 of these]      integers big-endian
 //! ```
 
 use std::{
@@ -31,7 +31,7 @@ pub struct Mark {
 
 impl Mark {
     /// Opens the mark in `dir` and locks it. If there is no log yet (`fresh`), the mark may be created. Otherwise it
-    /// must exist and be readable, because without it nobody can say whether the log is complete.
+    /// must exist and be readable, because without it the log cannot be checked for completeness.
     pub fn open(dir: &Path, fresh: bool) -> Result<Self> {
         let path = dir.join(NAME);
         let opened = OpenOptions::new().read(true).write(true).create(fresh).truncate(false).open(&path);
@@ -49,7 +49,7 @@ impl Mark {
         }
     }
 
-    /// Everything before this place was synced. The segment is 0 if there never was a log.
+    /// Everything before this position was synced. The segment is 0 if there never was a log.
     pub fn at(&self) -> LogPlace {
         self.at
     }
@@ -73,12 +73,12 @@ impl Drop for Mark {
     /// Unlocks the log at once. Closing the file alone would not: a process that is just being started holds its parent's
     /// files until it runs its own program.
     fn drop(&mut self) {
-        // If it fails, closing the file unlocks the log.
+        // If unlocking fails, closing the file unlocks the log.
         let _ = self.file.unlock();
     }
 }
 
-/// The intact slot with the highest turn.
+/// The intact slot with the highest sequence number.
 fn newest(file: &File) -> Option<(u64, LogPlace)> {
     (0..2).filter_map(|slot| read(file, slot * SLOT_STRIDE)).max()
 }

@@ -1,7 +1,7 @@
 //! Reads records that are not in memory any more.
 //!
-//! Each record is verified again. Its checksum also covers its place, so other bytes that the disk returns are never
-//! taken for it.
+//! Each record is verified again. Its checksum also covers its position, so other bytes that the disk returns are never
+//! mistaken for it.
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
@@ -11,10 +11,10 @@ use super::{
 };
 use crate::error::{Error, Result};
 
-/// Bytes that are read at once if they are next to each other. A longer record is read alone.
+/// Largest read that covers several adjacent records. A longer record is read alone.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// Place of a record, and its size with the header.
+/// Position of a record, and its size with the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     pub place: LogPlace,

@@ -5,9 +5,9 @@
 //! ```
 //!
 //! Integers are big-endian. The header has its own checksum, so a damaged length is recognised as damage. The checksum
-//! also covers the place of the record: the random salt of its file, and the offset. So neither old bytes that a file
-//! system leaves at the end of a file after a power cut, nor bytes that a client puts into a message, are ever taken
-//! for a record.
+//! also covers the position of the record: the random salt of its file, and the offset. So neither old bytes that a
+//! file system leaves at the end of a file after a power cut, nor bytes that a client puts into a message, are ever
+//! mistaken for a record.
 
 use std::{borrow::Cow, fmt};
 
@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 
 /// Length of the header in front of each body.
 pub const HEADER_BYTES: usize = 13;
-/// Longest body that is written or accepted. It has room for a body of [`crate::codec`] and an index.
+/// Longest body that is written or accepted: enough for a body of [`crate::codec`] and an index.
 pub const BODY_BYTES_MAX: usize = crate::codec::BODY_BYTES_MAX + 1024;
 /// Kind of the empty record in front of each group. See [`super`].
 pub const GROUP: u8 = 1;
@@ -26,8 +26,8 @@ const TRUNCATE: u8 = 4;
 const PURGE: u8 = 5;
 const COMMITTED: u8 = 6;
 
-/// One change of the log. The bodies are opaque here. The indexes are not, because they tell which segments are still
-/// needed.
+/// One change of the log. The bodies are opaque here. The indexes are not, because they determine which segments are
+/// still needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     /// The entry at `index`, which must follow the last one.
@@ -96,7 +96,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Place of a record as its checksum sees it: the salt of the file, and the offset.
+/// Position of a record as its checksum covers it: the salt of the file, and the offset.
 #[derive(Clone, Copy, Debug)]
 pub struct Spot {
     pub salt: u64,
@@ -109,7 +109,7 @@ impl Spot {
     }
 }
 
-/// A place in the log: the number of a segment, and an offset in its file.
+/// A position in the log: the number of a segment, and an offset in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPlace {
     pub segment: u64,
@@ -127,7 +127,7 @@ pub fn frame_group(out: &mut Vec<u8>, start: Spot) {
     frame(out, start, GROUP, &[], &[]);
 }
 
-/// Appends a frame to `out`, which will be written at `start`. So the length of `out` tells where this record will be.
+/// Appends a frame to `out`, which will be written at `start`. So the length of `out` gives the offset of this record.
 fn frame(out: &mut Vec<u8>, start: Spot, kind: u8, head: &[u8], body: &[u8]) {
     let spot = start.plus(out.len());
     let mut crc = crc32fast::Hasher::new();
@@ -151,7 +151,7 @@ fn header_crc(spot: Spot, header: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Kind and body of the frame at the beginning of `bytes`; `None` if no complete frame was written at `spot`.
+/// Kind and body of the frame at the beginning of `bytes`; `None` if no complete frame was written at `position`.
 pub fn parse(bytes: &[u8], spot: Spot) -> Option<(u8, &[u8])> {
     let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
@@ -162,8 +162,8 @@ pub fn parse(bytes: &[u8], spot: Spot) -> Option<(u8, &[u8])> {
     (crc32fast::hash(body) == u32_at(5)).then_some((header[4], body))
 }
 
-/// True if `bytes`, which begin at `spot`, contain the first record of a group. Five fixed bytes are compared first,
-/// because that is cheap.
+/// True if `bytes`, which begin at `position`, contain the first record of a group. Five fixed bytes are compared
+/// first, because that is cheap.
 pub fn holds_group(bytes: &[u8], spot: Spot) -> bool {
     bytes
         .windows(HEADER_BYTES)

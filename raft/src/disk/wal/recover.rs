@@ -1,4 +1,4 @@
-//! Reads a log after a start, and tells the traces of a crash from damage.
+//! Recovery: reads a log after a start, and distinguishes the torn writes of a crash from damage.
 //!
 //! A crash can only harm what was not synced: the last group of the last segment, or a new segment that was not
 //! finished. Everything else that is not as it was written is damage, and refused. See [`super`] for the list.
@@ -30,9 +30,9 @@ pub struct RecoveredLog {
     pub end: LogPlace,
 }
 
-/// Reads the log in `dir`, one segment at a time, and passes every record to `visit`, in order, with its place. Removes
-/// segments that were not finished or not fully removed, and cuts off the torn end of the last one. Then writes the end
-/// of the log again and syncs it, because the bytes that were just read may only be in the cache of the system: a
+/// Reads the log in `dir`, one segment at a time, and passes every record to `visit`, in order, with its position.
+/// Removes segments that were not finished or not fully removed, and truncates the torn end of the last one. Then
+/// writes the end of the log again and syncs it, because the bytes that were just read may only be in the page cache: a
 /// killed process or a failed sync can leave them there.
 pub fn recover(dir: &Path, mut visit: impl FnMut(Record<'_>, LogPlace) -> Result<()>) -> Result<RecoveredLog> {
     let mut numbers = list(dir)?;
@@ -88,7 +88,8 @@ pub fn recover(dir: &Path, mut visit: impl FnMut(Record<'_>, LogPlace) -> Result
             format!("its oldest file is segment {}, earlier ones are missing", state.segments[0].number),
         );
     }
-    let file = settle(dir, &bytes, mark.at(), end).map_err(|e| Error::fatal(format!("cannot settle {end}: {e}")))?;
+    let file = settle(dir, &bytes, mark.at(), end)
+        .map_err(|e| Error::fatal(format!("cannot rewrite the end of the log at {end}: {e}")))?;
     remove(dir, &numbers)?;
     Ok(RecoveredLog { mark, state, open: open.map(|header| (header, file)), end })
 }
@@ -143,10 +144,10 @@ fn check_tail(
     mark: LogPlace,
 ) -> Result<()> {
     if end < mark {
-        return refuse(dir, format!("it is whole only to {end}, but it was synced to {mark}"));
+        return refuse(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
     }
     if record::holds_group(tail, header.spot(end.offset)) {
-        return refuse(dir, format!("{end} is damaged, and later records say that it was synced"));
+        return refuse(dir, format!("{end} is damaged, and later records show that it was synced"));
     }
     if torn {
         tracing::warn!("log: dropping {} bytes that a crash has left unfinished at {end}", tail.len());
@@ -154,7 +155,7 @@ fn check_tail(
     Ok(())
 }
 
-/// Cuts the file of the last segment off at `end`, and makes sure that it is on the disk. `bytes` are the contents of
+/// Truncates the file of the last segment at `end`, and makes sure that it is on the disk. `bytes` are the contents of
 /// the file.
 ///
 /// Everything after the mark is written once more. The system may treat its cached pages as written after a failed

@@ -38,14 +38,14 @@ pub struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Header for the segment after the place `end`.
+    /// Header for the segment that follows the position `end`.
     pub fn after(end: LogPlace, span: IndexSpan) -> Self {
         // The standard library makes the hasher's keys from random numbers.
         let salt = RandomState::new().hash_one(end.segment);
         Self { number: end.segment + 1, before: end.offset, span, salt }
     }
 
-    /// Place of a record at `offset` of this segment.
+    /// Salted offset of a record at `offset` of this segment.
     pub fn spot(&self, offset: u64) -> Spot {
         Spot { salt: self.salt, offset }
     }
@@ -137,7 +137,7 @@ pub fn scan(
         if let Err(Error::Refused(why)) = read {
             let place = LogPlace { segment: header.number, offset: offset as u64 };
             return Err(Error::refused(format!(
-                "the log in {} is whole at {place}, but this version cannot take it: {why}. Start the version that wrote it",
+                "the log in {} is intact at {place}, but this version cannot read it: {why}. Start the version that wrote it",
                 dir.display()
             )));
         }

@@ -1,5 +1,5 @@
-//! The sum of all records so far: the range of entries in the log, the last vote, and the segments that are still
-//! needed.
+//! The state that results from all records so far: the range of entries in the log, the last vote, and the segments
+//! that are still needed.
 //!
 //! Pure. Recovery applies the records that it reads, and the flusher those that it writes, so both always agree.
 
@@ -46,8 +46,8 @@ impl IndexSpan {
     }
 }
 
-/// The last record of each kind of which only the last one counts. Each segment starts with them, so earlier segments
-/// can be removed.
+/// The latest vote, purge and commit point: the kinds of which only the last record counts. Each segment starts with
+/// them, so earlier segments can be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Carry {
     vote: Option<Record<'static>>,
