@@ -20,7 +20,7 @@ pub const HEADER_BYTES: usize = 10;
 /// Longest body. A longer one is refused before anything is allocated for it.
 pub const BODY_BYTES_MAX: usize = 32 << 20;
 
-/// First capacity of a buffer for a body. Most bodies are shorter.
+/// Initial capacity of a buffer for a body. Most bodies are shorter.
 const USUAL_BYTES: usize = 128;
 
 /// Kind of a body. The numbers are stored, so new ones may be added, but none changed.
@@ -41,7 +41,7 @@ fn config() -> Configuration<BigEndian, Varint, Limit<BODY_BYTES_MAX>> {
     bincode::config::standard().with_big_endian().with_limit::<BODY_BYTES_MAX>()
 }
 
-/// Encodes a bare body, for places that have their own length and checksum.
+/// Encodes a bare body, for callers that add their own length and checksum.
 pub fn body<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     body_behind(Vec::with_capacity(USUAL_BYTES), value)
 }
@@ -82,7 +82,7 @@ pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Decodes a value from its envelope, after checking that.
+/// Checks an envelope and decodes its value.
 pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T> {
     from_body(open(kind, bytes)?)
 }

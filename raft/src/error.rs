@@ -5,15 +5,14 @@
 
 use std::{fmt, io};
 
-/// Reason why the store could not do what it was asked.
+/// Reason why an operation of the store failed.
 #[derive(Clone, Debug)]
 pub enum Error {
-    /// Nothing was started, or the outcome is unknown. Trying again later can help.
+    /// Transient: nothing was started, or the outcome is unknown. A later retry can succeed.
     Unavailable(String),
-    /// The request can never work: a wrong flag, a foreign folder, a damaged file. The text says what to do.
+    /// Permanent: a wrong flag, a foreign folder, a damaged file. The text says what to do.
     Refused(String),
-    /// The node cannot keep its promises any more and has to stop: a failed write or sync, or a state that does not add
-    /// up.
+    /// The node cannot keep its promises any more and has to stop: a failed write or sync, or an inconsistent state.
     Fatal(String),
 }
 
@@ -52,7 +51,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// openraft's storage traits use `io::Error`. Any such error is final for the node.
+/// openraft's storage traits use `io::Error`. Any such error is fatal for the node.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         io::Error::other(error.to_string())

@@ -1,9 +1,8 @@
-//! Failpoints: named places at which a test makes this process die or its disk fail. Each is one line, such as
-//! `fail::point("log-after-write")?`. They exist where debug assertions do, so an optimised server contains nothing of
-//! this.
+//! Failpoints: named points in the code at which a test makes this process die or its disk fail. Each is one line, such
+//! as `fail::point("log-after-write")?`. They exist only with debug assertions, so an optimised server contains none.
 //!
 //! The crate `fail` is not used, because a point here only has to do something at the n-th time, and `fail` can neither
-//! abort nor return an I/O error without a closure at each place.
+//! abort nor return an I/O error without a closure at each call site.
 
 #[cfg(debug_assertions)]
 pub use armed::{POINTS, arm};
@@ -11,14 +10,14 @@ pub use armed::{POINTS, arm};
 #[cfg(debug_assertions)]
 pub(crate) use armed::{io, point};
 
-/// Does what a test has armed at this point, if anything.
+/// Runs the action that a test has armed at this point, if any.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
 pub(crate) fn point(_: &'static str) -> crate::Result<()> {
     Ok(())
 }
 
-/// Like [`point`], for places where the kind of the disk's error matters.
+/// Like [`point`], for callers that need the kind of the I/O error.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
 pub(crate) fn io(_: &'static str) -> std::io::Result<()> {
@@ -64,12 +63,12 @@ mod armed {
         armed.get_or_insert_default().insert(known, (nth.max(1), Box::new(act)));
     }
 
-    /// Does what a test has armed at this point, if anything.
+    /// Runs the action that a test has armed at this point, if any.
     pub(crate) fn point(name: &'static str) -> Result<()> {
         io(name).map_err(|e| Error::fatal(format!("{name}: {e}")))
     }
 
-    /// Like [`point`], for places where the kind of the disk's error matters.
+    /// Like [`point`], for callers that need the kind of the I/O error.
     pub(crate) fn io(name: &'static str) -> io::Result<()> {
         debug_assert!(POINTS.contains(&name), "{name} is not in the list");
         let mut armed = ARMED.lock();

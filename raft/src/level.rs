@@ -12,11 +12,12 @@
 //!   version that it ran before.
 //! - The level never falls. A node that does not know it is refused by its peers, and stops when it finds it in its own
 //!   log, because skipping a command that it does not understand would fork the state.
-//! - A level may also change what an older command does. `apply` asks the state's level for that, so that all nodes change in
-//!   the same place of the log.
+//! - A level may also change what an older command does. `apply` checks the state's level for that, so that all nodes
+//!   change at the same position of the log.
 //!
-//! Each feature has a constant here, whose value is the level that introduced it. Code asks `supports(level::FEATURE)`: on
-//! [`State`](crate::state::State::supports) in `apply` and in reads, and on [`Store`](crate::Store::supports) everywhere else.
+//! Each feature has a constant here, whose value is the level that introduced it. Code calls
+//! `supports(level::FEATURE)`: on [`State`](crate::state::State::supports) in `apply` and in reads, and on
+//! [`Store`](crate::Store::supports) everywhere else.
 //!
 //! The version of the peer protocol ([`crate::net::protocol::preamble::VERSIONS`]) is independent of this. Two nodes agree on it
 //! for each connection.
@@ -25,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// A step in what can be replicated.
+/// A version of the set of commands that can be replicated.
 pub type Level = u16;
 
 /// The level that every version knows. Its commands may be proposed before any level was set.
@@ -35,7 +36,7 @@ pub const BASE: Level = 1;
 pub const MORE_TAKEOVERS: Level = 2;
 /// The leader deletes `mid`s that are past their window.
 pub const MID_EXPIRY: Level = 2;
-/// The end of a drain names an incarnation, so a late command cannot end a newer drain.
+/// The end of a drain is fenced by an incarnation, so a late command cannot end a newer drain.
 pub const FENCED_UNDRAIN: Level = 2;
 /// A peer handshake names the process of each node.
 pub const PROCESS_IDS: Level = 2;
@@ -68,7 +69,7 @@ pub const DEPLOY_RECORD: Level = 3;
 pub const CLOCK_RESET: Level = 3;
 /// Nodes encrypt their connections.
 pub const PEER_TLS: Level = 3;
-/// A recovered cluster tells the nodes of the old one that it has replaced it.
+/// A recovered cluster notifies the nodes of the old one that it has replaced it.
 pub const SUCCESSOR_CLUSTERS: Level = 3;
 /// A node restores a client's offset after any event that ends in a string.
 pub const OFFSET_RESTORE: Level = 3;

@@ -1,6 +1,6 @@
 //! Observations for metrics: durations and sizes, reported where they occur.
 //!
-//! The layers above do the counting. An observation that nobody listens to costs one load.
+//! The layers above do the counting. Without an observer, an observation costs one atomic load.
 
 use std::{
     fs::File,

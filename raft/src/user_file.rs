@@ -5,7 +5,7 @@
 //!
 //! - [`text`]: lines of text, such as settings.
 //! - [`pem()`]: certificates and keys.
-//! - [`value()`]: a single secret or token.
+//! - [`secret_value`]: a single secret or token.
 //!
 //! A [`FileWatcher`] reloads the files that may change while a node runs.
 
@@ -23,7 +23,7 @@ pub use self::{
 
 /// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
 const BYTES_MAX: u64 = 1 << 20;
-/// Shortest text that [`shown`] may hide.
+/// Shortest text that [`redacted_path`] may hide.
 const HIDDEN_MIN: usize = 32;
 /// Byte-order mark that some editors put before a text.
 pub const MARK: &str = "\u{feff}";
@@ -31,7 +31,7 @@ pub const MARK: &str = "\u{feff}";
 /// Returns the content of a file.
 ///
 /// # Errors
-/// The cause, as the end of a sentence that begins with the file's name. Use [`shown`] for that name.
+/// The cause, as the end of a sentence that begins with the file's name. Use [`redacted_path`] for that name.
 pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     // Devices and pipes have no size that could be compared before.
@@ -121,8 +121,8 @@ impl Der {
     }
 }
 
-/// The name of a file with secrets, as errors show it. People sometimes give the secret itself in its place, which no error
-/// may repeat: a long text counts as one if not even a folder in it exists.
+/// The path of a file with secrets, as errors show it. People sometimes give the secret itself instead of a path, and
+/// no error may repeat that. So a long text is redacted if none of the folders in it exists.
 pub fn shown(file: &Path) -> String {
     let text = file.to_string_lossy();
     let mut folders = file.ancestors().filter(|folder| folder.parent().is_some());

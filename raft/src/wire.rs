@@ -32,8 +32,8 @@ pub struct WireVote {
     pub committed: bool,
 }
 
-/// Place of an entry in the log: the term in which it was proposed, and its index, counted from 0. `node` is not read:
-/// it is 0, or the leader's id in files of the first version. A term has only one leader.
+/// Id of a log entry: the term in which it was proposed, and its index, counted from 0. `node` is not read: it is 0, or
+/// the leader's id in files of the first version. A term has only one leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireLogId {
     pub term: u64,

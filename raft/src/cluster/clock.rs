@@ -2,12 +2,12 @@
 //!
 //! The leader stamps each batch with the time, and these stamps decide on all nodes which history is trimmed and which
 //! message ids are forgotten. But operators, hypervisors and time servers change wall clocks. So each node compares its own
-//! clock with those of the voters again and again. A node with a wrong clock is not ready, and `leadership` keeps it from
-//! leading. If all clocks leap together, `timekeeper` decides whether to believe them.
+//! clock with those of the voters periodically. A node with a wrong clock is not ready, and `leadership` keeps it from
+//! leading. If all clocks leap together, `timekeeper` decides whether to accept the leap.
 //!
 //! Invariants: the median decides, so one wrong clock never makes the right ones look wrong, and if two halves
-//! disagree, no clock counts as wrong. A stamp follows the monotonic clock, so a leap of the wall clocks never reaches the log
-//! as one.
+//! disagree, no clock counts as wrong. A stamp follows the monotonic clock, so the stamps do not leap with the wall
+//! clocks.
 
 mod timekeeper;
 
@@ -30,16 +30,15 @@ use crate::{
     raft::Peer,
 };
 
-/// Largest difference of a right clock from the median of the voters, in milliseconds.
+/// Largest skew of a right clock from the median of the voters, in milliseconds.
 pub const OFF_MAX_MS: i64 = 5000;
-/// Pause between two comparisons before one had a result; later it is [`CLOCKS_EVERY`].
+/// Interval between two comparisons until one has a result; later it is [`CLOCK_CHECK_INTERVAL`].
 const FIRST_LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Time limit for one answer. A comparison can be wrong by half of it, so it must be small compared with
-/// [`OFF_MAX_MS`].
+/// Timeout of one probe. A comparison can be wrong by half of it, so it must be small compared with [`SKEW_MAX_MS`].
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-/// Time for which the time of day goes on by itself. Each event of a client may ask for it, and the state, which knows it, is
-/// locked while commands are applied.
+/// Time for which the time of day is extrapolated from a cached value. Each event of a client may need it, and the
+/// state that it is computed from is locked while commands are applied.
 const SHOWN_FOR: Duration = Duration::from_millis(100);
 
 /// Milliseconds since the Unix epoch. This crate reads the wall clock nowhere else.
@@ -55,7 +54,7 @@ pub(crate) struct Clock {
     replica: Arc<Replica>,
     verdict: Mutex<Option<ClockVerdict>>,
     time: Mutex<Timekeeper>,
-    /// The time of day as it was found last, and when that was.
+    /// The time of day as it was last computed, and when that was.
     shown: Mutex<Option<(Stamp, Instant)>>,
 }
 
@@ -93,7 +92,7 @@ impl Clock {
         }
     }
 
-    /// The time of day, on which all nodes agree. It does not follow a leap of the wall clocks before that is believed.
+    /// The time of day, on which all nodes agree. It follows a leap of the wall clocks only once that is accepted.
     pub fn time(&self) -> Stamp {
         let now = Instant::now();
         let passed = |at: Instant| now.saturating_duration_since(at);
@@ -106,7 +105,7 @@ impl Clock {
         time
     }
 
-    /// A leap of all wall clocks that the cluster has to follow, as a command.
+    /// The command that makes the cluster follow a leap of all wall clocks, if one is due.
     pub fn shift(&self) -> Option<Command> {
         self.keep(|time, log, now| Some(Command::Shift { seen: log.shift.since, ms: time.shift(log, now)? }))
     }
@@ -116,7 +115,7 @@ impl Clock {
         self.keep(Timekeeper::is_late)
     }
 
-    /// Warning about a leap of all wall clocks that is not believed yet.
+    /// Warning about a leap of all wall clocks that is not accepted yet.
     pub fn leap(&self) -> Option<String> {
         self.time.lock().leap_ms().map(leapt)
     }
@@ -130,7 +129,7 @@ impl Clock {
         ask(&mut self.time.lock(), log, Instant::now())
     }
 
-    /// Compares again and again. Never returns.
+    /// Compares the clocks periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.look().await;
@@ -138,7 +137,7 @@ impl Clock {
         }
     }
 
-    /// Compares once. The last result stays if no majority answers.
+    /// Compares the clocks once. The last result stays if no majority responds.
     pub async fn look(&self) {
         let voters = self.consensus.voters();
         let (at, own) = (Instant::now(), wall_clock());
@@ -162,10 +161,10 @@ impl Clock {
         }
     }
 
-    /// Clock of a voter as it was at `since`; `None` if it does not answer.
+    /// Clock of a voter as it was at `since`; `None` if it does not respond.
     async fn ask(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
         match self.peers.call(voter, &peer.addr, &CallRequest::Probe, ANSWER_MAX).await {
-            // The voter read its clock about half-way between question and answer.
+            // The voter read its clock about half-way between request and response.
             Ok(CallResponse::Probe(probed)) => {
                 Some((voter, signed(probed.clock_ms.saturating_sub(millis(since.elapsed() / 2)))))
             }
@@ -193,8 +192,8 @@ fn leapt(ms: i64) -> String {
     )
 }
 
-/// Median of the clocks that answered. `None` if they are no majority of the voters, or if two halves disagree so much
-/// that neither can be trusted.
+/// Median of the clocks that were received. `None` if they are no majority of the voters, or if two halves disagree so
+/// much that neither can be trusted.
 fn median(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     if clocks.len() < majority(voters) {
         return None;

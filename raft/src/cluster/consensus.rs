@@ -1,4 +1,4 @@
-//! The handle on openraft: the leader, when each node was last heard, and the index up to which a read must wait.
+//! The handle on openraft: the leader, the last contact with each node, and the index up to which a read must wait.
 //!
 //! Metrics are always copied. A borrowed value would block Raft.
 
@@ -34,11 +34,11 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Consensus {
     pub raft: Raft<TypeConfig, Machine>,
-    /// Room on the disk. Nothing is appended without it.
+    /// Free space on the disk. Nothing is appended while the disk is full.
     pub space: Space,
     heard: Heard,
     node: NodeId,
-    /// True while this leader sends no heartbeats, because no quorum answers it and others have to elect a new leader.
+    /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
     quiet: Arc<AtomicBool>,
 }
 
@@ -65,7 +65,7 @@ impl Consensus {
         Some((id, peer))
     }
 
-    /// The leader as this node knows it, with its changes.
+    /// Watches which node leads, as far as this node knows.
     pub fn leaders(&self) -> Leaders {
         Leaders(self.raft.server_metrics())
     }
@@ -99,7 +99,7 @@ impl Consensus {
         (metrics.state == ServerState::Leader).then_some(metrics.current_term)
     }
 
-    /// Time of the last contact: on a leader, when a quorum last answered it; on others, when they last heard a leader.
+    /// Time of the last contact: on a leader, the last response of a quorum; on others, the last message of a leader.
     pub fn last_contact(&self) -> Option<Instant> {
         let metrics = self.metrics();
         match metrics.state {
@@ -112,7 +112,7 @@ impl Consensus {
         }
     }
 
-    /// Time at which a node last answered this leader.
+    /// Time at which a node last responded to this leader.
     pub fn heard_of(&self, node: NodeId) -> Option<Instant> {
         self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio(*at))
     }
@@ -125,7 +125,7 @@ impl Consensus {
         known.filter_map(|(id, matched)| Some((id, last.saturating_sub(matched?.index)))).collect()
     }
 
-    /// Sets of voters in force, and the log entry that made them so. There are two sets while a change is half done.
+    /// Sets of voters in force, and the log entry that set them. A joint configuration has two sets.
     pub fn configs(&self) -> (Vec<BTreeSet<NodeId>>, Option<LogId>) {
         let membership = self.metrics().membership_config;
         (membership.membership().get_joint_config().clone(), *membership.log_id())
@@ -133,18 +133,18 @@ impl Consensus {
 
     /// Index up to which this leader has committed, after a quorum confirmed that it leads.
     pub async fn read_index(&self) -> Result<u64> {
-        // openraft would ask the quorum with a heartbeat, and this leader sends none now.
+        // openraft would confirm the leadership with a heartbeat, and this leader's heartbeats are paused.
         if self.quiet.load(Ordering::Relaxed) {
-            return Err(Error::unavailable("no quorum answers this node"));
+            return Err(Error::unavailable("no quorum responds to this node"));
         }
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
         let linearizer = linearizer.map_err(|_| Error::unavailable("no quorum confirms that this node leads"))?;
         Ok(linearizer.read_log_id().index())
     }
 
-    /// Sends heartbeats while this node leads, one every `every`. Returns when Raft has stopped. A leader that no
-    /// quorum answers stops and resumes in turns, so that nodes which only hear it can elect a leader that they also
-    /// reach.
+    /// Sends heartbeats at this interval while this node leads. Returns when Raft has stopped. A leader to which no
+    /// quorum responds alternately pauses and resumes them, so that nodes which receive its heartbeats but cannot reach
+    /// it can elect another leader.
     pub async fn send_heartbeats(self, every: Duration) {
         let mut pace = interval(every);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -191,7 +191,7 @@ pub(crate) fn unwritten(error: RaftError<TypeConfig, ClientWriteError<TypeConfig
     }
 }
 
-/// True if a leader sends no heartbeats after a quorum has not answered it for this time.
+/// True if a leader pauses its heartbeats after this time without a response from a quorum.
 fn is_quiet(unanswered: Duration) -> bool {
     unanswered.checked_sub(QUIET_AFTER).is_some_and(|time| (time.as_millis() / TURN.as_millis()).is_multiple_of(2))
 }
@@ -200,7 +200,7 @@ fn to_tokio(at: InstantOf<TypeConfig>) -> Instant {
     Instant::now() - at.elapsed()
 }
 
-/// The current leader: that part of Raft's metrics which does not change with every entry.
+/// Watch on the current leader. It uses the part of Raft's metrics that does not change with every entry.
 pub(crate) struct Leaders(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl Leaders {
@@ -221,14 +221,14 @@ impl Leaders {
     }
 }
 
-/// Settings of openraft. `election` is the unit of an election's times, see [`super::limits::ELECTION`]. Snapshots and
-/// purges are left to [`crate::cluster::retention`], because openraft can only count entries.
+/// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`]. Snapshots
+/// and purges are left to [`crate::cluster::retention`], because openraft can only count entries.
 pub fn settings(election: Duration) -> Result<openraft::Config> {
     let election = election.as_millis() as u64;
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
-        // openraft waits this long for the answer to a heartbeat, and a late answer does not count for the quorum. So
-        // it is as long as openraft allows; the heartbeats themselves are sent by [`Consensus::send_heartbeats`].
+        // openraft uses this as the timeout of a heartbeat, and a late response does not count for the quorum. So it is
+        // as long as openraft allows; the heartbeats themselves are sent by [`Consensus::send_heartbeats`].
         heartbeat_interval: election * 9 / 10,
         enable_heartbeat: false,
         election_timeout_min: election,

@@ -1,8 +1,8 @@
 //! Checks whether all nodes have the same state.
 //!
-//! They must have, because each applies the same log. A flipped bit in memory, a changed checkpoint, or a bug that
-//! brings chance into `apply` would otherwise only show when two clients get different answers. So every node asks the
-//! others for their newest state hashes again and again, and compares them at the highest index that most of them know.
+//! The states must be equal, because each node applies the same log. A flipped bit in memory, a changed checkpoint, or
+//! a bug that makes `apply` nondeterministic would otherwise only show when two clients get different results. So every
+//! node polls the others for their newest state hashes, and compares them at the highest index that most of them know.
 //!
 //! Invariants: the majority decides. A node whose state differs from that of the majority is *wrong*: it is not ready,
 //! and `leadership` keeps it from leading. If there is no majority, no node counts as wrong, because a cluster must
@@ -24,10 +24,10 @@ use crate::{
     net::{CallRequest, CallResponse, Peers},
 };
 
-/// Pause between two comparisons; the second one holds while none was possible yet.
+/// Interval between two comparisons. The second constant applies while no comparison is possible.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 const FIRST_COMPARE_EVERY: Duration = Duration::from_secs(1);
-/// Time limit for one answer. A node that takes longer is left out of the comparison.
+/// Timeout of one request for hashes. A node that takes longer is left out of the comparison.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Advice for a node that the majority contradicts. The majority may be the wrong side, if it was restored from an old
@@ -73,7 +73,7 @@ impl Comparison {
         self.found.borrow().as_ref().is_some_and(|found| found.wrong.contains(&node))
     }
 
-    /// Compares again and again. Never returns.
+    /// Compares the states periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             let compared = self.look().await;

@@ -1,4 +1,5 @@
-//! The task that sends this node's batches to the leader, one after another, each until it has landed.
+//! The task that sends this node's batches to the leader, one after another. Each is retried until this node has
+//! applied it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,14 +21,14 @@ use crate::{
     raft::Payload,
 };
 
-/// Time limit for the leader to append, commit and answer. The batch is sent again after it.
+/// Timeout for the leader to append, commit and respond. The batch is retried after it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a failed batch is sent again.
+/// Delay before a failed batch is retried.
 const RETRY: Duration = Duration::from_millis(20);
-/// Pause before a node starts its next incarnation after it was told that the last one has ended.
+/// Delay between the end of an incarnation and the start of the next one.
 const RESTART: Duration = Duration::from_millis(200);
 
-/// Time limit of one question of a removed node, and its pause between two rounds of questions.
+/// Interval between two rounds of probes of a removed node, and the timeout of each probe.
 const KNOCK: Duration = Duration::from_millis(200);
 
 pub(crate) struct Driver {
@@ -60,8 +61,8 @@ impl Driver {
         }
     }
 
-    /// Waits until the others shut this removed node out. A removed voter keeps voting until Raft does not need it any
-    /// more, because the change that takes it out may need its vote. The others tell it when it asks.
+    /// Waits until the others expel this removed node, which it learns by probing them. A removed voter keeps voting
+    /// until Raft does not need it any more, because the change that removes it may need its vote.
     pub async fn leave(&self) -> Error {
         tracing::info!("this node was removed from its cluster. It stops as soon as Raft does not need its vote");
         let mut told = self.local.expelled();
@@ -130,7 +131,7 @@ impl Driver {
                     }
                     Err(Error::Fatal(why)) => return Err(Error::Fatal(why)),
                     Err(why) => {
-                        tracing::debug!("a batch was not accepted, and is sent again: {why}");
+                        tracing::debug!("a batch was not accepted, and is retried: {why}");
                         tokio::time::sleep(RETRY).await;
                     }
                 },
@@ -140,15 +141,14 @@ impl Driver {
         }
     }
 
-    /// Waits until this node has applied that index. Returns what has landed, or `None` if the batch had no effect
-    /// there. There is no time limit: while the player holds apply up, sending the batch again would only make the log
-    /// longer.
+    /// Waits until this node has applied that index. Returns the progress, or `None` if the batch had no effect there.
+    /// There is no timeout: while the player's backpressure delays apply, a retry would only make the log longer.
     async fn comes_by(&self, index: u64, landed: impl Future<Output = Result<Landed>>) -> Option<Result<Landed>> {
         let mut applied = self.replica.applied();
         tokio::select! {
             biased;
             last = landed => Some(last),
-            // This ends early only with the state machine, and then `landed` reports it.
+            // This ends early only if the state machine stops, which the other branch reports.
             Ok(_) = applied.wait_for(|applied| *applied >= index) => None,
         }
     }

@@ -3,8 +3,8 @@
 //!
 //! All times are measured on the monotonic clock of the node that decides. A leader counts from the moment when it
 //! applied a loss or became the leader, whichever is later. So a change of leader makes a session live longer, never
-//! shorter. Its decisions are commands that name the incarnation, generation or attachment that they are about, so a
-//! command that arrives late changes nothing.
+//! shorter. Its decisions are fenced: each command names the incarnation, generation or attachment that it is about, so
+//! a command that arrives late changes nothing.
 
 mod expiry;
 mod round;
@@ -33,16 +33,15 @@ use crate::{
 };
 
 const TICK: Duration = Duration::from_millis(100);
-/// Pause between two looks of a leader at the nodes and the lost sessions.
+/// Interval at which a leader checks the nodes and the lost sessions.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A node whose connections have ended is declared down after this fraction of its timeout, because a process that is
-/// gone cannot merely be slow. So its sessions end no more than 5 s after their lifetime, even with an election in
-/// between.
+/// Divisor of the timeout for a node whose connections have ended, because a process that is gone cannot merely be
+/// slow. So its sessions end no more than 5 s after their lifetime, even with an election in between.
 const GONE_SHARE: u32 = 3;
-/// Number of lost sessions whose users are checked at each look, in slices that each take the state's lock once.
+/// Number of lost sessions whose users one check scans, in batches that each take the state's lock once.
 const AWAY_LOOK: usize = 4 * AWAY_SLICE;
 const AWAY_SLICE: usize = 1000;
-/// Number of users that one look declares offline. The rest follow at later looks, so that rooms do not get all of
+/// Number of users that one check declares offline. The rest follow at later checks, so that rooms do not get all of
 /// these events at once.
 const OFFLINE_MAX: usize = 1000;
 
@@ -63,17 +62,17 @@ pub(crate) struct Duties {
     pub limits: Limits,
 }
 
-/// Memory of a leader, for as long as it leads.
+/// Timers and cursors of a leader. They are dropped when it stops leading.
 struct Leading {
     term: u64,
     since: Instant,
     lost: Lasting<Holder>,
     away: Lasting<Away>,
     looked: Instant,
-    /// Last session that was checked for absent users. The next look continues after it.
+    /// Last session that was scanned for absent users. The next check continues after it.
     asked: Option<Holder>,
     expiry: Expiry,
-    /// Searches for rooms with old entries, and for users with old `mid`s.
+    /// Scans for rooms with old entries, and for users with old `mid`s.
     rooms: Round<RoomName>,
     mids: Round<User>,
 }
@@ -100,8 +99,8 @@ impl Duties {
             self.peers.set_peers(members);
             let level = self.replica.read(|state| state.level());
             self.proposals.set_level(level.unwrap_or(level::BASE));
-            // The time from before a change of role counts, because a new leader or follower has not heard anybody in
-            // that role yet.
+            // The time from before a change of role counts, because a new leader or follower has had no contact in that
+            // role yet.
             let contact = self.consensus.last_contact().max(*self.contact.borrow());
             self.contact.send_replace(contact);
             let silent = contact.is_none_or(|at| now.duration_since(at) >= REFUSE_AFTER);
@@ -111,7 +110,7 @@ impl Duties {
             let full = self.consensus.space.full().filter(|_| leads.is_some() || self.proposals.stuck_for().is_some());
             let refuse = silent || !*self.started.borrow_and_update() || full.is_some();
             if let Some(why) = &full {
-                // Repeated at each look, because a start of the incarnation accepts proposals again.
+                // Repeated at each tick, because the start of an incarnation accepts proposals again.
                 self.proposals.refuse(why);
             } else if refuse && !refusing {
                 self.proposals.refuse("there is no quorum");
@@ -133,7 +132,7 @@ impl Duties {
         }
     }
 
-    /// Makes the leader's decisions. A proposal that gets lost is made again at the next look.
+    /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
     fn lead(&self, leading: &mut Leading, now: Instant) {
         if now.duration_since(leading.looked) >= LOOK_EVERY {
             leading.looked = now;
@@ -148,7 +147,7 @@ impl Duties {
             }
         }
         if let Some(shift) = self.clock.shift() {
-            // A repeated proposal changes nothing.
+            // The command is idempotent, so it may be proposed repeatedly.
             self.proposals.push(shift, Ticket::nobody());
         }
         self.expire(leading);
@@ -190,7 +189,7 @@ impl Duties {
                 tracing::warn!(
                     node = %node.info.name,
                     incarnation = node.incarnation,
-                    "a node does not answer and counts as down. Its clients can continue on other nodes"
+                    "a node does not respond and counts as down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
                 self.proposals.push(down, Ticket::nobody());
@@ -198,7 +197,7 @@ impl Duties {
         }
     }
 
-    /// True if a node's connections ended after it was last heard. Then it was killed or is restarting, and is not
+    /// True if a node's connections ended after its last response. Then it was killed or is restarting, and is not
     /// merely slow.
     fn is_gone(&self, node: NodeId, heard: Option<Instant>, now: Instant) -> bool {
         let signs = self.local.signs(node);
@@ -206,7 +205,7 @@ impl Duties {
     }
 
     /// Declares users offline whose sessions are all lost for long enough. Checking a user costs several reads, so each
-    /// look checks some of the lost sessions and the next one continues. The time counts from when a user was first
+    /// call scans some of the lost sessions and the next one continues. The time counts from when a user was first
     /// found absent, and the user is checked once more at its end.
     fn find_offline(&self, leading: &mut Leading, lost: &[Holder], now: Instant) {
         let begin = lost.partition_point(|holder| leading.asked.as_ref().is_some_and(|asked| holder <= asked));
@@ -219,7 +218,7 @@ impl Duties {
         let mut offline = leading.away.for_at_least(self.presence_grace, now);
         offline.truncate(OFFLINE_MAX);
         for away in &offline {
-            // If this proposal gets lost, a later look finds the user again.
+            // If this proposal gets lost, a later scan finds the user again.
             leading.away.forget(away);
         }
         self.replica.read(|state| offline.retain(|away| state.is_still(away)));
@@ -234,8 +233,8 @@ impl Duties {
         }
     }
 
-    /// Removes old data that no command would remove. Rooms are trimmed when something is said in them, and a user's
-    /// `mid`s when the next one comes; this finds the rooms and users where nothing happens any more.
+    /// Removes old data that no command would remove. A room is trimmed when it gets a message, and a user's `mid`s
+    /// when the next one comes; this finds the rooms and users that are idle.
     fn sweep(&self, leading: &mut Leading) {
         leading.rooms.step(
             |after| self.replica.read(|state| state.stale_rooms(after, round::SLICE)),
@@ -260,7 +259,7 @@ async fn expired(leading: Option<&Leading>) {
 
 impl Leading {
     fn new(term: u64, now: Instant) -> Self {
-        // The first look is made at once, so that the cluster gets its limits immediately.
+        // The first check is made at once, so that the cluster gets its limits immediately.
         let looked = now.checked_sub(LOOK_EVERY).unwrap_or(now);
         Self {
             term,

@@ -1,22 +1,23 @@
 //! Failover: an early election when the leader's process has ended.
 //!
-//! openraft gives a leader a lease of twice [`ELECTION`](super::limits::ELECTION), and waits for a random time after it.
-//! That is right for a leader that is only silent. The connections of a process that has ended are closed at once by its
-//! operating system, so a voter that sees the leader's connections end does not have to wait that long:
+//! openraft gives a leader a lease of twice [`ELECTION_TIMEOUT`](super::limits::ELECTION_TIMEOUT), and waits for a
+//! random time after it. That is right for a leader that is only silent. The connections of a process that has ended
+//! are closed at once by its operating system, so a voter that sees the leader's connections end does not have to wait
+//! that long:
 //!
 //! | a new connection to the leader | the voter |
 //! | --- | --- |
 //! | succeeds | does nothing |
 //! | fails, here and on a majority of the voters | stands for election at once, past the lease |
-//! | fails only here, or gets no answer | stands as soon as the lease has ended |
+//! | fails only here, or times out | stands as soon as the lease has ended |
 //!
-//! One voter's word is not enough, because a firewall between two nodes also refuses connections. The voter behind it
+//! One voter's report is not enough, because a firewall between two nodes also refuses connections. The voter behind it
 //! would depose a leader that works.
 //!
 //! Invariants:
-//! - Safety does not depend on the lease. Voters still compare terms and logs, and each read asks a quorum. A wrong
+//! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A wrong
 //!   suspicion costs one change of the leader.
-//! - Voters stand in turns, the one with the longest log first, because two candidates of one term split the votes.
+//! - Candidates are staggered, the one with the longest log first, because two candidates of one term split the votes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,12 +37,12 @@ use crate::{
     raft::{NodeId, Peer, Vote},
 };
 
-/// Pause before the voters are asked again. They may notice the leader's end a moment later than this node.
+/// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
-/// Time limit for a new connection to the leader. Another voter gets twice as long for its answer.
+/// Timeout of a new connection to the leader. Another voter gets twice as long for its response.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Watches the leader's connections, and answers other voters who have seen them end.
+/// Watches the leader's connections, and responds to other voters that have seen them end.
 pub(crate) struct Failover {
     pub local: Arc<Local>,
     pub consensus: Consensus,
@@ -56,7 +57,7 @@ struct Suspect {
     vote: Vote,
 }
 
-/// Result of a new connection to a [`Suspect`].
+/// Result of a new connection to a [`SuspectedLeader`].
 #[derive(PartialEq, Eq)]
 enum Dialed {
     Alive,
@@ -79,7 +80,7 @@ impl Failover {
         }
     }
 
-    /// Answers [`CallRequest::HasLost`]: the index of this node's last entry, if it has lost the leader of that term.
+    /// Handles [`CallRequest::HasLost`]. Returns this node's last log index, if it has lost the leader of that term.
     pub async fn has_lost(&self, term: u64) -> Option<u64> {
         let leader = self.suspect().filter(|leader| leader.vote.leader_id().term == term)?;
         (self.dial(&leader).await == Dialed::Lost).then(|| self.last_index())
@@ -124,8 +125,8 @@ impl Failover {
         }
     }
 
-    /// Returns this node's turn if a majority of the voters has lost the leader. Nodes of earlier versions do not know
-    /// the question, which counts as no.
+    /// Returns this node's rank as a candidate if a majority of the voters has lost the leader. Nodes of earlier
+    /// versions do not know the request, and count as not having lost it.
     async fn ask_voters(&self, leader: &Suspect) -> Option<u32> {
         let (me, voters) = (self.local.node(), self.consensus.voters());
         let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
@@ -137,7 +138,7 @@ impl Failover {
         let answers = join_all(voters.iter().filter(|(id, _)| ![me, leader.id].contains(id)).map(ask)).await;
         let others: Vec<(NodeId, u64)> = answers.into_iter().flatten().collect();
         let agree = |id: &&NodeId| **id == me || others.iter().any(|(other, _)| other == *id);
-        // There are two sets of voters while a change is half done.
+        // A joint configuration has two sets of voters.
         let is_majority =
             self.consensus.configs().0.iter().all(|set| set.iter().filter(agree).count() >= majority(set.len()));
         is_majority.then(|| turn(leader.id, (me, self.last_index()), &others))
@@ -150,7 +151,7 @@ impl Failover {
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
         let turn = turn(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
         let heard = self.consensus.last_contact().unwrap_or_else(Instant::now);
-        // Half a turn more, because the others may have heard the leader a moment later.
+        // Half a stagger more, because the others may have had their last contact with the leader a moment later.
         sleep_until(heard + lease + CANDIDATES_APART / 2 + CANDIDATES_APART * turn).await;
         if self.may_stand(leader) {
             _ = self.consensus.raft.trigger().elect(true).await;
@@ -166,7 +167,7 @@ impl Failover {
     }
 }
 
-/// Number of voters before `me` in the [`succession`]. Each is given by its id and the index of its last entry.
+/// Number of voters before `me` in the [`succession_order`]. Each is given by its id and the index of its last entry.
 fn turn(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
     // The leader's last entry is not known, so the lag is counted from the highest index there is.
     let order = |(id, last): (NodeId, u64)| succession(leader, id, u64::MAX - last);

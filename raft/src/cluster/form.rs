@@ -1,8 +1,8 @@
 //! Forming a cluster: how empty nodes find each other and become one cluster, once.
 //!
-//! Each node that is in no cluster asks the addresses that it was given, again and again. If it finds a formed cluster,
-//! it adopts that cluster's id and asks to be added. If enough empty nodes see each other, the one with the lowest id
-//! becomes the *founder*.
+//! Each node that is in no cluster polls the addresses that it was given. If it finds a formed cluster, it adopts that
+//! cluster's id and requests to join. If enough empty nodes see each other, the one with the lowest id becomes the
+//! *founder*.
 //!
 //! # Why there are never two clusters
 //!
@@ -14,19 +14,18 @@
 //! 3. When all have accepted in one round, the founder stores that the cluster is *settled*, provided that its own
 //!    identity still holds that proposal (checked under one lock). The cluster exists from this moment on.
 //!
-//! Take two founders whose proposals share a node, which is bound to the first. It is released only when the first
-//! founder, asked later, says that it no longer holds its proposal; and a founder that gave a proposal up never settles
-//! it, because its next one has a new id. If the shared node is one of the founders, it can only settle the proposal
-//! that it holds, and it holds one. So at most one of two proposals that share a node is settled. Two proposals that
-//! share no node need N ≥ 2 × `expect` of N known nodes. A founder then continues only when it sees all N, so both
-//! would have chosen the same lowest ids. None of this protects nodes that were given different lists, each without the
-//! others.
+//! Take two founders whose proposals share a node, which is bound to the first. It is released only when a later probe
+//! shows that the first founder no longer holds its proposal; and a founder that gave a proposal up never settles it,
+//! because its next one has a new id. If the shared node is one of the founders, it can only settle the proposal that
+//! it holds, and it holds one. So at most one of two proposals that share a node is settled. Two proposals that share
+//! no node need N ≥ 2 × `expect` of N known nodes. A founder then continues only when it sees all N, so both would have
+//! chosen the same lowest ids. None of this protects nodes that were given different lists, each without the others.
 //!
-//! Crashes: every step is on disk before another node is told. A founder that stopped before step 3 sends the same
-//! cluster id again; after step 3 it returns [`Formed::Found`] again until Raft has been initialised. A member that
-//! stopped is still bound. If a founder loses its disk between steps 1 and 3, its members stay bound. They say so, and
-//! an operator empties their folders, which hold nothing yet. A folder that belonged to a cluster and is found empty
-//! takes no part ([`Identity::may_form`]).
+//! Crashes: every step is on disk before another node learns of it. A founder that stopped before step 3 sends the same
+//! cluster id again; after step 3 it returns [`FormationOutcome::Found`] again until Raft has been initialised. A
+//! member that stopped is still bound. If a founder loses its disk between steps 1 and 3, its members stay bound. They
+//! report that, and an operator empties their folders, which hold nothing yet. A folder that belonged to a cluster and
+//! is found empty takes no part ([`Identity::may_form`]).
 //!
 //! [`Identity::may_form`]: crate::disk::identity::Identity::may_form
 
@@ -48,9 +47,9 @@ use crate::{
     raft::NodeId,
 };
 
-/// Time limit of each request. A node that takes longer counts as absent in this round.
+/// Timeout of each request. A node that takes longer counts as absent in this round.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Pause between two rounds.
+/// Interval between two rounds.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Result of forming, for this node.
@@ -63,7 +62,7 @@ pub enum Formed {
     Member { cluster: ClusterId },
 }
 
-/// This node's part in forming a cluster. It asks other nodes (`run`) and answers them (`answer`).
+/// This node's part in forming a cluster. It sends requests to other nodes (`run`) and handles theirs (`respond`).
 pub struct Formation {
     local: Arc<Local>,
     peers: Arc<Peers>,
@@ -124,7 +123,7 @@ impl Formation {
             && !seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
         {
             if seen.nodes.get(founder).is_some_and(|founder| founder.cluster.as_ref() != Some(cluster)) {
-                // The founder held this proposal before this node accepted it, and this node asked later. So the
+                // The founder held this proposal before this node accepted it, and this node probed it later. So the
                 // founder gave it up.
                 self.swap(&before, Belongs::Nowhere)?;
             } else {
@@ -164,7 +163,7 @@ impl Formation {
         }
     }
 
-    /// Asks all given addresses, and the members of a proposal that this node is bound to.
+    /// Probes all given addresses, and the members of a proposal that this node is bound to.
     async fn probe(&self, join: &[String], belongs: &Belongs) -> SeenNodes {
         let mut addrs: BTreeSet<String> = join.iter().cloned().collect();
         if let Belongs::Proposed { members, .. } = belongs {
@@ -174,7 +173,7 @@ impl Formation {
         let answers = join_all(addrs.iter().map(|addr| async move {
             match self.peers.call_addr(addr, &CallRequest::Probe, ANSWER_MAX).await {
                 Ok(CallResponse::Probe(probed)) => Ok(probed),
-                Ok(_) => Err(format!("{addr} answers another question")),
+                Ok(_) => Err(format!("{addr} responds to another request")),
                 Err(Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) => Err(why),
             }
         }));
@@ -189,7 +188,7 @@ impl Formation {
         seen
     }
 
-    /// Adopts the cluster, then asks its nodes until the leader has added this one.
+    /// Adopts the cluster's id, then sends a join request to each of its nodes until the leader has added this one.
     async fn join(&self, before: &Belongs, cluster: ClusterId, seen: &SeenNodes) -> Result<Option<Formed>> {
         if let Some(why) = self.local.identity().lost() {
             tracing::warn!("{why}. This node joins cluster {cluster} as a new one");
@@ -203,7 +202,7 @@ impl Formation {
             match self.peers.call(node.node, &node.peer.addr, &request, ANSWER_MAX).await {
                 Ok(CallResponse::Join(FromLeader::Leader(Ok(())))) => return Ok(Some(Formed::Member { cluster })),
                 Ok(CallResponse::Join(FromLeader::Leader(Err(refused)))) => {
-                    why = format!("cluster {cluster} does not take this node: {refused}");
+                    why = format!("cluster {cluster} does not admit this node: {refused}");
                 }
                 Ok(_) => {}
                 Err(e) => why = format!("cluster {cluster}: {e}"),
@@ -220,7 +219,7 @@ impl Formation {
         let answers = join_all(others.map(|(id, peer)| async move {
             match self.peers.call(*id, &peer.addr, request, ANSWER_MAX).await {
                 Ok(CallResponse::Form(answer)) => answer.map_err(|why| format!("{peer}: {why}")),
-                Ok(_) => Err(format!("{peer} answers another question")),
+                Ok(_) => Err(format!("{peer} responds to another request")),
                 Err(e) => Err(format!("{peer}: {e}")),
             }
         }));
@@ -230,7 +229,7 @@ impl Formation {
             return Ok(None);
         }
         // The cluster exists from here on, unless this node accepted another founder's proposal while it waited for the
-        // answers.
+        // responses.
         let founder = self.local.node();
         let held = Belongs::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
         let exists = self.swap(&held, Belongs::Settled { cluster: cluster.clone(), founding: members.clone() })?;
@@ -255,8 +254,8 @@ impl Formation {
         Ok(Some(cluster))
     }
 
-    /// Answers requests about forming a cluster, and `None` to all others. `Join` is one of the others, because only
-    /// Raft's leader can answer it.
+    /// Responds to requests about forming a cluster, and returns `None` for all others. `Join` is one of the others,
+    /// because only Raft's leader can serve it.
     pub async fn answer(&self, from: &Remote, request: &CallRequest) -> Option<CallResponse> {
         match request {
             CallRequest::Probe => Some(CallResponse::Probe(self.probed())),

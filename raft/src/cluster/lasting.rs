@@ -1,22 +1,22 @@
-//! Durations that a leader decides by: how long a node has been silent, and how long a finding has lasted. Callers pass the
-//! present time, so tests need not wait.
+//! Durations that a leader decides by: how long a node has been silent, and how long a condition has held. Callers pass
+//! the current time, so tests need not wait.
 
 use std::{collections::HashMap, hash::Hash, time::Duration};
 
 use tokio::time::Instant;
 
-/// Findings of the last look, each with the time since which every look has found it.
+/// Conditions that held at the last check, each with the time since which it has held at every check.
 pub struct Lasting<T>(HashMap<T, Instant>);
 
 impl<T: Eq + Hash> Lasting<T> {
-    /// Records what this look has found, and forgets everything else.
+    /// Records the conditions that hold at this check, and forgets all others.
     pub fn note(&mut self, found: impl IntoIterator<Item = T>, now: Instant) {
         let mut before = std::mem::take(&mut self.0);
         let since = |thing: T| (before.remove(&thing).unwrap_or(now), thing);
         self.0 = found.into_iter().map(since).map(|(since, thing)| (thing, since)).collect();
     }
 
-    /// Records one more finding of this look.
+    /// Records one more condition that holds at this check.
     pub fn add(&mut self, thing: T, now: Instant) {
         self.0.entry(thing).or_insert(now);
     }
@@ -25,12 +25,12 @@ impl<T: Eq + Hash> Lasting<T> {
         self.0.remove(thing);
     }
 
-    /// True if this was found at every look for at least that long.
+    /// True if the condition has held at every check for at least `time`.
     pub fn has_lasted(&self, thing: &T, time: Duration, now: Instant) -> bool {
         self.0.get(thing).is_some_and(|since| now.saturating_duration_since(*since) >= time)
     }
 
-    /// Findings that are at least this old.
+    /// Conditions that have held for at least `time`.
     pub fn for_at_least(&self, time: Duration, now: Instant) -> Vec<T>
     where
         T: Clone,
@@ -45,8 +45,8 @@ impl<T> Default for Lasting<T> {
     }
 }
 
-/// Time without a word from a node. It counts from the moment at which this node became the leader, or later, because it has
-/// listened to nobody before.
+/// Time since the last contact with a node. It counts from this leader's election at the earliest, because only a
+/// leader tracks the other nodes.
 pub fn silence(heard: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
     now.saturating_duration_since(heard.map_or(leads_since, |at| at.max(leads_since)))
 }

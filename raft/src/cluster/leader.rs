@@ -1,4 +1,4 @@
-//! Requests that only a leader can answer. They are answered here if this node leads, else sent to the node that does.
+//! Requests that only a leader can serve. They are served locally if this node leads, else sent to the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use crate::{
     net::{CallRequest, CallResponse, FromLeader, Peers},
 };
 
-/// Asks whichever node leads. Cheap to clone.
+/// Sends requests to whichever node leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LeaderClient {
     pub consensus: Consensus,
@@ -16,12 +16,12 @@ pub(crate) struct LeaderClient {
 }
 
 impl LeaderClient {
-    /// Asks the leader once: `here` answers if this node leads, else `request` is sent to the node that does, and
-    /// `read` takes the answer out of its response.
+    /// Makes one request to the leader, without a retry. If this node leads, `local` gives the result. Otherwise
+    /// `request` is sent to the leader, and `read` extracts the result from its response.
     ///
     /// # Errors
-    /// `Unavailable` when no leader is known, or the one asked does not lead any more or does not answer in time; then
-    /// the outcome is unknown. Otherwise what the leader says.
+    /// `Unavailable` when no leader is known, or the node does not lead any more or does not respond in time; then the
+    /// outcome is unknown. Otherwise the leader's error.
     pub async fn ask<T>(
         &self,
         within: Duration,
@@ -34,7 +34,7 @@ impl LeaderClient {
             Some((id, _)) if id == self.consensus.node() => here.await?,
             Some((id, peer)) => {
                 let response = self.peers.call(id, &peer.addr, &request()?, within).await?;
-                read(response).ok_or_else(|| Error::unavailable("an answer to another question"))?
+                read(response).ok_or_else(|| Error::unavailable("a response to another request"))?
             }
         };
         match answer {

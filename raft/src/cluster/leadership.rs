@@ -1,20 +1,20 @@
-//! Leadership: which nodes may lead, and how leadership is handed over.
+//! Leadership: which nodes may lead, and leadership transfer.
 //!
 //! A leader stamps the time into the log, and sends its own state to nodes that are far behind. So a node can be
 //! *unfit* to lead:
 //!
 //! | unfit, because | found by | stands for election |
 //! | --- | --- | --- |
-//! | it was removed from the cluster | the state, or the word of another node | never |
+//! | it was removed from the cluster | the state, or a report of another node | never |
 //! | its state differs from that of the majority | [`divergence`](crate::cluster::divergence) | never |
 //! | its wall clock is wrong | [`clock`](crate::cluster::clock) | only after the cluster had no leader for a while |
 //!
 //! Invariants:
-//! - Leadership is given to fit nodes only, whoever asks for it: a drain, an operator, a change of the cluster's nodes.
-//!   The giver checks that, because openraft lets a node take over even when its elections are switched off.
-//! - A leader that becomes unfit gives leadership away. So does one whose disk is full (`space`), but
-//!   that one is not unfit: all others may be as full.
-//! - A cluster is never left without a node that may lead. A node with a wrong clock leads where the logs of all others
+//! - Leadership is transferred to fit nodes only, whoever requests it: a drain, an operator, a membership change. The
+//!   old leader checks that, because openraft lets a node take over even when its elections are switched off.
+//! - A leader that becomes unfit transfers leadership. So does one whose disk is full (`space`), but that one is not
+//!   unfit: all others may be as full.
+//! - A cluster is never left without a node that may lead. A node with a wrong clock leads if the logs of all others
 //!   are shorter, until another has caught up.
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -34,15 +34,15 @@ use crate::{
     net::Local,
 };
 
-/// Pause between two looks at whether this node may lead.
+/// Interval between two checks of whether this node may lead.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Pause before an unfit leader that found no successor, or was elected again, gives leadership away once more.
+/// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_PAUSE: Duration = Duration::from_secs(2);
-/// The same pause for a leader whose disk is full. It is long, because all others may be as full.
+/// The same delay for a leader whose disk is full. It is long, because all others may be as full.
 const FULL_PAUSE: Duration = Duration::from_secs(30);
-/// Longest wait of a new leader for a voter that can take over.
+/// Timeout for a new leader to find a voter that can take over.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest wait of a leader for another node to take over.
+/// Timeout for another node to take over in a leadership transfer.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a node must not lead.
@@ -71,7 +71,7 @@ impl fmt::Display for Unfit {
     }
 }
 
-/// Decides which nodes may lead, and moves leadership between them.
+/// Decides which nodes may lead, and transfers leadership between them.
 pub(crate) struct Leadership {
     pub local: Arc<Local>,
     pub consensus: Consensus,
@@ -92,13 +92,13 @@ impl Leadership {
         self.clock.is_wrong(node).then_some(Unfit::WrongClock)
     }
 
-    /// True if that node was removed from the cluster for good, as far as this node knows.
+    /// True if that node was permanently removed from the cluster, as far as this node knows.
     pub fn is_removed(&self, node: NodeId) -> bool {
         (node == self.local.node() && *self.local.expelled().borrow())
             || self.replica.read(|state| state.is_removed(node))
     }
 
-    /// Switches this node's elections on and off, and gives leadership away when another node should lead. Never
+    /// Switches this node's elections on and off, and transfers leadership when another node should lead. Never
     /// returns.
     pub async fn run(self: Arc<Self>) {
         let began = Instant::now();
@@ -116,15 +116,15 @@ impl Leadership {
                 && given_away.is_none_or(|at| at.elapsed() >= pause)
             {
                 given_away = Some(Instant::now());
-                tracing::warn!("this node is the leader but should not be: {why}. It hands leadership over");
+                tracing::warn!("this node is the leader but should not be: {why}. It transfers leadership");
                 self.hand_over().await;
             }
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Gives leadership to the fit voter that has most of the log, if this node leads. If there is no such voter, this
-    /// node goes on leading.
+    /// Transfers leadership to the fit voter that has most of the log, if this node leads. If there is no such voter,
+    /// this node stays the leader.
     pub async fn hand_over(&self) {
         if self.consensus.voters().len() <= 1 {
             return;
@@ -140,7 +140,7 @@ impl Leadership {
         self.transfer(to).await;
     }
 
-    /// Gives leadership to that voter, if this node leads, and waits until another node leads, for at most three
+    /// Transfers leadership to that voter, if this node leads, and waits until another node leads, for at most three
     /// seconds.
     ///
     /// # Errors
@@ -168,12 +168,12 @@ impl Leadership {
 
     async fn transfer(&self, to: NodeId) {
         if let Err(e) = self.consensus.raft.trigger().transfer_leader(to).await {
-            return tracing::warn!("leadership was not handed over: {e}");
+            return tracing::warn!("leadership was not transferred: {e}");
         }
         let (me, mut leaders) = (self.local.node(), self.consensus.leaders());
         let moved = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
         if timeout(HAND_OVER_TIMEOUT, moved).await.is_err() {
-            tracing::warn!("no other node took leadership over in time");
+            tracing::warn!("the leadership transfer timed out: no other node took over");
         }
     }
 
@@ -187,13 +187,13 @@ impl Leadership {
     }
 }
 
-/// The first voter in the [`succession`].
+/// The first voter in the [`succession_order`].
 fn next_leader(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
     voters.min_by_key(|(id, lag)| succession(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
 }
 
-/// Place of a voter that lacks `lag` entries among the successors of `leader`: the fewest first. If several are equal,
-/// leadership goes from id to id, so that each is tried if those before it fail.
+/// Sort key of a voter that lacks `lag` entries among the successors of `leader`: the least lag first. Among equals,
+/// leadership rotates by id, so that each is tried if those before it fail.
 pub(super) fn succession(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
     (lag, voter.wrapping_sub(leader))
 }

@@ -1,13 +1,13 @@
-//! The cluster's nodes: voters, learners, and those that were removed for good.
+//! The cluster's nodes: voters, learners, and those that were removed permanently.
 //!
-//! [`decide`] chooses the next step, and the code here carries it out on the leader and looks again. Invariants:
+//! [`next_step`](mod@next_step) chooses each step, and this module executes it on the leader. Invariants:
 //!
-//! - Changes are made one at a time. A lock on the leader sees to that, and Raft makes each change only if the
+//! - Changes are made one at a time. A lock on the leader ensures that, and Raft makes each change only if the
 //!   configuration is still the one that the decision was based on.
 //! - A removal is written as a command first ([`Command::Removed`]), and Raft's configuration changes after it. So the
 //!   id is never used again even if the leader stops in between, and the next leader completes the removal. It also
-//!   completes a configuration change that is half done.
-//! - A removed voter keeps voting until Raft does not need it any more. Only then do the others shut it out (see
+//!   completes a change that has stopped in a joint configuration.
+//! - A removed voter keeps voting until Raft does not need it any more. Only then do the others expel it (see
 //!   [`crate::net::Local`]).
 //!
 //! [`Command::Removed`]: crate::command::Command::Removed
@@ -42,19 +42,19 @@ use crate::{
     raft::{LogId, Peer},
 };
 
-/// Pause between two looks of a leader at the nodes.
+/// Interval at which a leader checks the nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Pause between two questions of a learner why it has no vote yet.
+/// Interval at which a learner polls the leader for the reason why it has no vote yet.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Time limit of one step: two log entries, each committed by a quorum.
+/// Timeout of one step: two log entries, each committed by a quorum.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// Longest wait of an operator's change for another one that is being made.
+/// Timeout for an operator's change to wait for another one that is being made.
 const LOCK_MAX: Duration = Duration::from_secs(2);
-/// Pause after a step that failed.
+/// Delay before a failed step is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Changes the cluster's nodes if this node leads; otherwise asks the leader.
+/// Changes the cluster's nodes if this node leads; otherwise sends the request to the leader.
 pub(crate) struct Members {
     pub node: NodeId,
     pub consensus: Consensus,
@@ -64,7 +64,7 @@ pub(crate) struct Members {
     pub leader: LeaderClient,
     pub acked: Arc<Acked>,
     pub replace_after: Duration,
-    /// Number of voters that this node was told to expect. `None` if it was only told to join.
+    /// Number of voters that this node is configured to expect. `None` if it only joins.
     pub expect: Option<u64>,
     pub state: Progress,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Progress {
     pub note: watch::Sender<String>,
 }
 
-/// Memory of a leader, for as long as it leads.
+/// State of a leader. It is dropped when the node stops leading.
 struct Leading {
     term: u64,
     since: Instant,
@@ -113,7 +113,7 @@ impl Members {
             if let Err(e) = self.step().await {
                 let text = e.to_string();
                 if failed.as_ref().is_none_or(|(_, before)| *before != text) {
-                    tracing::warn!("a change of the cluster's nodes is tried again: {text}");
+                    tracing::warn!("a change of the cluster's nodes is retried: {text}");
                 }
                 failed = Some((Instant::now(), text));
             } else {
@@ -122,7 +122,7 @@ impl Members {
         }
     }
 
-    /// Carries out the next automatic step, if there is one and no other change is being made.
+    /// Executes the next automatic step, if there is one and no other change is being made.
     async fn step(&self) -> Result<()> {
         let Ok(_one) = self.state.lock.try_lock() else { return Ok(()) };
         let Some((view, config_id)) = self.view() else { return Ok(()) };
@@ -132,7 +132,7 @@ impl Members {
         }
     }
 
-    /// Carries out an operator's change if this node leads.
+    /// Executes an operator's change if this node leads.
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
@@ -142,7 +142,7 @@ impl Members {
         };
         self.look(Instant::now());
         let Some(since) = self.leading_since() else { return Ok(FromLeader::nobody()) };
-        // A new leader has not heard from the other nodes yet, nor has it seen whether a learner keeps up.
+        // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
         let gives_a_vote = !matches!(change, Change::Remove { .. });
         let knows_after = if gives_a_vote { NEAR_FOR + UP_WITHIN } else { UP_WITHIN };
         tokio::time::sleep_until(since + knows_after).await;
@@ -275,7 +275,7 @@ impl Members {
                 name: peer.name,
                 lag: if me { Some(0) } else { lags.get(&id).copied() },
                 caught_up: me || leading.near.has_lasted(&id, NEAR_FOR, now),
-                // A node that this leader has not heard yet may have been dead for long.
+                // A node that has not responded to this leader yet may have been dead for long.
                 up: me || heard.is_some_and(|at| now.saturating_duration_since(at) < UP_WITHIN),
                 silent: if me { Duration::ZERO } else { silence(heard, leading.since, now) },
                 started: live.contains(&id),
@@ -295,7 +295,7 @@ impl Members {
                 self.leadership.hand_over().await;
                 return Ok(());
             }
-            // Adding no voter makes openraft finish the change that is half done.
+            // Adding no voter makes openraft leave the joint configuration.
             Step::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
             // A wrong address does no harm: every connection proves which node it has reached.
             Step::Move(id, ref peer) => ChangeMembers::SetNodes([(id, peer.clone())].into()),
@@ -313,12 +313,12 @@ impl Members {
         }
         tracing::info!(?step, "changing the cluster's nodes");
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
-        // `false`: a voter that is taken out also leaves the cluster. Learners are not affected.
+        // `false`: a voter that is removed also leaves the cluster. Learners are not affected.
         let changed = self.consensus.raft.change_membership_if(change, false, [unchanged]);
         match timeout(STEP_MAX, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(unwritten(e)),
-            Err(_) => Err(Error::unavailable("no quorum took the change in time; it may still")),
+            Err(_) => Err(Error::unavailable("no quorum committed the change in time; it may still")),
         }
     }
 
@@ -328,19 +328,20 @@ impl Members {
         told.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
-    /// Tells the cluster if this node expects more voters than it does: an operator lets it grow. The number is never
-    /// lowered, because that would take away votes. It is proposed again until the state has it.
+    /// Raises the cluster's expected number of voters if this node expects more, so that an operator can grow the
+    /// cluster. The number is never lowered, because that would take away votes. It is proposed again until the state
+    /// has it.
     fn raise_expected(&self) {
         let known = self.replica.read(|state| state.expected_voters());
         if let (Some(known), Some(voters)) = (known, self.expect)
             && voters > known
         {
-            tracing::info!(known, voters, "this node expects more voters than the cluster has been told; telling it");
+            tracing::info!(known, voters, "this node expects more voters than the cluster does; raising the number");
             self.proposals.push(Command::SetExpected { voters }, Ticket::nobody());
         }
     }
 
-    /// Asks the leader why this node has no vote yet.
+    /// Fetches from the leader the reason why this node has no vote yet.
     async fn ask_about_self(&self) {
         if self.consensus.voters().iter().any(|(id, _)| *id == self.node) {
             return self.note("");

@@ -1,20 +1,20 @@
-//! The cluster: nodes form it once, agree on its members and its leader, and notice who is gone or wrong.
+//! The cluster: nodes form it once, agree on its members and its leader, and detect failed or faulty nodes.
 //!
 //! | module | |
 //! | --- | --- |
-//! | [`form`] | empty nodes find each other and become one cluster, or join one |
-//! | `members` | voters, learners, and nodes that were removed for good |
-//! | `leadership` | which nodes may lead, and how leadership goes from one node to another |
+//! | [`formation`] | empty nodes find each other and become one cluster, or join one |
+//! | `members` | voters, learners, and nodes that were removed permanently |
+//! | `leadership` | which nodes may lead, and leadership transfer |
 //! | `failover` | an early election when the leader's process has ended |
-//! | `leader` | requests that only the leader can answer, from any node |
-//! | `consensus` | the handle on openraft: the leader, when each node was last heard, reads |
-//! | `duties` | the leader's timers: nodes that are down, sessions that expire, users that are offline |
-//! | `lasting` | how long a node has been silent, or something else has lasted |
-//! | [`clock`] | whether a node's wall clock can be believed |
+//! | `leader_client` | requests that only the leader can serve, from any node |
+//! | `consensus` | the handle on openraft: the leader, the last contact with each node, reads |
+//! | `timers` | the leader's timers: nodes that are down, sessions that expire, users that are offline |
+//! | `condition_timer` | how long a node has been silent, or another condition has held |
+//! | [`clock`] | whether a node's wall clock can be trusted |
 //! | [`divergence`] | whether all nodes have the same state |
-//! | [`limits`] | when a node counts as up, cut off, dead or behind |
-//! | `drive` | the task that sends this node's batches of commands to the leader |
-//! | `responder` | requests of other nodes, and their answers |
+//! | [`limits`] | the timeouts by which a node counts as up, cut off, dead or behind |
+//! | `batch_sender` | the task that sends this node's batches of commands to the leader |
+//! | `responder` | the handler for requests of other nodes |
 //! | `retention` | when a snapshot is written, and how much of the log is kept behind it |
 
 pub mod clock;

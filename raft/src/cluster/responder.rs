@@ -1,4 +1,4 @@
-//! Answers to the requests of other nodes.
+//! The handler for requests of other nodes.
 
 use std::{
     future,
@@ -20,10 +20,10 @@ use crate::{
     raft::Peer,
 };
 
-/// Time limit for asking the leader. It is shorter than the time that a joining node waits for its answer.
+/// Timeout for forwarding a join to the leader. It is shorter than the timeout of the joining node.
 const ASK_LEADER_MAX: Duration = Duration::from_millis(500);
 
-/// Answers the requests of other nodes.
+/// Responds to the requests of other nodes.
 pub(crate) struct Responder {
     pub local: Arc<Local>,
     pub consensus: Consensus,
@@ -34,7 +34,7 @@ pub(crate) struct Responder {
     pub failover: Arc<Failover>,
     pub bus: mpsc::Sender<Bytes>,
     pub tunnels: mpsc::Sender<TcpStream>,
-    /// Answers questions to the layers above, once they have set it.
+    /// Handles requests to the layers above, once they have set it.
     pub ask: Arc<OnceLock<Ask>>,
 }
 
@@ -88,10 +88,10 @@ impl Responder {
 }
 
 impl Responder {
-    /// Adds a node to the cluster, or asks the leader to do it, because the joining node may not know where the leader
-    /// is. The leader is asked once; no node passes the request on a second time.
+    /// Adds a node to the cluster, or forwards the request to the leader, because the joining node may not know where
+    /// the leader is. A request is forwarded at most once.
     async fn join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
-        // A node that was given a list of all nodes may also ask itself.
+        // A node that was given a list of all nodes may also send the request to itself.
         if id != self.members.node && self.consensus.peer(id).is_some_and(|known| known.addr != peer.addr) {
             self.members.leader.peers.has_moved(id, &peer.addr);
         }
@@ -111,7 +111,7 @@ impl Responder {
 
     fn must_be_member(&self, from: &Remote) -> Result<()> {
         let known = self.consensus.peer(from.node).map(|_| ());
-        known.ok_or_else(|| Error::refused("only a node of this cluster may ask that"))
+        known.ok_or_else(|| Error::refused("only a node of this cluster may make this request"))
     }
 }
 
@@ -126,7 +126,7 @@ impl App for Responder {
     }
 
     fn tunnel(&self, stream: TcpStream) {
-        // A tunnel that finds no room is dropped, which closes it for the other end too.
+        // If the channel is full, the tunnel is dropped, which closes it for the other end too.
         _ = self.tunnels.try_send(stream);
     }
 }

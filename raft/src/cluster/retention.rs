@@ -2,23 +2,23 @@
 //!
 //! A snapshot is due when a start would have too much log to apply: after `max(64 MiB, half of the last snapshot)`. A
 //! number of entries counts too. So snapshots cost at most twice what the log costs, and a small cluster rarely writes
-//! one. The nodes take turns, staggered by their ids.
+//! one. The snapshots of the nodes are staggered by their ids.
 //!
 //! Invariants:
 //!
 //! * Purged entries are in a snapshot file that is synced and has its final name. (openraft only checks the snapshot
-//!   that it knows; this module also looks at the folder.)
+//!   that it knows; this module also checks the folder.)
 //! * The log reaches back to the older of the two snapshots that are kept, or to its beginning while there is only one,
 //!   unless that is very far. If the newest snapshot and the checkpoint are both damaged, a start continues from there.
-//! * A good stretch of log stays behind each snapshot, so that a restarted node catches up from the log and needs no
+//! * Trailing entries stay behind each snapshot, so that a restarted node catches up from the log and needs no
 //!   snapshot.
 //! * While a snapshot is being sent to a node, no other one is written, and the log after it is kept; so is the log
 //!   that a reachable node still needs. Otherwise a slow node would never catch up, because each snapshot would be too
 //!   old when it arrives. There is a limit to this in time and in bytes.
 //! * A damaged snapshot is not sent forever. When a node does not accept one, its file is checked, and written again if
 //!   it is damaged.
-//! * A snapshot is not begun if there is no room for it: it would fail, and take the room that the log needs. The log
-//!   grows until there is room again or the disk counts as full (see `space`).
+//! * A snapshot is not begun without enough free space: it would fail, and use the space that the log needs. The log
+//!   grows until there is space again or the disk counts as full (see `space`).
 
 mod rule;
 
@@ -43,14 +43,14 @@ use crate::{
     net::Transfers,
 };
 
-/// A transfer that takes longer than this is not waited for any more.
+/// The log is not held for a snapshot transfer that takes longer than this.
 const HOLD_TIME: Duration = Duration::from_secs(15 * 60);
 const TICK: Duration = Duration::from_millis(200);
 /// Time after which a snapshot is requested again if the first request had no result.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
-/// Pause before the same snapshot file is checked again. The node that did not accept it may be at fault.
+/// Interval before the same snapshot file is verified again. The node that did not accept it may be at fault.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// Pause between two warnings that there is no room.
+/// Interval between two warnings about a lack of free space.
 const SAY_AGAIN: Duration = Duration::from_secs(60);
 
 pub(crate) struct Retention {
@@ -82,7 +82,7 @@ struct Past {
     asked: Option<(u64, Instant)>,
     /// Last index of the snapshot whose file was last checked.
     looked: Option<(u64, Instant)>,
-    /// Time of the last warning that there is no room.
+    /// Time of the last warning about a lack of free space.
     said: Option<Instant>,
 }
 
@@ -102,14 +102,14 @@ impl Retention {
                 self.write(&look, &mut past).await;
             }
             if let Some(upto) = rule.purge_upto(&look) {
-                tracing::debug!(upto, ?look, "the log is purged");
+                tracing::debug!(upto, look = ?look, "the log is purged");
                 // An error means that Raft has stopped, which is reported elsewhere.
                 _ = self.consensus.raft.trigger().purge_log(upto).await;
             }
         }
     }
 
-    /// Requests a snapshot, unless one is being written or there is no room.
+    /// Requests a snapshot, unless one is being written or free space is lacking.
     async fn write(&self, look: &Look, past: &mut Past) {
         let waiting = past.asked.is_some_and(|(at, when)| look.snapshot < Some(at) && when.elapsed() < ASK_AGAIN);
         if waiting {

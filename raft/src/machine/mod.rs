@@ -2,11 +2,11 @@
 //! player.
 //!
 //! Invariants:
-//! - The feed loses nothing: it is bounded, and apply waits while it is full.
+//! - The feed loses nothing: it is bounded, and apply waits while it is full (backpressure).
 //! - A change is visible to readers before it is fed, so a player never knows more than the state.
 //! - An entry that does not decode, or holds a command that this version does not know, stops the node. Skipping it
 //!   would fork the state.
-//! - Installing a snapshot jumps over entries; the feed says so with [`Play::Installed`].
+//! - Installing a snapshot skips entries; the feed reports that with [`Play::Installed`].
 //! - The changes that no checkpoint holds yet are bounded: apply waits while the checkpoints are far behind.
 
 mod replica;
@@ -40,7 +40,7 @@ use crate::{
     wire::WireSnapshotMeta,
 };
 
-/// Longest time between two checkpoints, roughly. A start applies again what came after the last one.
+/// Longest interval between two checkpoints, roughly. A start applies the entries after the last one again.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(4);
 /// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many
 /// small ones, because sled writes whole leaves.
@@ -54,13 +54,13 @@ const CHECKPOINT_BACKLOG: usize = 6;
 /// Capacity of the feed, in entries. Apply waits for the player while it is full.
 pub const FEED_ENTRIES: usize = 256;
 
-/// Item of the feed: what the player gets, in log order.
+/// Item of the feed, which the player receives in log order.
 pub enum Play {
     /// Commands of one entry, each with its ticket. Commands of other nodes have a ticket that nobody waits for.
     Commands(Vec<(Applied, Ticket)>),
     /// A new leader has made its first entry, in this term.
     Led(u64),
-    /// The state was replaced by a snapshot. Everything that was attached to this node must be let go.
+    /// The state was replaced by a snapshot. Everything that was attached to this node must be released.
     Installed,
 }
 
@@ -166,7 +166,7 @@ impl Machine {
         }
     }
 
-    /// Writes a snapshot of what is applied now. Apply goes on meanwhile.
+    /// Writes a snapshot of the applied state. Apply continues meanwhile.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, Point)>> + use<> {
         answer(self.begin_snapshot())
     }
@@ -189,7 +189,7 @@ impl Machine {
         }
     }
 
-    /// Holds apply up while too many changes wait for a slow disk: otherwise memory would grow without a bound.
+    /// Backpressure: pauses apply while too many changes wait for a slow disk, or memory would grow without a bound.
     async fn wait_for_checkpoint(&mut self) -> Result<()> {
         let waiting = self.replica.lock().state.kv().changed_bytes();
         if waiting >= CHECKPOINT_BYTES * CHECKPOINT_BACKLOG && self.checkpoints.is_busy() {

@@ -1,7 +1,7 @@
 //! The applied state as this node reads it, and how one entry changes it.
 //!
 //! Invariants: state, index and hash change together under one lock, so readers never see them apart. An entry that
-//! does not decode, or holds a command that this version does not know, is a final error: skipping it would fork the
+//! does not decode, or holds a command that this version does not know, is a fatal error: skipping it would fork the
 //! state.
 
 use std::{
@@ -43,7 +43,7 @@ pub struct Replica {
     proposals: Arc<Proposals>,
     /// Levels that this program knows.
     levels: Levels,
-    /// Reason why apply has stopped for good.
+    /// Reason why apply has stopped permanently.
     failed: watch::Sender<Option<Error>>,
     /// False while a start applies entries that an earlier start had already applied: they are not played again.
     playing: AtomicBool,
@@ -134,7 +134,7 @@ impl Replica {
     }
 }
 
-/// Logs each new message, so that one can be followed by its id: see `src/chat/trace.rs`.
+/// Logs each new message, so that it can be traced by its id: see `src/chat/trace.rs`.
 fn follow(index: u64, commands: &[Applied]) {
     if !tracing::enabled!(target: "moim::message", tracing::Level::DEBUG) {
         return;
@@ -145,7 +145,7 @@ fn follow(index: u64, commands: &[Applied]) {
 }
 
 impl Replica {
-    /// Applies one entry and returns what the player gets of it. An error is final.
+    /// Applies one entry and returns its item for the feed. An error is fatal.
     pub(super) fn apply(&self, entry: Entry) -> Result<Option<Play>> {
         self.try_apply(entry).inspect_err(|e| self.fail(e))
     }
@@ -206,7 +206,7 @@ impl Replica {
         Ok(before)
     }
 
-    /// Tells readers that the state is current up to `index` and that its changes were fed.
+    /// Notifies readers that the state is current up to `index` and that its changes were fed.
     pub(super) fn tell_applied(&self, index: u64) {
         self.applied.send_replace(index);
     }
@@ -240,7 +240,7 @@ impl Replica {
         self.failed.send_replace(Some(why.clone()));
     }
 
-    /// Reason why apply has stopped for good; `None` while it works.
+    /// Reason why apply has stopped permanently; `None` while it works.
     pub fn failed(&self) -> watch::Receiver<Option<Error>> {
         self.failed.subscribe()
     }

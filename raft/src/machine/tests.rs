@@ -63,16 +63,16 @@ async fn what_a_snapshot_replaces_stays_on_the_disk_until_nobody_reads_it() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut machine = open(dir.path());
     apply(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
-    let (file, point) = machine.snapshot().await.expect("there is room");
+    let (file, point) = machine.snapshot().await.expect("there is space");
     let received = dir.path().join("received");
     let there = |name: &str| dir.path().join("state").join(name).exists();
 
-    std::fs::copy(&file, &received).expect("there is room");
+    std::fs::copy(&file, &received).expect("there is space");
     drop(answer(machine.checkpoints.install(&received, point.applied.map(LogId::from))).await.expect("it is whole"));
     assert!(there("1") && there("2"), "the machine is on the first still");
-    std::fs::copy(&file, &received).expect("there is room");
+    std::fs::copy(&file, &received).expect("there is space");
     let Snapshot { meta, snapshot } = offer(received, point).expect("it is one");
     machine.install_snapshot(&meta, snapshot).await.expect("it is whole");
-    machine.snapshot().await.expect("written behind all that was asked before");
+    machine.snapshot().await.expect("written after all earlier requests");
     assert!(!there("1") && !there("2") && there("3"));
 }

@@ -5,9 +5,9 @@
 //! ```
 //!
 //! Invariants:
-//! - Each node has one batch in flight at a time, and what arrives meanwhile goes into the next. So the sequence number
-//!   of a batch is always one more than the last, and sending a batch again does no harm: `apply` carries it out once.
-//! - A ticket is answered exactly once: by the player when it reaches the command, or with `unavailable`. The command
+//! - Each node has one batch in flight at a time, and commands that arrive meanwhile go into the next. So the sequence
+//!   number of a batch is always one more than the last, and a retry is idempotent: `apply` executes a batch once.
+//! - A ticket is resolved exactly once: by the player when it reaches the command, or with `unavailable`. The command
 //!   may still take effect after an `unavailable`, unless it had not left the queue.
 //! - A reply is computed by this node's own `apply`, so a proposer reads its own writes.
 //! - When the node's incarnation ends, its queue is dropped, and it continues under the next incarnation.
@@ -40,7 +40,7 @@ use crate::{
     state::{Outcome, Skipped},
 };
 
-/// Time after which a proposer gets `unavailable`.
+/// Timeout after which a proposer gets `unavailable`.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Flight {
@@ -48,7 +48,7 @@ struct Flight {
     sequence: u64,
     tickets: Vec<Ticket>,
     since: Instant,
-    /// The leader has said that the batch is committed.
+    /// True once the leader has reported that the batch is committed.
     taken: bool,
 }
 
@@ -134,7 +134,7 @@ impl Proposals {
         self.queue.lock().len()
     }
 
-    /// Refuses all proposals until [`Proposals::accept`], and answers `unavailable` to those in the queue.
+    /// Refuses all proposals until [`Proposals::accept`], and fails those in the queue with `unavailable`.
     pub fn refuse(&self, why: &str) {
         let waiting = self.queue.lock().refuse(why);
         for ticket in waiting {
@@ -146,8 +146,8 @@ impl Proposals {
         self.queue.lock().accept();
     }
 
-    /// Ends proposing for good: everybody who waits gets `unavailable`. Called when no task sends batches or checks
-    /// time limits any more.
+    /// Ends proposing permanently: all waiting proposers get `unavailable`. Called when no task sends batches or checks
+    /// timeouts any more.
     pub fn close(&self, why: &str) {
         self.refuse(why);
         let flight = self.flight.lock().take();
@@ -185,8 +185,8 @@ impl Proposals {
         Batch { node, incarnation, sequence, stamp: 0, commands }
     }
 
-    /// Answers `unavailable` to everyone who has waited too long. A batch in flight stays in flight without its
-    /// tickets, because no other may follow before it has landed.
+    /// Fails all proposals that have timed out with `unavailable`. A batch in flight stays in flight without its
+    /// tickets, because no other may follow before it is applied.
     pub fn time_out(&self, now: Instant) {
         let late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
         let mut dropped = self.queue.lock().pop_late(late);
@@ -198,7 +198,7 @@ impl Proposals {
         }
     }
 
-    /// Notes that the batch in flight is in the log. Only this node's own apply is missing now.
+    /// Records that the batch in flight is committed. Only this node's own apply is missing now.
     pub fn taken(&self) {
         if let Some(flight) = &mut *self.flight.lock() {
             flight.taken = true;
@@ -211,7 +211,7 @@ impl Proposals {
         flying.filter(|time| *time >= PROPOSAL_TIMEOUT)
     }
 
-    /// Notes that apply has reached a batch of this node. Returns the tickets of its commands, in order.
+    /// Records that apply has reached a batch of this node. Returns the tickets of its commands, in order.
     pub fn land(&self, batch: &Batch, outcome: &Outcome) -> Vec<Ticket> {
         match outcome {
             Outcome::Applied(_) => {
@@ -222,8 +222,8 @@ impl Proposals {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            // The batch in flight has not landed, so another process has used its number: the data folder was restored
-            // from an older state.
+            // The batch in flight was not applied yet, so another process has used its sequence number: the data folder
+            // was restored from an older state.
             Outcome::Skipped(Skipped::Repeated) if self.flies(batch) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
@@ -249,9 +249,9 @@ impl Proposals {
         landed.incarnation > 0 && landed.incarnation == self.incarnation() && !landed.over
     }
 
-    /// Continues after a snapshot was installed. The snapshot says how far this node's batches have come, but not what
-    /// each command did. So a node that was live starts a new incarnation: sessions may be attached to it that nobody
-    /// here knows.
+    /// Continues after a snapshot was installed. The snapshot holds the progress of this node's batches, but not the
+    /// outcome of each command. So a node that was live starts a new incarnation: sessions may be attached to it that
+    /// this process does not know.
     pub fn jump(&self, incarnation: Incarnation, sequence: u64, live: bool) {
         let lived = self.lives();
         drop(self.touch_down(Landed { incarnation, sequence, over: false }));
@@ -271,7 +271,7 @@ impl Proposals {
         tickets
     }
 
-    /// Notes that the log has ended an incarnation of this node.
+    /// Records that the log has ended an incarnation of this node.
     pub fn end_incarnation(&self, incarnation: Incarnation) {
         let flight = self.flight.lock().take_if(|flight| flight.incarnation <= incarnation);
         drop(flight);

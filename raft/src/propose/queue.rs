@@ -84,7 +84,7 @@ impl Queue {
         (commands, tickets)
     }
 
-    /// Takes out what has waited too long, and returns the tickets.
+    /// Removes the commands that have timed out, and returns their tickets.
     pub fn pop_late(&mut self, late: impl Fn(Instant) -> bool) -> Vec<Ticket> {
         let mut dropped = Vec::new();
         for lane in [&mut self.priority, &mut self.normal] {

@@ -1,4 +1,4 @@
-//! The answers that tickets get, and the contents of batches.
+//! The outcomes that tickets get, and the contents of batches.
 
 use std::sync::{Arc, Mutex as StdMutex};
 
@@ -169,16 +169,16 @@ fn a_number_that_was_used_before_ends_the_incarnation_and_a_later_one_is_somebod
     let started = vec![Command::Started(Default::default())];
     let batch = proposals.fly(9, 1, 1, started, vec![ticket(&heard, "one")]);
     assert!(proposals.land(&batch, &Outcome::Skipped(Skipped::Repeated)).is_empty());
-    assert!(proposals.landed().borrow().over, "it would be sent again for ever");
+    assert!(proposals.landed().borrow().over, "it would be retried forever");
     assert_eq!(heard.lock().unwrap().len(), 1);
 
     proposals.begin(2);
-    assert!(!proposals.is_outlived_by(3), "not before it lives");
+    assert!(!proposals.is_outlived_by(3), "not before it is live");
     let batch = proposals.fly(9, 2, 1, Vec::new(), Vec::new());
     proposals.land(&batch, &Outcome::Applied(Vec::new()));
     assert!(proposals.is_outlived_by(3) && !proposals.is_outlived_by(2));
     proposals.end_incarnation(2);
-    assert!(!proposals.is_outlived_by(3), "it is the next of its own");
+    assert!(!proposals.is_outlived_by(3), "it is this process's next incarnation");
 }
 
 #[test]

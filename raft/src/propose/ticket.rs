@@ -9,7 +9,7 @@ use crate::{error::Error, state::Applied};
 /// Called with the outcome of a command.
 type OnOutcome = Box<dyn FnOnce(Result<&Applied, Error>) + Send>;
 
-/// Waits for the outcome of one command. A ticket that is dropped without an answer gets `unavailable`.
+/// Waits for the outcome of one command. A ticket that is dropped unresolved gets `unavailable`.
 pub struct Ticket {
     answer: Option<OnOutcome>,
     resumes_task: bool,
@@ -25,7 +25,7 @@ impl Ticket {
         Self { answer: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
     }
 
-    /// True if a task goes on after the answer. It expects that everything before has been played completely.
+    /// True if the outcome resumes a task. The task expects that everything before has been played completely.
     pub fn resumes_task(&self) -> bool {
         self.resumes_task
     }
@@ -72,7 +72,7 @@ impl Pending {
         Arc::strong_count(&self.count) == 1
     }
 
-    /// Waits until a ticket was answered since the last call.
+    /// Waits until a ticket was resolved since the last call.
     pub async fn answered(&self) {
         self.answered.notified().await;
     }

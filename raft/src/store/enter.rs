@@ -21,13 +21,13 @@ use crate::{
     raft::Peer,
 };
 
-/// Pause between two tries to catch up.
+/// Delay between two attempts to catch up.
 const ENTER_RETRY: Duration = Duration::from_millis(200);
-/// Time limit for a sign of life of another voter.
+/// Timeout of a liveness probe of another voter.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
 
 impl Store {
-    /// Runs the node for the rest of its life, and says at the end why it stopped.
+    /// Runs the node until it stops, and then reports the reason.
     pub(super) async fn live(self, former: Arc<Formation>, join: Vec<String>, driver: Driver) {
         let why = match self.is_removed() {
             true => driver.leave().await,
@@ -36,7 +36,7 @@ impl Store {
                 Err(e) => e,
             },
         };
-        // Nobody sends proposals any more, so all who wait, and all who come later, are told at once.
+        // No task sends proposals any more, so waiting and later proposals fail at once.
         self.0.proposals.refuse(&why.to_string());
         self.0.fatal.send_replace(Some(why));
     }
@@ -60,7 +60,7 @@ impl Store {
                 (Some(why), _) | (None, Some(why)) => why,
                 (None, None) => self.missing_voters().await.unwrap_or_else(|| e.why().to_owned()),
             };
-            // Progress alone is no news for the log.
+            // A reason that differs only in its numbers is not logged again.
             let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
             if words(&self.0.entering.send_replace(why.clone())) != words(&why) {
                 tracing::warn!("this node is still catching up with the log: {why}");
@@ -78,8 +78,8 @@ impl Store {
         self.linearizable().await
     }
 
-    /// Tells the leader this node's name and address if the cluster knows other ones, because the node was started with
-    /// new settings. Other nodes that hear it look for this node at the new address meanwhile.
+    /// Notifies the leader of this node's name and address if the cluster knows other ones, because the node was
+    /// started with new settings. Other nodes that receive the request use the new address meanwhile.
     ///
     /// # Errors
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
@@ -105,7 +105,7 @@ impl Store {
         }
         let refusals: String = refusals.into_iter().collect();
         Err(Error::unavailable(format!(
-            "the cluster knows this node as {known}, and no leader hears that it is {peer} now{refusals}"
+            "the cluster knows this node as {known}, and no leader could be notified that it is {peer} now{refusals}"
         )))
     }
 
@@ -121,7 +121,7 @@ impl Store {
         members.into_iter().find(|member| member.node == self.node() && member.voter)?.note
     }
 
-    /// Names the voters that do not answer, or that refuse this node, if there is no majority without them.
+    /// Names the voters that do not respond, or that refuse this node, if there is no majority without them.
     async fn missing_voters(&self) -> Option<String> {
         let (me, voters) = (self.node(), self.0.consensus.voters());
         let asked = voters.iter().filter(|(id, _)| *id != me).map(async |(id, peer)| {

@@ -26,7 +26,7 @@ pub(crate) struct NodeFiles {
     pub log: Log,
     pub snapshots: Snapshots,
     pub checkpoints: Checkpoints,
-    /// State from which this start goes on.
+    /// State from which this start continues.
     pub found: Found,
 }
 
@@ -71,7 +71,7 @@ fn log_is_gone(folder: &Path) -> Error {
     ))
 }
 
-/// Last entry that the log will not have when Raft starts: purged already, or to be purged by [`skip_to`].
+/// Last entry that the log will not have when Raft starts: purged already, or by [`skip_log_to_checkpoint`].
 async fn purged(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
     let state = log.clone().get_log_state().await.map_err(Error::fatal)?;
     let purged = if state.last_log_id < applied { applied } else { state.last_purged_log_id };

@@ -1,4 +1,4 @@
-//! Numbers for metrics that are looked up when somebody asks.
+//! Gauges for metrics, which are read on request.
 
 use super::Store;
 use crate::disk::Capacity;
@@ -14,14 +14,14 @@ pub struct Measures {
     pub disk_bytes: u64,
     /// Bytes of it that this node may still use.
     pub disk_free_bytes: u64,
-    /// Number of files (inodes) that the file system has room for. 0 if there is no limit.
+    /// Capacity of the file system in files (inodes). 0 if there is no limit.
     pub disk_files: u64,
     /// Number of files that this node may still make.
     pub disk_free_files: u64,
 }
 
 impl Store {
-    /// Asks the file system, which may take long when the disk hangs.
+    /// Queries the file system, which may take long when the disk hangs.
     pub fn measures(&self) -> Measures {
         let newest = self.0.snapshots.newest_first().into_iter().next();
         let disk = Capacity::of(self.0.snapshots.dir()).unwrap_or_default();

@@ -57,22 +57,22 @@ use crate::{
     state::{Applied, State},
 };
 
-/// Time limit of a linearizable read.
+/// Timeout of a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for the last checkpoint when the store closes.
+/// Timeout for the last checkpoint when the store closes.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit of a change of the cluster's nodes, including a hand-over of leadership before it; and the pause before
-/// the change is requested again because the leader changed.
+/// Timeout of a change of the cluster's nodes, including a leadership transfer before it; and the delay before the
+/// change is retried because the leader changed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const CHANGE_RETRY: Duration = Duration::from_millis(50);
-/// Time limit for the leader's list of the nodes.
+/// Timeout for the leader's list of the nodes.
 const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Settings of a node's store.
 pub struct Config {
     pub data: PathBuf,
     pub info: NodeInfo,
-    /// Peer addresses at which to look for other nodes. This node's own address may be among them.
+    /// Peer addresses at which to probe for other nodes. This node's own address may be among them.
     pub join: Vec<String>,
     /// Number of voters with which a cluster is formed.
     pub expect: usize,
@@ -82,14 +82,14 @@ pub struct Config {
     pub limits: Limits,
     /// A node that is silent for this long is declared down.
     pub node_timeout: Duration,
-    /// An empty node may take the place of a dead one by itself once that one has been silent for this long.
+    /// An empty node may replace a dead one automatically once that one has been silent for this long.
     pub replace_after: Duration,
     /// Lifetime of a session without a transport.
     pub session_ttl: Duration,
     /// Time for which a user without a transport still counts as online.
     pub presence_grace: Duration,
     pub heartbeat: Duration,
-    /// Unit of the times of an election: see [`ELECTION`](crate::cluster::limits::ELECTION).
+    /// Base timeout of elections: see [`ELECTION_TIMEOUT`](crate::cluster::limits::ELECTION_TIMEOUT).
     pub election: Duration,
     /// Number of entries after which a snapshot is due even if they have few bytes; normally bytes decide (see
     /// `retention`). The log reaches back to the last snapshot but one, so this bounds the memory that many tiny
@@ -119,23 +119,23 @@ pub struct Status {
     pub newcomer: Option<String>,
     /// Reason why the node has not started in its cluster yet; empty once it has, or while nothing is known.
     pub entering: String,
-    /// Reason why the node is still a learner; empty for a voter, and before a leader was asked.
+    /// Reason why the node is still a learner; empty for a voter, and until a leader has given one.
     pub learner: String,
     /// True once this incarnation has started, so that its proposals count.
     pub started: bool,
-    /// Time since a leader with a quorum was last heard; `None` when there never was one.
+    /// Time since the last contact with a leader that has a quorum; `None` when there never was one.
     pub silent_for: Option<Duration>,
-    /// Age of a batch of this node that does not get into the log, once it is older than any proposer waits. `None`
-    /// while the disk is full, because that is the reason then.
+    /// Age of a batch of this node that does not get into the log, once its proposals have timed out. `None` while the
+    /// disk is full, because that is the reason then.
     pub stuck_for: Option<Duration>,
     /// Reason why another node refused this one a moment ago, or was not the node that was expected at its address.
     pub refused: Option<String>,
     /// Difference between this node's wall clock and the median of the voters, positive if this clock is ahead. A node
-    /// that is off by more than [`OFF_MAX_MS`] does not lead. `None` before a majority could be asked.
+    /// that is off by more than [`SKEW_MAX_MS`] does not lead. `None` until a majority has responded.
     ///
-    /// [`OFF_MAX_MS`]: crate::cluster::clock::OFF_MAX_MS
+    /// [`SKEW_MAX_MS`]: crate::cluster::clock::SKEW_MAX_MS
     pub clock_off_ms: Option<i64>,
-    /// Warning that the wall clocks of all nodes have leapt together, until the cluster believes them.
+    /// Warning that the wall clocks of all nodes have leapt together, until the cluster accepts the leap.
     pub clock_leap: Option<String>,
     pub log_bytes: u64,
     /// Last index of the newest snapshot; 0 if there is none.
@@ -215,8 +215,8 @@ impl Store {
         told.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
-    /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. The command
-    /// cannot name an incarnation below level 2, so one that arrives late also ends a newer token.
+    /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. Below level 2
+    /// the command has no such fencing, so one that arrives late also ends a newer token.
     pub fn undrain(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
         match self.supports(level::FENCED_UNDRAIN) {
@@ -254,7 +254,7 @@ impl Store {
         .boxed()
     }
 
-    /// Asks until a leader answers with the index up to which it has committed.
+    /// Retries until a leader responds with the index up to which it has committed.
     async fn read_index(&self) -> u64 {
         let read = |response| match response {
             CallResponse::ReadIndex(index) => Some(index),
@@ -296,19 +296,19 @@ impl Store {
         self.0.peers.bus_broadcast(to, bytes)
     }
 
-    /// Asks the layers above the store on another node.
+    /// Sends a request to the layers above the store on another node, and returns the response.
     pub fn ask(&self, node: NodeId, question: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> {
         async move {
             let peer = self.0.consensus.peer(node).ok_or_else(|| Error::refused("no such node"))?;
             match self.0.peers.call(node, &peer.addr, &CallRequest::Ask(question), within).await? {
                 CallResponse::Ask(answer) => Ok(answer),
-                _ => Err(Error::unavailable("an answer to another question")),
+                _ => Err(Error::unavailable("a response to another request")),
             }
         }
         .boxed()
     }
 
-    /// Tries another secret of the cluster with every node that answers.
+    /// Tries another secret of the cluster with every node that responds.
     ///
     /// # Errors
     /// `Refused` if one of them does not accept it.
@@ -340,19 +340,19 @@ impl Store {
         .boxed()
     }
 
-    /// Sets who answers the questions of other nodes. May be called once.
+    /// Sets the handler for requests of other nodes. May be called once.
     pub fn on_ask(&self, ask: Ask) {
         if self.0.ask.set(ask).is_err() {
-            tracing::error!("a second answerer was ignored");
+            tracing::error!("a second request handler was ignored");
         }
     }
 
-    /// Sets who is told of events that are worth counting. May be called once.
+    /// Sets the observer that receives events for metrics. May be called once.
     pub fn on_observation(&self, observer: Observer) {
         self.0.proposals.observed.by(observer);
     }
 
-    /// Time since another node last gave signs of life to this one.
+    /// Liveness of another node: the time since anything arrived from it, and since one of its connections ended.
     pub fn signs(&self, of: NodeId) -> Signs {
         self.0.local.signs(of)
     }
@@ -394,7 +394,8 @@ impl Store {
         let disk_full = self.0.consensus.space.full();
         let leads = self.0.consensus.leading_term().is_some();
         let elsewhere = self.0.elsewhere.borrow().clone();
-        // The first contact is not left to the next look of the duties, because clients may wait for it after an upgrade.
+        // The first contact does not wait for the next tick of the timers, because clients may wait for it after an
+        // upgrade.
         let contact = *self.0.contact.borrow();
         let contact = contact.or_else(|| self.0.consensus.last_contact());
         Status {
@@ -411,7 +412,7 @@ impl Store {
             elsewhere: elsewhere.gives_way,
             newcomer: Some(elsewhere.warning).filter(|warning| !warning.is_empty()),
             entering: self.0.entering.borrow().clone(),
-            // The leader is asked for the note every other second. A node that got a vote meanwhile has none.
+            // The note is polled from the leader every other second. A node that got a vote meanwhile has none.
             learner: match membership.voter_ids().any(|id| id == self.node()) {
                 true => String::new(),
                 false => self.0.members.state.note.borrow().clone(),
@@ -431,8 +432,8 @@ impl Store {
         }
     }
 
-    /// Gives leadership to the most caught-up voter that may lead, if this node leads. If there is none, this node goes
-    /// on leading.
+    /// Transfers leadership to the most caught-up voter that may lead, if this node leads. If there is none, this node
+    /// stays the leader.
     pub fn hand_over(&self) -> BoxFuture<'_, ()> {
         async move {
             self.0.leadership.hand_over().await;
@@ -440,12 +441,12 @@ impl Store {
         .boxed()
     }
 
-    /// Gives leadership to that voter if this node leads and the voter [may lead](Store::may_lead). Waits until another
-    /// node leads, for at most three seconds.
+    /// Transfers leadership to that voter if this node leads and the voter [may lead](Store::check_may_lead). Waits
+    /// until another node leads, for at most three seconds.
     pub fn hand_over_to(&self, to: NodeId) -> BoxFuture<'_, ()> {
         async move {
             if let Err(e) = self.0.leadership.hand_over_to(to).await {
-                tracing::warn!("leadership is not handed over: {}", e.why());
+                tracing::warn!("leadership is not transferred: {}", e.why());
             }
         }
         .boxed()
@@ -460,11 +461,11 @@ impl Store {
         self.0.leadership.may_lead(node)
     }
 
-    /// Changes the cluster's nodes through the leader. A change that is done already succeeds.
+    /// Changes the cluster's nodes through the leader. Idempotent: a change that is done already succeeds.
     ///
     /// # Errors
     /// `Refused` with the reason when the change would not be safe, or something else has to be done first.
-    /// `Unavailable` when it did not finish in time: it may still finish, and it is safe to ask again.
+    /// `Unavailable` when it did not finish in time: it may still finish, and it is safe to retry.
     pub fn change<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<()>> {
         async move {
             let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -473,7 +474,7 @@ impl Store {
                 let why = match self.0.members.ask_to_change(change, left).await {
                     Ok(done) => return done.map_err(Error::refused),
                     Err(Error::Unavailable(why)) => Error::Unavailable(why),
-                    // The change removed this very node, which was shut out before it got the answer.
+                    // The change removed this very node, which was expelled before it got the response.
                     Err(Error::Refused(_)) if change.takes_out(self.node()) && self.is_removed() => return Ok(()),
                     Err(e) => return Err(e),
                 };
@@ -489,7 +490,7 @@ impl Store {
     /// Lists the cluster's nodes as the leader sees them now.
     ///
     /// # Errors
-    /// `Unavailable` when there is no leader or it does not answer.
+    /// `Unavailable` when there is no leader or it does not respond.
     pub fn members(&self) -> BoxFuture<'_, Result<Vec<Member>>> {
         async move { self.0.members.ask_for_list(MEMBERS_TIMEOUT).await }.boxed()
     }
@@ -500,7 +501,7 @@ impl Store {
         &self.0.members
     }
 
-    /// True if this node was removed from its cluster for good.
+    /// True if this node was permanently removed from its cluster.
     pub fn is_removed(&self) -> bool {
         self.0.leadership.is_removed(self.node())
     }
@@ -509,17 +510,17 @@ impl Store {
     pub fn fatal(&self) -> BoxFuture<'_, Error> {
         async move {
             let (mut own, mut apply) = (self.0.fatal.subscribe(), self.0.replica.failed());
-            let (mut told, mut superseded) = (self.0.local.expelled(), self.0.local.superseded());
+            let (mut expelled, mut superseded) = (self.0.local.expelled(), self.0.local.superseded());
             tokio::select! {
                 biased;
                 // This reason comes before openraft's own report of the same failure.
                 Ok(why) = apply.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
                 e = self.0.log.fatal() => e,
                 why = self.0.checkpoints.failure() => Error::fatal(why),
-                // The error with which Raft ended. It comes late, because for a failure in a layer above it only says that
-                // somebody is gone. `Refused` is kept, since an operator can act on it.
+                // The error with which Raft ended. It has a low priority, because after a failure in another part it
+                // only reports that this part is gone. `Refused` is kept, since an operator can act on it.
                 Ok(why) = own.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
-                Ok(_) = told.wait_for(|told| *told) => Error::refused(REMOVED),
+                Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(REMOVED),
                 Ok(why) = superseded.wait_for(Option::is_some) => Error::refused(why.as_deref().unwrap_or_default()),
                 why = self.0.consensus.stopped() => Error::fatal(why),
             }

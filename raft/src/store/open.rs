@@ -43,16 +43,16 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Bus frames of other nodes that may wait for the layers above. More wait at their senders.
+/// Number of bus frames of other nodes that may wait for the layers above. Beyond that, the senders get backpressure.
 const BUS_FRAMES_MAX: usize = 64;
-/// Tunnels that may wait for the layers above. More are closed.
+/// Number of tunnels that may wait for the layers above. More are closed.
 const TUNNELS_MAX: usize = 1024;
 
 impl Store {
-    /// Opens the data folder and starts the node. It answers its peers on `listener`, forms or finds its cluster,
+    /// Opens the data folder and starts the node. It serves its peers on `listener`, forms or finds its cluster,
     /// catches up with it, and starts its incarnation.
     ///
-    /// The store's tasks run on the runtime that polls this future. Tunnels are carried on the runtime of this call.
+    /// The store's tasks run on the runtime that polls this future. Tunnels run on the runtime of this call.
     ///
     /// # Errors
     /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
@@ -220,7 +220,7 @@ impl Core {
             info: config.info,
             started: started_now,
         };
-        // `--join` mostly names nodes of this node's own cluster. They are not asked here: if one of them refuses this
+        // `--join` mostly names nodes of this node's own cluster. They are not probed here: if one of them refuses this
         // node, that is reported elsewhere.
         let known = consensus.members();
         let is_member = |addr: &String| known.iter().any(|(_, peer)| peer.addr == *addr);
@@ -280,7 +280,7 @@ impl ClusterView for View {
         self.replica.read(|state| state.node(node)).map(|node| node.info.levels)
     }
 
-    /// A removed voter is still needed until Raft does without its vote.
+    /// A removed voter is still needed until a configuration without it is committed.
     fn is_removed(&self, node: NodeId) -> bool {
         self.replica.read(|state| state.is_removed(node)) && self.consensus.does_without(node)
     }

@@ -12,24 +12,24 @@ use crate::{
 };
 
 impl Store {
-    /// Tells the other nodes that this process is about to be replaced. Returns true if all that are live have answered
-    /// within the time, and can wait for the successor. Earlier versions cannot.
+    /// Notifies the other nodes that this process is about to be replaced. Returns true if all that are live have
+    /// responded within the timeout, and can wait for the successor. Earlier versions cannot.
     pub fn can_park_tunnels(&self, within: Duration) -> BoxFuture<'_, bool> {
         async move { self.0.peers.park_tunnels(&self.live_others(), &HashSet::new(), within).await.1 }.boxed()
     }
 
-    /// True if `node` has said a moment ago that its process is replaced.
+    /// True if `node` has announced an upgrade in place a moment ago.
     pub fn is_replaced(&self, node: NodeId) -> bool {
         self.0.local.tunnels.is_replaced(node)
     }
 
-    /// Parks these tunnels for the successor of this process. A tunnel that is not parked within the time ends with the
-    /// process. Plain tunnels are not returned, because their connection stays open by itself.
+    /// Parks these tunnels for the successor of this process. A tunnel that is not parked within the timeout ends with
+    /// the process. Plain tunnels are not returned, because their connection stays open by itself.
     pub fn park_tunnels(&self, ends: HashSet<TunnelEnd>, within: Duration) -> BoxFuture<'_, Vec<ParkedTunnel>> {
         async move { self.0.peers.park_tunnels(&self.live_others(), &ends, within).await.0 }.boxed()
     }
 
-    /// Connects a tunnel again that the process before this one has parked.
+    /// Reconnects a tunnel that the predecessor of this process has parked.
     ///
     /// # Errors
     /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.

@@ -1,4 +1,4 @@
-//! Writing a snapshot when somebody asks for it. Otherwise `retention` decides when one is due.
+//! Snapshots on request. Otherwise `retention` decides when one is due.
 
 use std::{future, path::PathBuf, time::Duration};
 
@@ -11,13 +11,14 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Longest wait for a snapshot. Writing goes on after that.
+/// Timeout of the wait for a snapshot. Writing continues after it.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(60);
-/// Pause before Raft is asked again. It ignores a request while it writes another snapshot, which may be too old.
+/// Delay before the trigger is retried. Raft ignores it while it writes another snapshot, which may be too old.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 impl Store {
-    /// `Unavailable` if a new snapshot would find no room. It takes about as much as the newest one and the log after it.
+    /// `Unavailable` if the disk lacks space for a new snapshot, which takes about as much as the newest one and the
+    /// log after it.
     fn check_snapshot_room(&self) -> Result<()> {
         let newest = self.0.snapshots.newest_header();
         let index = newest.as_ref().and_then(|(_, point)| point.index()).unwrap_or_default();
@@ -37,7 +38,7 @@ impl Store {
     /// in bytes.
     ///
     /// # Errors
-    /// `Unavailable` if there is no room for it, or it takes too long.
+    /// `Unavailable` if the disk lacks space for it, or on a timeout.
     pub fn snapshot(&self) -> BoxFuture<'_, Result<(u64, u64)>> {
         async move {
             let wanted = self.read_at(|_, applied| applied);

@@ -9,13 +9,13 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    /// Runs a task until it ends or the store closes. If the store closes, the task is dropped at the `.await` where it
-    /// stands.
+    /// Runs a task until it ends or the store closes. If the store closes, the task is cancelled at its current
+    /// `.await`.
     pub fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.all.spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Runs a task that ends by itself once [`Tasks::stopping`] is cancelled.
+    /// Runs a task that ends gracefully by itself once [`Tasks::stop_token`] is cancelled.
     pub fn spawn_whole(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.all.spawn(task);
     }

@@ -14,7 +14,7 @@ async fn a_store_whose_raft_has_stopped_by_itself_says_so() {
     let running = tokio::time::timeout(Duration::from_millis(100), store.fatal()).await;
     assert!(running.is_err(), "nothing has stopped yet: {running:?}");
     store.0.consensus.raft.shutdown().await.unwrap();
-    let why = tokio::time::timeout(Duration::from_secs(10), store.fatal()).await.expect("it is told");
+    let why = tokio::time::timeout(Duration::from_secs(10), store.fatal()).await.expect("it is reported");
     assert!(matches!(&why, Error::Fatal(why) if why.contains("stopped")), "{why:?}");
 }
 
@@ -43,12 +43,12 @@ fn niceness(name: &str) -> Vec<String> {
     of_name.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }
 
-/// Raft may have ended because of the failure, and its driver may have reported that first.
+/// Raft may have ended because of the failure, and the batch sender may have reported that first.
 #[tokio::test]
 async fn a_checkpoint_that_failed_is_told_before_what_it_did_to_raft() {
     let c = Cluster::of(1, 1).await;
     let store = c.store(0);
-    store.0.checkpoints.fail("no room");
+    store.0.checkpoints.fail("no space");
     store.0.fatal.send_replace(Some(Error::fatal("somebody is gone")));
-    assert_eq!(store.fatal().await.why(), "no room");
+    assert_eq!(store.fatal().await.why(), "no space");
 }

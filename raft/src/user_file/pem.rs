@@ -10,7 +10,7 @@ const ENCODED: &str = "LS0tLS1CRUdJTi";
 
 /// Returns all blocks of PEM in a file in their usual form, and nothing else. Returns an empty text if there are none.
 ///
-/// Variables and JSON have `\n` in the place of line ends, YAML indents each line, and shells put everything on one line.
+/// Variables and JSON have `\n` instead of line ends, YAML indents each line, and shells put everything on one line.
 ///
 /// # Errors
 /// The same as for [`text`]. Text beside the blocks may have any encoding, because programs write names of certificates there.
@@ -38,12 +38,12 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
     Ok(clean)
 }
 
-/// The first mark in a text, and its position.
+/// The first marker in a text, and its position.
 fn next(text: &str) -> Option<(&'static str, usize)> {
     [BEGIN, END].into_iter().filter_map(|mark| Some((mark, text.find(mark)?))).min_by_key(|(_, at)| *at)
 }
 
-/// Adds the lines between two marks. Those of an encrypted key begin with headers, and an empty line after them.
+/// Appends the lines between two markers. Those of an encrypted key begin with headers, and an empty line after them.
 fn body(text: &str, clean: &mut String) {
     if text.contains(": ") {
         text.trim().lines().for_each(|line| clean.extend([line.trim(), "\n"]));

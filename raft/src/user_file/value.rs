@@ -1,6 +1,6 @@
 //! A single secret or token.
 
-/// Returns a secret or token without what people and programs write around it: white space, characters that nobody sees,
+/// Returns a secret or token without what people and programs write around it: white space, invisible characters,
 /// comments, quotes, and a name before it as in `NAME=` and `name: `.
 pub fn value(text: &str) -> &str {
     let mut value = bare(text);

@@ -1,14 +1,15 @@
-//! The cluster's time as one node knows it, and the leaps of the wall clocks that it believes.
+//! The cluster's time as one node knows it, and the leaps of the wall clocks that it accepts.
 //!
-//! The state's clock goes on with the monotonic clock of each node. The wall clocks correct it as long as they differ by less
-//! than [`OFF_MAX_MS`]. A larger difference is a leap of all of them, and one reading is no proof for it:
+//! The state's clock advances with the monotonic clock of each node. The wall clocks correct it as long as they differ
+//! by less than [`SKEW_MAX_MS`]. A larger difference is a leap of all of them. One reading does not prove a leap, so
+//! leaps are debounced:
 //!
-//! | leap | believed |
+//! | leap | accepted |
 //! | --- | --- |
 //! | found by the first comparison after a start, less than a year | at once: the whole cluster may have been off |
-//! | any other | when each comparison of [`LASTS`] has found it |
+//! | any other | when every comparison during [`LEAP_DEBOUNCE`] has found it |
 //!
-//! A leap that is believed becomes a [`Command::Shift`](crate::command::Command::Shift). Below level 4 the stamps themselves
+//! An accepted leap becomes a [`Command::Shift`](crate::command::Command::Shift). Below level 4 the stamps themselves
 //! leap then, because the state's clock is the time of day there.
 
 use std::time::Duration;
@@ -22,10 +23,10 @@ use crate::{
     state::{State, shifts::Shift},
 };
 
-/// Time for which a leap must last before it is believed.
+/// Time for which a leap must persist before it is accepted.
 pub const LASTS: Duration = Duration::from_secs(20);
-/// Length of the longest leap that is believed at once after a start. Machines without a battery start with a date that is many
-/// years wrong, and ask for the right one a moment later.
+/// Length of the longest leap that is accepted at once after a start. Machines without a battery start with a date that
+/// is many years wrong, and fetch the right one a moment later.
 const YEAR_MS: i64 = 366 * 24 * 3_600_000;
 
 /// The part of the log's state that is about time.
@@ -47,7 +48,7 @@ impl LogTime {
 
 #[derive(Debug)]
 pub struct Timekeeper {
-    /// The state's clock at `at`, under the shift that was made at `since`.
+    /// The state's clock at `read_at`, under the shift that was made at `shift_since`.
     clock: Stamp,
     since: Stamp,
     at: Instant,
@@ -58,7 +59,7 @@ pub struct Timekeeper {
     leap: Option<Leap>,
 }
 
-/// A difference that each comparison since `first` has found.
+/// A difference that each comparison since `first_seen` has found.
 #[derive(Clone, Copy, Debug)]
 struct Leap {
     off_ms: i64,
@@ -70,14 +71,14 @@ impl Timekeeper {
         Self { clock: 0, since: 0, at: now, wall: None, agreed: false, leap: None }
     }
 
-    /// The state's clock as it goes on now; zero as long as nobody has stamped a batch.
+    /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
     pub fn clock(&mut self, log: LogTime, now: Instant) -> Stamp {
         // A node that gets its state from others may have known nothing of their shifts. Its own clock does not count then.
         let own = if self.since == log.shift.since && self.clock > 0 { self.clock + passed(self.at, now) } else { 0 };
-        // Below level 4 a wall clock that was set back takes the state's clock along.
+        // Below level 4, setting the wall clocks back also sets the state's clock back.
         let is_ahead = own >= log.clock || (self.agreed && !log.can_shift);
         if own > 0 && is_ahead {
-            // The beginning stays as it is. A new one for each call would lose a part of a millisecond each time.
+            // The reference point is kept. A new one for each call would lose a fraction of a millisecond each time.
             return own;
         }
         (self.clock, self.since, self.at) = (log.clock, log.shift.since, now);
@@ -89,7 +90,7 @@ impl Timekeeper {
         Some(self.clock(log, now)).filter(|clock| *clock > 0).map(|clock| clock.saturating_add_signed(log.shift.ms))
     }
 
-    /// Notes that the wall clocks show `wall`. Returns a leap that was not there before and is not believed yet.
+    /// Records that the wall clocks show `wall`. Returns a leap that is new and not accepted yet.
     pub fn compare(&mut self, log: LogTime, wall: Stamp, now: Instant) -> Option<i64> {
         self.wall = Some((wall, now));
         let off_ms = match self.clock(log, now) {
@@ -107,7 +108,7 @@ impl Timekeeper {
         self.leap_ms().filter(|_| is_new)
     }
 
-    /// The shift that the log should have, if the wall clocks have leapt and that is believed.
+    /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
     pub fn shift(&mut self, log: LogTime, now: Instant) -> Option<i64> {
         let clock = self.clock(log, now);
         let off_ms = self.off_ms(log, clock, now);
@@ -115,7 +116,7 @@ impl Timekeeper {
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
     }
 
-    /// Length of the leap that is not believed yet.
+    /// Length of the leap that is not accepted yet.
     pub fn leap_ms(&self) -> Option<i64> {
         self.leap.map(|leap| leap.off_ms).filter(|off_ms| self.agreed || off_ms.abs() >= YEAR_MS)
     }
@@ -166,7 +167,8 @@ mod tests {
             Self { log, keeper, now, wrong_ms }
         }
 
-        /// Compares every two seconds, and follows what is believed. Returns the error of the time of day at the end, in seconds.
+        /// Compares every two seconds, and follows accepted leaps. Returns the error of the time of day at the end, in
+        /// seconds.
         fn runs(&mut self, seconds: u64, begun: Instant) -> i64 {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);
@@ -189,7 +191,7 @@ mod tests {
             let begun = cluster.now;
             assert_eq!(cluster.runs(10, begun), 0);
             cluster.wrong_ms = leap;
-            assert_eq!(cluster.runs(18, begun), 0, "{leap}: it may be a passing fault");
+            assert_eq!(cluster.runs(18, begun), 0, "{leap}: it may be a transient fault");
             cluster.wrong_ms = 0;
             assert_eq!(cluster.runs(40, begun), 0, "{leap}");
             cluster.wrong_ms = leap;
@@ -210,7 +212,7 @@ mod tests {
             assert_eq!(cluster.runs(2, begun), 0);
             assert!(!cluster.keeper.is_late(cluster.log, cluster.now));
         }
-        // A machine without a battery has the year 1970 until a time server answers.
+        // A machine without a battery has the year 1970 until a time server responds.
         let mut cluster = Cluster::stopped_at(NOON - 60_000, -signed(NOON));
         let begun = cluster.now;
         assert_eq!(cluster.runs(6, begun), -60);

@@ -1,7 +1,7 @@
-//! Expired sessions, ended one slice at a time.
+//! Expired sessions, ended one batch at a time.
 //!
 //! When a node dies, tens of thousands of sessions can end at one moment. One command for all of them would be a single
-//! log entry, and everything else would wait while it is applied. So the next slice is proposed only when the previous
+//! log entry, and everything else would wait while it is applied. So the next batch is proposed only when the previous
 //! one was applied, and other commands come in between.
 
 use crate::{
@@ -28,7 +28,7 @@ impl Expiry {
         self.due = due;
     }
 
-    /// The next slice, if none is being applied. A slice that fails is found again after all others are done.
+    /// The next batch, if none is in flight. The sessions of a failed batch are found again after all others are done.
     pub fn next(&mut self) -> Option<(Command, Ticket)> {
         if self.due.is_empty() || !self.pending.is_none() {
             return None;
@@ -37,7 +37,7 @@ impl Expiry {
         Some((Command::Expire(slice), self.pending.ticket()))
     }
 
-    /// Waits until a slice was applied or has failed.
+    /// Waits until a batch was applied or has failed.
     pub async fn landed(&self) {
         self.pending.answered().await;
     }
@@ -59,7 +59,7 @@ mod tests {
         while let Some((command, ticket)) = expiry.next() {
             let Command::Expire(slice) = command else { panic!("{command:?}") };
             sizes.push(slice.len());
-            assert!(expiry.next().is_none() && !expiry.is_over(), "one is on its way");
+            assert!(expiry.next().is_none() && !expiry.is_over(), "one is in flight");
             assert!(expiry.landed().now_or_never().is_none());
             match sizes.len() {
                 1 => ticket.answer(Err(Error::unavailable("no quorum"))),

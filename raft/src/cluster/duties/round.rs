@@ -1,18 +1,18 @@
-//! A search that goes round a table again and again, to find rows that grow old while nothing happens to them.
+//! A cyclic scan of a table, to find rows that grow old while nothing happens to them.
 //!
-//! Each step looks at some rows, and the next step continues after them. The search starts again after the last row,
-//! and on a new leader. The old rows are proposed for removal, and the next step waits until that was applied or has
-//! failed, so that a busy cluster does not get more work. A round takes one second for each 2,000 rows, and longer if
-//! many of them are old.
+//! Each step reads some rows, and the next step continues after them. The scan restarts after the last row, and on a
+//! new leader. The old rows are proposed for removal, and the next step waits until that was applied or has failed.
+//! This backpressure keeps a busy cluster from getting more work. A full scan takes one second for each 2,000 rows, and
+//! longer if many of them are old.
 
 use crate::propose::{Pending, Ticket};
 
 /// Number of rows that are read under the state's lock at a time, and named by one command.
 pub const SLICE: usize = 100;
-/// Slices in one step. There are ten steps per second.
+/// Number of batches in one step. There are ten steps per second.
 const SLICES: usize = 2;
 
-/// `T` names a row.
+/// Progress of one scan. `T` is the key of a row.
 pub struct Round<T> {
     after: Option<T>,
     pending: Pending,
@@ -25,8 +25,8 @@ impl<T> Default for Round<T> {
 }
 
 impl<T> Round<T> {
-    /// Makes one step. `look` returns which of the next [`SLICE`] rows after a given one are old, and the row after
-    /// which to continue.
+    /// Makes one step. `find_old` returns which of the next [`SCAN_BATCH`] rows after a given one are old, and the row
+    /// after which to continue.
     pub fn step(&mut self, look: impl Fn(Option<&T>) -> (Vec<T>, Option<T>), propose: impl Fn(Vec<T>, Ticket)) {
         if !self.pending.is_none() {
             return;
@@ -65,7 +65,7 @@ mod tests {
             proposed.borrow().iter().map(|(old, _)| old[0]).collect::<Vec<_>>()
         };
         assert_eq!(step(), [0, 100]);
-        assert_eq!(step(), [0, 100], "they are on their way");
+        assert_eq!(step(), [0, 100], "they are in flight");
         proposed.borrow_mut().pop();
         assert_eq!(step(), [0], "one still is");
         for first in [vec![200, 300], vec![400, 500], vec![0, 100]] {

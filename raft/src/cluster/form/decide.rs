@@ -9,11 +9,11 @@ use crate::{
     raft::NodeId,
 };
 
-/// Result of asking all known addresses once. This node is not included.
+/// Result of probing all known addresses once. This node is not included.
 #[derive(Default)]
 pub(super) struct SeenNodes {
     pub(super) nodes: BTreeMap<NodeId, Probed>,
-    /// Reasons why the other addresses gave no answer.
+    /// Reasons why the other addresses did not respond.
     pub(super) missing: Vec<String>,
 }
 
@@ -25,7 +25,7 @@ pub(super) enum Step {
     Wait(String),
 }
 
-/// Expected number of nodes of a node that was not told one: it only joins.
+/// Value of `expect` for a node that was started without one: it only joins.
 const JOIN_ONLY: u64 = usize::MAX as u64;
 
 /// Chooses the next step.
@@ -40,9 +40,7 @@ pub(super) fn decide(me: &Probed, seen: &SeenNodes) -> Step {
             ));
         }
         (Some(cluster), None) if me.formed && me.cluster.as_ref() != Some(cluster) => {
-            return Step::Wait(format!(
-                "this node belongs to another cluster than {cluster}, which it was told to join"
-            ));
+            return Step::Wait(format!("this node belongs to another cluster than {cluster}, to which --join leads"));
         }
         (Some(cluster), None) => return Step::Join { cluster: cluster.clone() },
         (None, _) if me.formed => return Step::Wait(missing_text("a node of its cluster", seen)),
@@ -111,7 +109,7 @@ pub(super) fn bound_text(cluster: &str, founder: NodeId, seen: &SeenNodes) -> St
     match seen.nodes.get(&founder) {
         Some(node) => format!("waiting for {} to form cluster {cluster}", node.peer),
         None => format!(
-            "{} (this node has agreed to its cluster {cluster}; if the data of that node is lost for good, empty this node's \
+            "{} (this node has agreed to its cluster {cluster}; if the data of that node is permanently lost, empty this node's \
              data folder, which holds nothing yet)",
             missing_text(&format!("the founder, node {founder:016x}"), seen)
         ),
@@ -134,7 +132,7 @@ mod tests {
 
     fn step(me: Probed, others: impl IntoIterator<Item = Probed>, missing: usize) -> Step {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
-        decide(&me, &SeenNodes { nodes, missing: vec!["it does not answer".to_owned(); missing] })
+        decide(&me, &SeenNodes { nodes, missing: vec!["it does not respond".to_owned(); missing] })
     }
 
     fn members(step: Step) -> Vec<NodeId> {
@@ -166,7 +164,7 @@ mod tests {
     #[test]
     fn a_node_without_an_expected_number_says_that_it_lacks() {
         let why = text(step(node(1, JOIN_ONLY), [node(2, JOIN_ONLY)], 1));
-        assert!(why.starts_with("waiting for a cluster to join: it does not answer. To form a new one"), "{why}");
+        assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
         let why = text(step(node(1, 3), [node(2, JOIN_ONLY), node(3, 3)], 0));
         assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
     }

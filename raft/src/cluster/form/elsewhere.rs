@@ -1,13 +1,13 @@
 //! A node that is in a cluster, and whose `--join` leads to another one.
 //!
-//! Service files often keep the `--join` of the first start, so in a cluster of several nodes this is only worth a warning. If
-//! the node is alone in its cluster, there may be two chats behind one balancer. Then the one that serves clients goes on, and
-//! the newcomer is kept out:
+//! Service files often keep the `--join` of the first start, so in a cluster of several nodes this is only worth a
+//! warning. If the node is alone in its cluster, there may be a split brain: two chats behind one balancer. Then the
+//! node that serves clients stays ready, and the newcomer does not become ready:
 //!
 //! | the lone node | and the other one | then the lone node |
 //! | --- | --- | --- |
-//! | has served clients, and was not refused then | | goes on, and warns |
-//! | has not | | is not ready until it is alone no more, or `--join` is mended |
+//! | has served clients, and was not refused then | | stays ready, and warns |
+//! | has not | | is not ready until it is no longer alone, or `--join` is corrected |
 //! | began with the data of the other cluster | has a majority there | is not ready: that cluster was not lost |
 
 use std::{sync::Arc, time::Duration};
@@ -25,10 +25,10 @@ use crate::{
     },
 };
 
-/// Pause between two looks of a node that is alone.
+/// Interval at which a node that is alone polls the addresses of `--join`.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Looks after which an address that gives no answer at all counts as that of nobody.
+/// Number of polls after which an unreachable address counts as having no node.
 const LOOKS_MIN: u32 = 10;
 
 /// Facts about a node's own cluster that decide how it reacts to another one.
@@ -43,14 +43,14 @@ pub struct OwnCluster {
 pub struct Elsewhere {
     /// Reason why this node is not ready; empty if it is.
     pub gives_way: String,
-    /// Warning of a node that goes on; empty if there is none.
+    /// Warning of a node that stays ready; empty if there is none.
     pub warning: String,
 }
 
-/// Answer to the question whether this node has served clients while nobody refused it.
+/// Result of the check whether this node has served clients while no other node refused it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// Not decided yet. Holds the number of looks so far.
+    /// Not decided yet. Holds the number of polls so far.
     Unknown(u32),
     Served,
     /// Another node was there first, so this one may be the newcomer.
@@ -58,7 +58,7 @@ enum Standing {
 }
 
 impl Formation {
-    /// Asks these addresses whether they refuse this node, once if it is in a cluster of several, else until it is.
+    /// Probes whether these addresses refuse this node: once in a cluster of several nodes, else while it is alone.
     pub async fn look_elsewhere(self: Arc<Self>, join: Vec<String>, own: impl Fn() -> OwnCluster) {
         let Belongs::Settled { cluster, .. } = self.belongs() else { return };
         let has_served = self.local.identity().has_served();
@@ -70,7 +70,7 @@ impl Formation {
             if !refusals.is_empty() && !warned {
                 tracing::warn!(
                     "--join leads to a node that refuses this one: {}. This node stays in its cluster {cluster}; to have it \
-                     in another one, start it with an empty data folder, else mend --join",
+                     in another one, start it with an empty data folder, else correct --join",
                     refusals.join("; ")
                 );
                 warned = true;
@@ -88,8 +88,8 @@ impl Formation {
         }
     }
 
-    /// Finds out whether this node is the only one at the addresses of `--join`. A refused connection shows that no node is there,
-    /// and a missing answer only after some looks.
+    /// Finds out whether this node is the only one at the addresses of `--join`. A refused connection proves that no
+    /// node is there; an unreachable address does so only after several polls.
     async fn standing(&self, join: &[String], looks: u32) -> Standing {
         let (me, answers) = (self.local.node(), join_all(join.iter().map(|addr| greet(addr))).await);
         let is_other = |answer: &Greeted| match answer {
@@ -110,7 +110,7 @@ impl Formation {
     }
 }
 
-/// Carries out the table above for a node that is alone.
+/// Implements the table above for a node that is alone.
 fn judge(cluster: &str, refusals: &[String], served: bool, predecessors: &[ClusterId]) -> Elsewhere {
     let lives_on = |why: &&String| why.contains(HAS_MAJORITY) && predecessors.iter().any(|before| why.contains(before));
     let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
@@ -131,12 +131,12 @@ fn two_chats(cluster: &str, why: &str) -> String {
 
 fn newcomer(cluster: &str, why: &str) -> String {
     format!(
-        "this node goes on with its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Stop that \
+        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Stop that \
          node, move its data folder away and start it again: then it joins this one"
     )
 }
 
-/// Reason why the node at that address refuses this one; `None` if it does not, or does not answer.
+/// Reason why the node at that address refuses this one; `None` if it does not, or does not respond.
 async fn refusal(peers: &Peers, addr: &str) -> Option<String> {
     match peers.call_addr(addr, &CallRequest::Probe, ANSWER_MAX).await {
         Err(Error::Refused(why)) => Some(why),

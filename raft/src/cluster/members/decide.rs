@@ -2,8 +2,8 @@
 //! so that each case is one test.
 //!
 //! Invariants: each decision is one step, made on one view, and there is no other step while Raft's configuration is
-//! joint; after each step a majority of the remaining voters is up; a dead node is replaced only after its time is
-//! over, or when an operator says so.
+//! joint; after each step a majority of the remaining voters is up; a dead node is replaced only after `replace_after`,
+//! or at an operator's request.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,7 @@ use crate::{
 pub(super) struct View {
     /// Id of the leader.
     pub me: NodeId,
-    /// Sets of voters. There are two while a change is half done: the old one and the new one.
+    /// Sets of voters. A joint configuration has two: the old one and the new one.
     pub configs: Vec<BTreeSet<NodeId>>,
     /// All members, voters and learners.
     pub members: BTreeMap<NodeId, Seen>,
@@ -47,9 +47,9 @@ pub(super) struct Seen {
     pub lag: Option<u64>,
     /// True if the node has been near the end of the log for long enough.
     pub caught_up: bool,
-    /// True if this leader has heard the node a moment ago.
+    /// True if the node has responded to this leader a moment ago.
     pub up: bool,
-    /// Time since the node was last heard, or since this leader was elected if that is shorter.
+    /// Time since the node's last response, or since this leader was elected if that is shorter.
     pub silent: Duration,
     /// True if an incarnation of the node is live.
     pub started: bool,
@@ -58,12 +58,12 @@ pub(super) struct Seen {
 /// One change to make.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Finish a change that is half done, perhaps by an earlier leader.
+    /// Finish a change that has stopped in a joint configuration, perhaps under an earlier leader.
     LeaveJoint,
     SetExpected(u64),
     Promote(NodeId),
     Remove(NodeId),
-    /// Let `new` vote in place of `old`, which leaves, in one change.
+    /// Promote `new` and remove `old` in one change.
     Replace {
         old: NodeId,
         new: NodeId,
@@ -118,7 +118,7 @@ pub(super) fn note(view: &View, id: NodeId) -> Option<String> {
                 "a voter that is up has the name {name} too (id {voter}): stop one of the two processes, or name it otherwise"
             ),
             false => format!(
-                "the name {name} is that of a voter that is down (id {voter}); this node takes its place when it has been \
+                "the name {name} is that of a voter that is down (id {voter}); this node replaces it when it has been \
                  down for {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was only not \
                  mounted, stop this node, mount the disk and start it again",
                 view.replace_after.as_secs(),
@@ -144,7 +144,7 @@ pub(super) fn note(view: &View, id: NodeId) -> Option<String> {
 /// # Errors
 /// Names the other node, and says what to do.
 pub(super) fn is_free(view: &View, id: NodeId, name: &str) -> Result<(), String> {
-    // A node that a new leader has not had time to hear counts as up.
+    // A node that has not had time to respond to a new leader counts as up.
     let has_it = |(other, seen): &(&NodeId, &Seen)| **other != id && seen.name == name && seen.silent < UP_WITHIN;
     match view.members.iter().find(has_it) {
         Some((other, _)) => Err(format!(
@@ -159,7 +159,7 @@ pub(super) fn went_back(index: u64) -> String {
     format!(
         "its log went back: it does not have entry {index} any more, which it had acknowledged. Was an old copy of its data \
          folder put back? Stop it, and put the newer one back; or move this one aside, start with an empty one, and let the \
-         new node take the place of the old (\"moim node replace\")"
+         new node replace the old one (\"moim node replace\")"
     )
 }
 
@@ -255,8 +255,8 @@ impl View {
         })
     }
 
-    /// The learner that takes the place of a voter which leaves: one with the same name, or the one that would be
-    /// promoted next anyway. Making both changes in one never leaves the cluster with a voter less.
+    /// The learner that replaces a voter which leaves: one with the same name, or the one that would be promoted next
+    /// anyway. Making both changes in one never leaves the cluster with one voter fewer.
     fn heir(&self, old: NodeId) -> Option<NodeId> {
         let fit = |id: &NodeId| self.fit(*id).is_ok();
         let named = self.learners().filter(fit).find(|id| self.namesake(*id) == Some(old));
@@ -264,14 +264,14 @@ impl View {
         named.or_else(|| self.learners().filter(fit).find(|id| room && self.namesake(*id).is_none()))
     }
 
-    /// Replaces a dead node by an empty one with the same name, once its time is over.
+    /// Replaces a dead node by an empty one with the same name, once it has been silent for `replace_after`.
     fn replace_dead(&self) -> Option<Step> {
         let dead = |id: &NodeId| self.members[id].silent >= self.replace_after;
         let voters = self.learners().filter(|new| self.fit(*new).is_ok()).find_map(|new| {
             let old = self.namesake(new).filter(dead)?;
             self.judge_replace(old, new).ok().flatten()
         });
-        // A learner that lost its disk has no vote to hand on, so it is only removed.
+        // A learner that lost its disk has no vote to transfer, so it is only removed.
         let has_heir = |old: &NodeId| {
             self.members.keys().any(|id| id != old && self.name(*id) == self.name(*old) && self.is_up(*id))
         };
@@ -300,7 +300,7 @@ impl View {
         if let Some(voter) = self.namesake(id) {
             let name = self.name(id);
             return Err(format!(
-                "a voter has the name {name} too (id {voter}): \"moim node replace {name}\" puts this node in its place"
+                "a voter has the name {name} too (id {voter}): \"moim node replace {name}\" replaces it by this node"
             ));
         }
         Ok(Some(Step::Promote(id)))

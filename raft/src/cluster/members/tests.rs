@@ -17,7 +17,7 @@ use crate::{
     test_cluster::{Cluster, until},
 };
 
-/// Four nodes with three voters. Returns the places of the leader, the learner, and the voter that the learner is to
+/// Four nodes with three voters. Returns the indexes of the leader, the learner, and the voter that the learner is to
 /// replace.
 async fn three_and_one() -> (Cluster, usize, usize, usize) {
     let c = Cluster::with_lease(4, 3).await;
@@ -47,10 +47,10 @@ fn a_leader_that_is_no_member_any_more_is_waited_for_in_peace() {
         }
         done.send(()).unwrap();
     });
-    told.recv_timeout(Duration::from_secs(90)).expect("it goes on");
+    told.recv_timeout(Duration::from_secs(90)).expect("the runtime is not blocked");
 }
 
-/// The joint and the final configuration of a change in which `new` takes the place of `old`.
+/// The joint and the final configuration of a change in which `new` replaces `old`.
 fn steps(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 2] {
     let membership = store.changes().consensus.metrics().membership_config.membership().clone();
     let before: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -63,7 +63,7 @@ fn steps(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 
     [joint, Membership::new(vec![after], nodes).unwrap()]
 }
 
-/// Appends a configuration as the leader, which first hears a quorum, and so has its whole lease left.
+/// Appends a configuration as the leader. A quorum confirms the leader first, so that its whole lease is left.
 async fn append(store: &Store, membership: Membership<NodeId, Peer>) {
     store.linearizable().await.unwrap();
     store.changes().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
@@ -112,8 +112,8 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
         assert!(store.status().voters.contains(&old_id));
         c.stop(leader).await;
     }
-    // The removed voter kept voting until it was out. The two that are left of three voters could not have made the
-    // change without it.
+    // The removed voter kept voting until it was out. Without it, the one running voter of three could not have made
+    // the change.
     until(|| c.store(learner).status().voters.contains(&new_id)).await;
     until(|| !c.store(learner).status().voters.contains(&old_id)).await;
     until(|| c.store(old).is_removed()).await;
@@ -140,22 +140,22 @@ async fn a_removed_voter_is_not_sent_away_before_that_is_committed() {
     let raft = store.changes().consensus.raft.clone();
     let second = tokio::spawn(async move { raft.append_membership(alone, EntryPayload::Blank, []).await });
     until(|| store.changes().consensus.configs().0.len() == 1).await;
-    // The node asks five times in this time whether it was removed.
+    // The node probes five times in this time whether it was removed.
     let sent_away = tokio::time::timeout(Duration::from_secs(1), c.store(old).fatal()).await;
-    assert!(sent_away.is_err(), "nobody else has heard of it yet: {sent_away:?}");
+    assert!(sent_away.is_err(), "no other node has the entry yet: {sent_away:?}");
     drop((held, learner));
     second.await.unwrap().unwrap();
     drop(other);
     assert!(matches!(c.store(old).fatal().await, Error::Refused(_)));
 }
 
-/// Halts the Raft of a node, which then answers nobody, until the returned sender is dropped.
+/// Halts the Raft of a node, which then responds to nobody, until the returned sender is dropped.
 async fn halt(store: &Store) -> mpsc::Sender<()> {
     let (halted, is_halted) = oneshot::channel();
     let (release, released) = mpsc::channel();
     let halt = move |_: &_| {
         let _ = halted.send(());
-        // Other tasks of this thread go on.
+        // Other tasks of this thread keep running.
         tokio::task::block_in_place(|| _ = released.recv());
     };
     store.changes().consensus.raft.external_request(halt).await.unwrap();

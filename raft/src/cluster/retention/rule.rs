@@ -1,4 +1,4 @@
-//! The rules for snapshots and purges, as functions of the state of the log.
+//! The policy for snapshots and purges, as functions of the state of the log.
 
 /// A snapshot is due after this many bytes of log, or after half the size of the last snapshot if that is more.
 pub const SNAPSHOT_BYTES: u64 = 64 << 20;
@@ -19,16 +19,16 @@ pub struct Look {
     /// Last index that was purged.
     pub purged: Option<u64>,
     pub bytes_since_snapshot: u64,
-    /// Lowest index from which the log up to the snapshot has no more than [`KEEP_BYTES`].
+    /// Lowest index from which the log up to the snapshot has no more than [`TRAILING_BYTES`].
     pub keep_from: u64,
     /// First entry that must be kept, for another node or to continue from the older snapshot.
     pub held_from: Option<u64>,
     pub is_sending: bool,
-    /// Position of this node among all nodes by id, and the number of nodes.
+    /// Rank of this node among all nodes by id, and the number of nodes.
     pub turn: (u64, u64),
 }
 
-/// The rules, with their one setting.
+/// The policy, with its one setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Rule {
     /// Number of entries that bounds both the log before a snapshot and the log behind it. It matters for many tiny
@@ -39,7 +39,7 @@ pub struct Rule {
 impl Rule {
     pub fn is_due(self, look: &Look) -> bool {
         let (turn, nodes) = look.turn;
-        // The last node waits half as long again as the first.
+        // The threshold of the last node is up to 1.5 times that of the first.
         let staggered = |bound: u64| bound + bound / 2 * turn / nodes.max(1);
         let entries = look.snapshot.map_or(look.applied, |snapshot| look.applied.saturating_sub(snapshot));
         let bytes = SNAPSHOT_BYTES.max(look.snapshot_bytes / 2);
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(MANY.purge_upto(&Look { held_from: Some(4500), ..look }), Some(2999));
         assert_eq!(MANY.purge_upto(&Look { purged: Some(2999), ..look }), None);
         assert_eq!(MANY.purge_upto(&Look { snapshot: None, ..look }), None);
-        assert_eq!(MANY.purge_upto(&Look { keep_from: 0, ..look }), None, "all of it is little");
+        assert_eq!(MANY.purge_upto(&Look { keep_from: 0, ..look }), None, "the whole log is small");
         // Even if nothing had to be kept, the log is purged no further than the snapshot reaches.
         assert_eq!(Rule { snapshot_every: 0 }.purge_upto(&Look { keep_from: 9999, ..look }), Some(4000));
     }

@@ -141,7 +141,7 @@ fn a_name_is_free_when_nobody_who_is_up_has_it() {
     assert!(is_free(&view, 9, "n4").is_ok() && is_free(&view, 3, "n3").is_ok());
     assert!(is_free(&view, 9, "n3").unwrap_err().contains("has the name n3 (id 3)"));
     view.down(3, Duration::from_millis(900));
-    assert!(is_free(&view, 9, "n3").is_err(), "a new leader has not heard of anybody");
+    assert!(is_free(&view, 9, "n3").is_err(), "a new leader has had no responses yet");
     view.down(3, Duration::from_secs(1));
     assert!(is_free(&view, 9, "n3").is_ok());
 }
