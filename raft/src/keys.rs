@@ -1,8 +1,8 @@
-//! The tables of the state as keys of one ordered space.
+//! Key layout: the tables of the state in one ordered key space.
 //!
-//! A key is the table's byte, followed by its parts. A text ends with a zero byte, which no name contains. So key
-//! order is name order, and no name is the beginning of another. Positions and ids are big-endian, so that key order
-//! is number order. The bytes of tables are stored, so new ones may be added, but none changed. Zero is no table; a
+//! A key is the table's byte, followed by its parts. A text ends with a zero byte, which no name contains. So key order
+//! is name order, and no encoded name is a prefix of another. Positions and ids are big-endian, so that key order is
+//! number order. The table bytes are stored, so new ones may be added, but none changed. Zero is not a table; a
 //! checkpoint keeps its point there.
 //!
 //! | table | key | value |
@@ -11,49 +11,49 @@
 //! | nodes | node | [`crate::state::Node`] |
 //! | sessions | sid | [`crate::state::Session`] |
 //! | pids | pid hash | sid |
-//! | of user | ns, user | [`crate::state::NameSet`]: the sids of the user's sessions |
-//! | of node | node, incarnation, sid | generation |
-//! | lost | sid | generation |
-//! | taken | sid | times at which it was taken over while it was attached |
-//! | silences | sid | [`crate::state::Silence`]s: the rooms of its user that the session left for itself |
-//! | notes | sid | the server's note on the session; the store does not read it |
-//! | awaited | sid | marks a session whose end is to be kept |
-//! | ends | sid | [`crate::state::End`]: a session that has ended, until a node has handled that |
-//! | members | ns, room, user | [`crate::state::Spans`] of a member |
-//! | joined | ns, user | [`crate::state::NameSet`]: the rooms that the user is a member of |
-//! | dropped | ns, user | end of the last span whose row is gone, while the user has a session |
-//! | left | ns, user, room | [`crate::state::Spans`] of a former member, as long as the room's history reaches back to it |
-//! | past | ns, room, position of leaving | user: finds the spans to delete when the history is trimmed |
-//! | silenced | ns, room, sid | |
+//! | user sessions | ns, user | [`crate::state::NameSet`]: the sids of the user's sessions |
+//! | node sessions | node, incarnation, sid | generation |
+//! | lost sessions | sid | generation |
+//! | takeovers | sid | times at which the session was taken over while it was attached |
+//! | session silences | sid | [`crate::state::SilencedRange`]s: the rooms of its user that only this session has exited |
+//! | session notes | sid | the server's note on the session; opaque to the store |
+//! | awaited ends | sid | marks a session whose end is to be stored |
+//! | ended sessions | sid | [`crate::state::EndedSession`], until a node has handled the end |
+//! | members | ns, room, user | [`crate::state::MembershipSpans`] of a member |
+//! | joined rooms | ns, user | [`crate::state::NameSet`]: the rooms that the user is a member of |
+//! | dropped spans | ns, user | end of the last span whose row is gone, while the user has a session |
+//! | former members | ns, user, room | [`crate::state::MembershipSpans`] of a former member, as long as the room's history reaches back to it |
+//! | leave index | ns, room, position of the leave | user: finds the spans to delete when the history is trimmed |
+//! | silenced sessions | ns, room, sid | |
 //! | rooms | ns, room | [`crate::state::RoomRecord`] |
-//! | entered | ns, room, sid | |
-//! | history | ns, room, position | [`crate::command::RoomEntry`]: a message, or below level 6 that one was deleted; in rooms that have not changed since level 2 also a join or leave |
+//! | entered sessions | ns, room, sid | |
+//! | history | ns, room, position | [`crate::command::RoomEntry`]: a message, or below level 6 a tombstone; in rooms that have not changed since level 2 also a join or leave |
 //! | member events | ns, room, position | [`crate::command::RoomEntry`]: a join or leave |
-//! | member events of | ns, room | [`crate::state::MemberEvents`]: their counts |
-//! | changed | ns, room, message | [`crate::state::MessageChanges`]: the last edit and the reactions |
-//! | changes | ns, room, position | the position, and the message that was edited or reacted to there |
-//! | deletions | ns, room, position | [`crate::command::RoomEntry`]: that a message was deleted |
-//! | changes of | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
-//! | marks | ns, user, room | [`crate::state::KeptMark`] |
+//! | member event counts | ns, room | [`crate::state::MemberEventCounts`] |
+//! | message changes | ns, room, message | [`crate::state::MessageChanges`]: the last edit and the reactions |
+//! | change index | ns, room, position | the position, and the message that was edited or reacted to there |
+//! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
+//! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
+//! | read marks | ns, user, room | [`crate::state::StoredReadMark`] |
 //! | conversations | ns, room | [`crate::state::Conversation`]: the two users |
-//! | pairs | ns, user, other user | the room of their conversation |
-//! | conversations of | ns, user | the conversations that the user is a member of, in the order of joining |
+//! | user pairs | ns, user, other user | the room of their conversation |
+//! | user conversations | ns, user | the conversations that the user is a member of, in the order of joining |
 //! | blocks | ns, user | [`crate::state::NameSet`]: the users that it has blocked |
 //! | profiles | ns, user | [`crate::state::Profile`] |
-//! | returns | ns, room, sid | marks a session that may join a granted room again |
-//! | returns of | sid | [`crate::state::NameSet`]: these rooms |
-//! | mids | user, mid | [`crate::state::Mid`] |
+//! | rejoin rights | ns, room, sid | marks a session that may rejoin a granted room |
+//! | session rejoins | sid | [`crate::state::NameSet`]: the rooms that the session may rejoin |
+//! | mids | user, mid | [`crate::state::MidRecord`] |
 //! | mid order | user, position | mid |
-//! | mids of | user | [`crate::state::MidsOf`] |
-//! | granted | ns, user | [`crate::state::NameSet`]: the rooms that an operator made the user a member of |
+//! | mid summaries | user | [`crate::state::MidSummary`] |
+//! | granted rooms | ns, user | [`crate::state::NameSet`]: the rooms that an operator made the user a member of |
 //! | bans | user | [`crate::state::Ban`] |
-//! | ban ends | stamp, user | finds the bans that are over |
-//! | present | ns, user | position at which one of its sessions was last attached |
+//! | ban expiries | stamp, user | finds the bans that have expired |
+//! | presence | ns, user | position at which one of the user's sessions was last attached |
 //! | sockets | sid | the socket's data as JSON; every session that has socket rooms has this row |
 //! | socket rooms | sid, digest of the room | the room's name, and the position at which the session joined it |
 //! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
-//! | broadcasts | position | [`crate::state::KeptBroadcast`] |
-//! | broadcasts to | ns, digest of the audience, position | position |
+//! | broadcasts | position | [`crate::state::StoredBroadcast`] |
+//! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
 
 mod parts;
 
@@ -121,7 +121,7 @@ pub enum Table {
     BroadcastsTo = 0x74,
 }
 
-/// A key that is being written.
+/// Builder of a key.
 pub struct TableKey(KeyBytes);
 
 impl TableKey {
@@ -130,7 +130,7 @@ impl TableKey {
     }
 
     fn text(mut self, text: &str) -> Self {
-        // Names, sids and the store's own words contain no zero byte.
+        // Names, sids and the names of meta rows contain no zero byte.
         debug_assert!(!text.as_bytes().contains(&END));
         self.0.extend_from_slice(text.as_bytes());
         self.0.push(END);

@@ -7,7 +7,7 @@ use super::{Namespace, Position, Room, RoomEntry, User};
 /// Longest emoji, in bytes. The emoji of a family has 25.
 pub const EMOJI_BYTES_MAX: usize = 64;
 
-/// A change of a message. It holds the result and no difference, so a client may get it twice.
+/// A change of a message. It holds the result, not a delta, so it is idempotent: a client may get it twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MessageChange {
     Edited {
@@ -17,7 +17,7 @@ pub enum MessageChange {
     Reacted {
         message: Position,
         reactions: Reactions,
-        /// The reaction that caused the change. `None` if the change stands for several, or an operator made it.
+        /// The reaction that caused the change. `None` if the change combines several, or an operator made it.
         cause: Option<Reaction>,
     },
 }
@@ -38,7 +38,8 @@ impl MessageChange {
 pub struct Reactions {
     /// Each emoji with its number of users, in the order of their first use.
     pub counts: Vec<(String, u64)>,
-    /// Emojis of the user for whom the reactions were read. `None` if there is no such user, or the names are not kept.
+    /// Emojis of the user for whom the reactions were read. `None` if there is no such user, or the user names are no
+    /// longer stored.
     pub mine: Option<Vec<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! Changes that commands cause, and that sockets have to be told of.
+//! Effects: the changes that commands cause, and that sockets must be notified of.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +16,9 @@ pub struct Attached {
     pub user: User,
     /// Rooms that the user is a member of.
     pub rooms: Vec<Room>,
-    /// Rooms that this session entered for itself.
+    /// Rooms that only this session has entered.
     pub entered: Vec<Room>,
-    /// Rooms of its user that this session has left for itself.
+    /// Rooms of its user that are silenced for this session, because it has exited them.
     pub silenced: Vec<Room>,
     /// Rooms that need no right: those that an operator made its user a member of, and direct conversations.
     pub granted: Vec<Room>,
@@ -28,116 +28,61 @@ pub struct Attached {
     pub is_kept: bool,
 }
 
-/// Change that sockets have to be told of. Each node plays these, in order, to its own sockets.
+/// A change that sockets must be notified of. Each node plays these, in order, to its own sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
+    /// A session was opened, resumed or inherited, and needs a seat.
     Seated(Attached),
     /// This generation of the session is no longer attached.
-    Unseated {
-        holder: Holder,
-        ns: Namespace,
-        user: User,
-        why: Unseated,
-    },
+    Unseated { holder: Holder, ns: Namespace, user: User, why: Unseated },
     /// A user became a member or is no longer one. This concerns all of its sessions in the namespace.
-    Member {
-        ns: Namespace,
-        user: User,
-        room: Room,
-        joined: bool,
-    },
-    /// One session entered or exited a room for itself.
-    Entered {
-        sid: Sid,
-        ns: Namespace,
-        room: Room,
-        entered: bool,
-    },
+    Member { ns: Namespace, user: User, room: Room, joined: bool },
+    /// A single session entered or exited a room.
+    Entered { sid: Sid, ns: Namespace, room: Room, entered: bool },
     /// The user's sessions need no right for the room, as long as it is a member.
-    Granted {
-        ns: Namespace,
-        user: User,
-        room: Room,
-    },
-    /// One session stops or starts again to receive in a room that its user is a member of.
-    Silenced {
-        sid: Sid,
-        ns: Namespace,
-        room: Room,
-        silenced: bool,
-    },
+    Granted { ns: Namespace, user: User, room: Room },
+    /// A single session stops or resumes receiving in a room that its user is a member of.
+    Silenced { sid: Sid, ns: Namespace, room: Room, silenced: bool },
     /// An entry for every receiver of the room.
-    Entry {
-        ns: Namespace,
-        room: Room,
-        entry: RoomEntry,
-    },
-    /// The room was deleted while sessions of this user received in it. The entry tells them, and nobody else, that the
-    /// user has left.
-    RoomDeleted {
-        ns: Namespace,
-        room: Room,
-        entry: RoomEntry,
-    },
+    Entry { ns: Namespace, room: Room, entry: RoomEntry },
+    /// The room was deleted while sessions of this user received in it. The entry notifies them, and nobody else, that
+    /// the user has left.
+    RoomDeleted { ns: Namespace, room: Room, entry: RoomEntry },
     /// The incarnation is no longer live, and none of its sessions has a transport.
-    Down {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
+    Down { node: NodeId, incarnation: Incarnation },
     /// The incarnation is live from now on.
-    Up {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
-    /// The node has taken the drain token, or given it back.
-    Draining {
-        node: NodeId,
-        draining: bool,
-    },
-    /// A user came online or went offline. Every receiver in these rooms is told. It is not stored.
+    Up { node: NodeId, incarnation: Incarnation },
+    /// The node has acquired or released the drain token.
+    Draining { node: NodeId, draining: bool },
+    /// A user came online or went offline. Every receiver in these rooms is notified. The event is not stored.
     Presence {
         ns: Namespace,
         user: User,
-        /// Rooms of the user that are small enough to be told.
+        /// Rooms of the user that are small enough to be notified.
         rooms: Vec<Room>,
         online: bool,
         /// Time at which a user with a profile was last seen, if it goes offline.
         seen: Option<Stamp>,
     },
-    /// A session has joined or left these socket rooms. A session that is resumed joins all that it had.
-    SocketRooms {
-        sid: Sid,
-        rooms: Vec<String>,
-        joined: bool,
-    },
-    /// An event of a team's handler.
-    Broadcast {
-        ns: Namespace,
-        broadcast: Box<Broadcast>,
-    },
-    /// A message was changed. Every receiver of the room is told.
-    Changed {
-        ns: Namespace,
-        room: Room,
-        position: Position,
-        change: Box<MessageChange>,
-    },
-    /// A read mark has moved. The sessions of its user are told.
-    Marked {
-        position: Position,
-        mark: Mark,
-    },
+    /// A session has joined or left these socket rooms. A resumed session joins all rooms that it had.
+    SocketRooms { sid: Sid, rooms: Vec<String>, joined: bool },
+    /// An event of an application handler.
+    Broadcast { ns: Namespace, broadcast: Box<Broadcast> },
+    /// A message was changed. Every receiver of the room is notified.
+    Changed { ns: Namespace, room: Room, position: Position, change: Box<MessageChange> },
+    /// A read mark has moved. The sessions of its user are notified.
+    Marked { position: Position, mark: Mark },
 }
 
-/// Reason why a generation lost its seat. Stored in the ends of sessions.
+/// Reason why a generation lost its seat. It is stored in the record of an ended session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unseated {
     Lost,
     Resumed,
     Closed,
     Expired,
-    /// The user opened too many sessions, or the client proved to be another user.
+    /// The user opened too many sessions, or the client authenticated as another user.
     Evicted,
-    /// An operator has ended it. The client should not return.
+    /// An operator has ended the session. The client should not reconnect.
     Disconnected,
 }

@@ -13,6 +13,7 @@ pub struct RoomEntry {
     pub what: What,
 }
 
+/// Content of a [`RoomEntry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum What {
     Message {
@@ -21,13 +22,14 @@ pub enum What {
     },
     Joined,
     Left,
-    /// A message with other fields than its text, as in [`super::Command::PublishObject`].
+    /// A message with further fields besides its text, as in [`super::Command::PublishObject`].
     Object {
         text: String,
         fields: String,
         mid: Option<String>,
     },
-    /// A message was deleted. Clients that show it must hear of that, also those that are away now.
+    /// Tombstone of a deleted message. Clients that show the message must be notified, including those that are
+    /// disconnected now.
     Deleted {
         message: Position,
     },
@@ -50,7 +52,7 @@ pub struct EntryHead {
     kind: Kind,
 }
 
-/// The variants of [`What`], in the same order.
+/// The variants of [`EntryBody`], in the same order and without their fields.
 #[derive(Clone, Copy, Debug, Deserialize)]
 enum Kind {
     Message,
@@ -71,7 +73,8 @@ impl EntryHead {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectMessage {
     pub to: User,
-    /// Name for the room, if the two users have none yet. `None` if the sender may not begin a conversation with this user.
+    /// Name for the room, if the two users have none yet. `None` if the sender may not start a conversation with this
+    /// user.
     pub name: Option<Room>,
     pub text: String,
     pub fields: String,
@@ -89,7 +92,7 @@ pub struct Said<'a> {
 }
 
 impl Said<'_> {
-    /// Size of what the client wrote.
+    /// Size of the text and the fields.
     pub fn bytes(&self) -> usize {
         self.text.len() + self.fields.len()
     }
@@ -106,7 +109,7 @@ impl From<Said<'_>> for What {
 }
 
 impl What {
-    /// True for a join and a leave, which a room keeps apart from everything else.
+    /// True for a join or a leave. A room stores these separately from all other entries.
     pub fn is_member_event(&self) -> bool {
         matches!(self, Self::Joined | Self::Left)
     }

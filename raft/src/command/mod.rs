@@ -1,4 +1,4 @@
-//! Everything that can be replicated, as plain data.
+//! Replicated commands, with their replies and effects, as plain data.
 //!
 //! A [`Command`] is one intent. A [`Batch`] is what one node proposes at once, and what one log entry holds. Ids,
 //! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
@@ -26,19 +26,20 @@ pub use self::{
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
 
-/// One start of a node. The number grows with every start, and also when a running node plays its own `down`.
+/// Number of one start of a node. It grows with every start, and also when a running node plays a `Down` about itself.
 pub type Incarnation = u64;
 
 /// Number of times that a session was attached: 1 when it is opened, one more at each resume.
 pub type Generation = u64;
 
-/// A time of the state's clock, or a time of day, in milliseconds since the Unix epoch ([`crate::state::shifts`]).
+/// A time of the state's clock, or a time of day, in milliseconds since the Unix epoch
+/// ([`crate::state::clock_shifts`]).
 pub type Stamp = u64;
 
 /// SHA-256 of a session's secret `pid`. The secret itself is never stored.
 pub type PidHash = [u8; 32];
 
-/// A session as it was when somebody acted for it. A command that carries a holder does nothing if the session was
+/// One generation of a session, used as a fencing token: a command that carries it does nothing if the session has been
 /// resumed since.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
@@ -46,8 +47,8 @@ pub struct Holder {
     pub generation: Generation,
 }
 
-/// A user that is present although none of its sessions has a transport, as the leader saw it. A command that carries
-/// this does nothing if one of the user's sessions was attached since.
+/// A user that the leader saw online although none of its sessions has a transport. A command that carries this does
+/// nothing if one of the user's sessions has been attached since.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Away {
     pub ns: Namespace,
@@ -56,7 +57,7 @@ pub struct Away {
     pub attached: Position,
 }
 
-/// Description of a node, which it gives when it starts.
+/// Description of a node, which it announces when it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     pub name: String,
@@ -64,105 +65,65 @@ pub struct NodeInfo {
     pub admin: String,
     pub peer: String,
     pub version: String,
-    /// Levels that its program knows.
+    /// Levels that the node's program supports.
     pub levels: Levels,
 }
 
 /// One intent. The [`Batch`] names the node and incarnation that propose it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// The first command of an incarnation. The incarnation becomes the live one, and all sessions of the one before
-    /// are lost.
+    /// Registers a new incarnation of the proposing node, as its first command. The incarnation becomes the live one,
+    /// and all sessions of the previous one are lost.
     Started(NodeInfo),
-    /// The leader has not heard of this incarnation for `node.timeout`.
-    Down {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
-    /// A first CONNECT opens a session. A guest's memberships end with its session.
-    Open {
-        sid: Sid,
-        ns: Namespace,
-        user: User,
-        guest: bool,
-        pid: PidHash,
-    },
-    /// A client returns with a session. `read` is the session as the proposer saw it, and `user` is the user that the
-    /// client has proved to be.
-    Resume {
-        read: Holder,
-        ns: Namespace,
-        user: User,
-        pid: PidHash,
-    },
-    /// These sessions have lost their transport. They expire unless they are resumed.
+    /// Declares an incarnation dead, because the leader has received nothing from it for `node.timeout`.
+    Down { node: NodeId, incarnation: Incarnation },
+    /// Opens a session, at a client's first CONNECT. A guest's memberships end with its session.
+    Open { sid: Sid, ns: Namespace, user: User, guest: bool, pid: PidHash },
+    /// Resumes a session on the proposing node, because its client has reconnected. `read` is the epoch that the
+    /// proposer read from its state, and `user` is the user that the client has authenticated as.
+    Resume { read: Holder, ns: Namespace, user: User, pid: PidHash },
+    /// Records that these sessions have lost their transport. They expire unless they are resumed.
     Lost(Vec<Holder>),
-    /// The client called `disconnect()`, or nobody took the new session.
+    /// Ends a session, because its client called `disconnect()`, or nobody took the new session.
     Close(Holder),
-    /// The leader found that a lost session has outlived `session.ttl`.
+    /// Ends lost sessions that the leader found to have outlived `session.ttl`.
     Expire(Vec<Holder>),
-    /// The session's user becomes a member.
-    Join {
-        by: Holder,
-        room: Room,
-    },
-    /// The session's user is no longer a member.
-    Leave {
-        by: Holder,
-        room: Room,
-    },
-    /// This session alone receives in the room, until it ends. This also ends its `Exit` from a room of its user, since
-    /// level 3.
-    Enter {
-        by: Holder,
-        room: Room,
-    },
-    /// This session alone no longer receives in the room. This is also possible if its user is a member, since level 3;
-    /// the user stays one.
-    Exit {
-        by: Holder,
-        room: Room,
-    },
-    /// A message. `text` is the JSON text as the client sent it.
-    Publish {
-        by: Holder,
-        room: Room,
-        text: String,
-        mid: Option<String>,
-    },
+    /// Makes the session's user a member of the room.
+    Join { by: Holder, room: Room },
+    /// Ends the membership of the session's user in the room.
+    Leave { by: Holder, room: Room },
+    /// Subscribes only this session to the room, until the session ends. Since level 3, this also undoes an `Exit` from
+    /// a room of the session's user.
+    Enter { by: Holder, room: Room },
+    /// Unsubscribes only this session from the room. Since level 3, this also works if its user is a member: the room
+    /// is silenced for the session, and the user stays a member.
+    Exit { by: Holder, room: Room },
+    /// Sends a message to a room. `text` is the JSON text as the client sent it.
+    Publish { by: Holder, room: Room, text: String, mid: Option<String> },
+    /// Replaces the limits that `apply` enforces.
     SetLimits(Limits),
-    /// The proposing node asks for the cluster's one drain token. `force` takes it from another node.
-    TakeDrain {
-        force: bool,
-    },
-    /// Ends the drain token of `node`, whenever it was taken. Used below level 2.
-    EndDrain {
-        node: NodeId,
-    },
-    /// The node is removed for good, even if it never started: its id is never used again. The leader also takes it
-    /// out of Raft's configuration.
-    Removed {
-        node: NodeId,
-    },
-    /// The leader found that these users have had no transport for `presence.grace`.
+    /// Acquires the cluster's single drain token for the proposing node. `force` takes it from another node.
+    TakeDrain { force: bool },
+    /// Releases the drain token of `node`, whichever incarnation acquired it. Used below level 2, instead of
+    /// [`Command::Undrain`].
+    EndDrain { node: NodeId },
+    /// Removes a node permanently, even if it never started: its id is never used again. The leader also removes it
+    /// from Raft's configuration.
+    Removed { node: NodeId },
+    /// Sets users offline that the leader found to have had no transport for `presence.grace`.
     Offline(Vec<Away>),
-    /// The leader found that every member knows this level.
+    /// Raises the cluster's level, because the leader found that every member supports it.
     SetLevel(Level),
-    /// Number of voters that the cluster was formed with. The leader makes learners voters by itself up to this
-    /// number.
-    SetExpected {
-        voters: u64,
-    },
-    /// The leader found entries in these rooms that are older than `history.ttl`.
+    /// Stores the number of voters that the cluster was formed with. The leader promotes learners automatically up to
+    /// this number.
+    SetExpected { voters: u64 },
+    /// Trims these rooms, in which the leader found entries older than `history.ttl`.
     Sweep(Vec<(Namespace, Room)>),
-    /// The leader found that these users have `mid`s past their window.
+    /// Deletes the `mid`s of these users that have left the deduplication window. The leader proposes it.
     ForgetMids(Vec<User>),
-    /// Ends the drain token of `node` if it was taken in this incarnation or an earlier one.
-    Undrain {
-        node: NodeId,
-        incarnation: Incarnation,
-    },
-    /// A message with other fields than its text.
+    /// Releases the drain token of `node`, with fencing: only if this incarnation or an earlier one acquired it.
+    Undrain { node: NodeId, incarnation: Incarnation },
+    /// Sends a message that has further fields besides its text. Otherwise the same as [`Command::Publish`].
     PublishObject {
         by: Holder,
         room: Room,
@@ -171,40 +132,27 @@ pub enum Command {
         fields: String,
         mid: Option<String>,
     },
-    /// The server's note on a session, which replaces the one before and ends with the session.
-    Note {
-        by: Holder,
-        note: Vec<u8>,
-    },
-    /// An operator ends all sessions of the user: none of them can be resumed.
-    Disconnect {
-        user: User,
-    },
-    /// The same, and the user gets no session until the ban ends. A new ban replaces it.
+    /// Stores the server's note on a session: opaque bytes, which replace the previous note and are deleted with the
+    /// session.
+    Note { by: Holder, note: Vec<u8> },
+    /// Ends all sessions of a user, for an operator. None of them can be resumed.
+    Disconnect { user: User },
+    /// Bans a user: ends its sessions like [`Command::Disconnect`], and refuses new ones until the ban ends. A new ban
+    /// replaces the previous one.
     Ban {
         user: User,
-        /// `None`: until [`Command::Unban`].
+        /// Duration of the ban. `None`: until [`Command::Unban`].
         for_ms: Option<u64>,
-        /// Text for the user.
+        /// Text that is shown to the user.
         reason: String,
     },
     /// Ends a ban.
-    Unban {
-        user: User,
-    },
-    /// An operator makes the user a member, whatever the rights of its sessions are.
-    Grant {
-        ns: Namespace,
-        user: User,
-        room: Room,
-    },
-    /// An operator takes the user out of a room, with all of its sessions.
-    Revoke {
-        ns: Namespace,
-        user: User,
-        room: Room,
-    },
-    /// A message that no session sends: from [`User::SERVER`], or for a user, who need not be a member.
+    Unban { user: User },
+    /// Makes a user a member of a room, for an operator, regardless of the rights of the user's sessions.
+    Grant { ns: Namespace, user: User, room: Room },
+    /// Removes a user and all of its sessions from a room, for an operator.
+    Revoke { ns: Namespace, user: User, room: Room },
+    /// Sends a message without a session: from [`User::SERVER`], or on behalf of a user, who need not be a member.
     Post {
         ns: Namespace,
         room: Room,
@@ -214,101 +162,49 @@ pub enum Command {
         fields: String,
         mid: Option<String>,
     },
-    /// An operator deletes messages of a room, or the joins and leaves of a deleted user.
-    DeleteEntries {
-        ns: Namespace,
-        room: Room,
-        entries: Vec<Position>,
-    },
-    /// An operator deletes a room with everything in it. A large room takes several of these commands: see
+    /// Deletes messages of a room, or the joins and leaves of a deleted user, for an operator.
+    DeleteEntries { ns: Namespace, room: Room, entries: Vec<Position> },
+    /// Deletes a room with everything in it, for an operator. A large room needs several of these commands: see
     /// [`Reply::Unfinished`].
-    DeleteRoom {
-        ns: Namespace,
-        room: Room,
-    },
-    /// An operator deletes the user's sessions, memberships and `mid`s. The entries of rooms are left to
+    DeleteRoom { ns: Namespace, room: Room },
+    /// Deletes a user's sessions, memberships and `mid`s, for an operator. Its entries in rooms are left to
     /// [`Command::DeleteEntries`].
-    DeleteUser {
-        user: User,
-    },
-    /// The end of this session has to be kept until a node has handled it.
+    DeleteUser { user: User },
+    /// Marks a session so that, when it ends, a record of its end is stored until a node has handled it.
     AwaitEnd(Holder),
-    /// The proposing node wants to handle the ends of these sessions.
+    /// Claims the records of these ended sessions for the proposing node, which is going to handle them.
     TakeEnds(Vec<Sid>),
-    /// The ends of these sessions were handled.
+    /// Deletes the records of these ended sessions, because they have been handled.
     ForgetEnds(Vec<Sid>),
-    /// The session goes on in the next process of its node, which has taken over the open connection. Its client has lost
-    /// nothing.
+    /// Moves a session to its node's successor process, which has inherited the open connection in an upgrade in place.
+    /// The client has lost nothing.
     Keep(Holder),
-    /// The leader believes that the wall clocks have leapt: the time of day is now this many milliseconds ahead of the state's
-    /// clock. `seen` is the moment of the last shift that it knew.
-    Shift {
-        seen: Stamp,
-        ms: i64,
-    },
-    /// A team's handler has changed the rooms or the data of this session's socket.
-    ChangeSocket {
-        by: Holder,
-        change: SocketChange,
-    },
-    /// A team's handler emits an event, which is kept for `keep_ms`.
-    Broadcast {
-        ns: Namespace,
-        broadcast: Box<Broadcast>,
-        keep_ms: u64,
-    },
-    /// The author replaces the text and the fields of a message.
-    Edit {
-        by: Holder,
-        room: Room,
-        message: Position,
-        text: String,
-        fields: String,
-    },
-    /// The author deletes a message.
-    Delete {
-        by: Holder,
-        room: Room,
-        message: Position,
-    },
-    /// The session's user adds an emoji to a message, or removes it.
-    React {
-        by: Holder,
-        room: Room,
-        message: Position,
-        emoji: String,
-        remove: bool,
-    },
-    /// An operator deletes all reactions of a user to these messages.
-    DeleteReactions {
-        ns: Namespace,
-        room: Room,
-        messages: Vec<Position>,
-        user: User,
-    },
-    /// Read marks that a node has gathered. They name no session, because a late mark does no harm.
+    /// Sets the time of day to `ms` milliseconds ahead of the state's clock, because the leader believes that the wall
+    /// clocks have jumped. `seen` is the time of the last shift that the leader knew, and fences a late command.
+    Shift { seen: Stamp, ms: i64 },
+    /// Stores a change that an application handler has made to the rooms or the data of this session's socket.
+    ChangeSocket { by: Holder, change: SocketChange },
+    /// Emits an event of an application handler, and stores it for `keep_ms`.
+    Broadcast { ns: Namespace, broadcast: Box<Broadcast>, keep_ms: u64 },
+    /// Replaces the text and the fields of a message, for its author.
+    Edit { by: Holder, room: Room, message: Position, text: String, fields: String },
+    /// Deletes a message, for its author.
+    Delete { by: Holder, room: Room, message: Position },
+    /// Adds or removes a reaction of the session's user to a message.
+    React { by: Holder, room: Room, message: Position, emoji: String, remove: bool },
+    /// Deletes all reactions of a user to these messages, for an operator.
+    DeleteReactions { ns: Namespace, room: Room, messages: Vec<Position>, user: User },
+    /// Sets the read marks that a node has batched. They name no session, because a late mark does no harm.
     Read(Vec<Mark>),
-    /// A message to another user.
-    Direct {
-        by: Holder,
-        message: Box<DirectMessage>,
-    },
-    /// The session's user stops direct messages with another user, or allows them again.
-    Block {
-        by: Holder,
-        user: User,
-        remove: bool,
-    },
-    /// Sets the JSON that others see of the session's user. `None` deletes the user's profile.
-    Describe {
-        by: Holder,
-        info: Option<String>,
-    },
-    /// The same as [`Command::Join`], for a session whose own rights do not cover the room.
-    Rejoin {
-        by: Holder,
-        room: Room,
-    },
+    /// Sends a direct message to another user.
+    Direct { by: Holder, message: Box<DirectMessage> },
+    /// Blocks direct messages between the session's user and `user`, or unblocks them if `remove` is set.
+    Block { by: Holder, user: User, remove: bool },
+    /// Sets the profile of the session's user: the JSON that other users see. `None` deletes the profile.
+    Describe { by: Holder, info: Option<String> },
+    /// Joins like [`Command::Join`], for a session whose own rights do not cover the room. The session needs a grant, a
+    /// rejoin right, or a user who belongs to the conversation.
+    Rejoin { by: Holder, room: Room },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -321,7 +217,7 @@ pub enum QueueLane {
     Normal,
 }
 
-/// Size of a command in a batch without its payload, roughly.
+/// Approximate size of a command in a batch, without its payload.
 pub(crate) const COMMAND_BYTES: usize = 96;
 
 struct Declaration {

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
-/// Place in the one order of all commands. Zero is before the first.
+/// Number of a command in the total order of all commands. Zero is before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position(pub u64);
 
@@ -39,7 +39,7 @@ impl FromStr for Position {
     }
 }
 
-/// Declares a checked name. It has no other constructor, so bad input cannot reach `apply`.
+/// Declares a validated name type. It has no other constructor, so bad input cannot reach `apply`.
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident) => {
         $(#[$doc])*
@@ -58,8 +58,8 @@ macro_rules! name {
                 &self.0
             }
 
-            /// The usual form of this name, see [`State::room_meant`](crate::state::State::room_meant). `None` if the name
-            /// has it already.
+            /// The normalized form of this name, see [`State::resolve_room`](crate::state::State::resolve_room). `None`
+            /// if the name is already normalized.
             pub fn usual(&self) -> Option<Self> {
                 usual(&self.0).and_then(Self::new)
             }
@@ -73,8 +73,8 @@ macro_rules! name {
     };
 }
 
-/// The usual form of a name, or of a pattern for names: composed letters, and no blanks at the ends. `None` if the text is like
-/// that already.
+/// Normalizes a name, or a pattern for names: Unicode NFC, without whitespace at the ends. `None` if the text is
+/// already normalized.
 pub fn usual(text: &str) -> Option<String> {
     let trimmed = text.trim();
     let usual = match trimmed.is_ascii() {
@@ -103,7 +103,7 @@ name!(
 );
 
 impl User {
-    /// Sender of messages that no user has written. Its name is empty, so no client can be it.
+    /// Sender of messages that no user has written. Its name is empty, so no client can impersonate it.
     pub const SERVER: Self = Self(SmolStr::new_static(""));
 
     /// The user's name; `None` for the server.

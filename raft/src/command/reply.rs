@@ -1,8 +1,8 @@
-//! Answers of `apply` to the proposer of a command. They are not stored.
+//! Results that `apply` returns to the proposer of a command. They are not stored.
 
 use super::{Generation, NodeId, Position, Room, Stamp};
 
-/// Answer of `apply` to the proposer. Each node computes it, and the proposer uses that of its own node.
+/// Result of a command, for its proposer. Every node computes it, and the proposer uses the one from its own node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Done,
@@ -21,7 +21,7 @@ pub enum Reply {
         position: Position,
         at: Stamp,
     },
-    /// A part is done. The same command has to be proposed again for the rest.
+    /// The command has done part of its work, and must be proposed again for the remainder.
     Unfinished,
     /// The same as [`Reply::Published`] for a direct message. `room` is `None` if the message is a retry, and its conversation
     /// was deleted since.
@@ -30,7 +30,7 @@ pub enum Reply {
         position: Position,
         at: Stamp,
     },
-    /// The message has had the new text since this time.
+    /// The message has the new text. `at` is the time since which it has had it.
     Edited {
         message: Position,
         at: Stamp,
@@ -44,7 +44,7 @@ pub enum Reply {
 pub enum Refusal {
     /// The session was resumed elsewhere, or has ended.
     Moved,
-    /// There is no session with this secret in this namespace.
+    /// This namespace has no session with this secret.
     UnknownSession,
     /// The secret belongs to a session of another user. That session was closed.
     OtherUser,
@@ -54,15 +54,15 @@ pub enum Refusal {
     MidReused,
     /// This node holds the drain token.
     DrainHeld(NodeId),
-    /// Two clients take the session from each other. The one that has it keeps it.
+    /// The session was taken over too often: two clients keep taking it from each other. The current one keeps it.
     Contested,
     /// An operator has banned the user.
     Banned,
-    /// There is no such room, or no such entry in it.
+    /// The room does not exist, or has no such entry.
     NotFound,
     /// The room is a conversation of other users, or needs a right that the session does not have.
     Forbidden,
-    /// The message is another user's.
+    /// Another user wrote the message.
     NotAuthor,
     /// One user of the conversation has blocked the other.
     Blocked,

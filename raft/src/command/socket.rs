@@ -1,5 +1,5 @@
-//! Sockets of a team's own handlers, as commands describe them. These types are stored, so variants may only be added at the
-//! end of an enum.
+//! Sockets of application handlers, as commands describe them. These types are stored, so variants may only be added at
+//! the end of an enum.
 //!
 //! A *socket room* is a room that a handler has put a socket into. Its name is any text. It has nothing to do with a room of the
 //! chat that has the same name.
@@ -14,11 +14,11 @@ pub enum SocketChange {
     Leave(Vec<String>),
     /// All data of the socket, as a JSON object.
     Data(String),
-    /// The socket has more rooms or data than are stored, so its session cannot be recovered.
+    /// The socket has more rooms or data than can be stored, so its session cannot be recovered.
     Overflow,
 }
 
-/// An event of a handler that is kept for clients that are away.
+/// An event of an application handler that is stored for disconnected clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Broadcast {
     /// Socket rooms and sids that get the event. Empty: all sessions of the namespace.
@@ -49,7 +49,7 @@ impl Broadcast {
     }
 }
 
-/// Size of names with the keys of their rows.
+/// Size of these names, including the keys of their rows.
 fn names_bytes(names: &[String]) -> usize {
     const KEY_BYTES: usize = 32;
     names.iter().map(|name| KEY_BYTES + name.len()).sum()

@@ -1,6 +1,7 @@
-//! Seeded damage to every sample: bytes from a peer or a disk are decoded or refused, and never make a node panic.
+//! Seeded mutation fuzzing of every sample: bytes from a peer or a disk are decoded or refused, and never make a node
+//! panic.
 //!
-//! `scripts/fuzz.sh` does it for hours.
+//! `scripts/fuzz.sh` runs it for hours.
 
 use std::{
     env,
@@ -11,10 +12,10 @@ use std::{
 use super::Golden;
 use crate::error::Result;
 
-/// Time and largest number of attempts for each kind in an ordinary run.
+/// Time budget and largest number of attempts for each type in an ordinary run.
 const USUAL: (Duration, u64) = (Duration::from_millis(100), 3_000);
 
-/// Bytes that begin a long number, and those at the ends of a range.
+/// Bytes that start a multi-byte varint, and boundary values.
 const TELLING: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
 
 /// The generator xorshift64*: the same numbers for the same seed.
@@ -46,7 +47,7 @@ impl Random {
 }
 
 impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> Golden<T, E, D> {
-    /// Damages the samples again and again. A value that is decoded all the same must be valid.
+    /// Decodes randomly mutated samples. A value that still decodes must survive a round trip.
     pub(super) fn check_damaged(&self) {
         let seconds = env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
         let (time, tries) = seconds.map_or(USUAL, |seconds| (Duration::from_secs(seconds), u64::MAX));

@@ -1,11 +1,11 @@
-//! Golden files: everything that released versions have written and sent must be understood for ever.
+//! Golden files: everything that released versions have written and sent must stay readable forever.
 //!
-//! `tests/golden/<level>/` has a file for each kind that is stored or sent, with each of its variants in words and in
-//! bytes. Every file of every level must decode to those words, and encode to those bytes again. The files of the
+//! `tests/golden/<level>/` has a file for each type that is stored or sent, with each of its variants as `Debug` text
+//! and as bytes. Every file of every level must decode to that text, and encode to those bytes again. The files of the
 //! newest level must also be complete: a variant without a sample fails the test.
 //!
-//! `MOIM_GOLDEN=write cargo test --lib golden` writes the files of the present level. Once a level is released its
-//! files are never written again: a change of their bytes is a new variant, a new level, and a new folder.
+//! `MOIM_GOLDEN=write cargo test --lib golden` writes the files of the current level. Once a level is released, its
+//! files are never written again: a change of their bytes needs a new variant, a new level, and a new folder.
 
 mod chat;
 mod damaged;
@@ -23,10 +23,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{codec, error::Result, level};
 
-/// Bytes of one line.
+/// Number of bytes in one line of hex digits.
 const LINE: usize = 48;
 
-/// One kind, with samples of it.
+/// One stored or sent type, with its samples and its codec.
 struct Golden<T, E, D> {
     name: &'static str,
     samples: Vec<T>,
@@ -34,12 +34,12 @@ struct Golden<T, E, D> {
     decode: D,
 }
 
-/// Checks a kind whose bytes are bare bincode. Its envelope, if any, is another kind.
+/// Checks a type whose bytes are bare bincode. Its envelope, if any, is checked separately.
 fn body<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
     Golden { name, samples, encode: plain::<T>, decode: codec::from_body::<T> }.check();
 }
 
-/// The same as [`body`], for an enum: each variant must have a sample.
+/// The same as [`check_body`], for an enum: each variant must have a sample.
 fn variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
     let seen: Vec<u8> = samples.iter().map(|sample| plain(sample)[0]).collect();
     let missing: Vec<u8> = (0..count::<T>()).filter(|variant| !seen.contains(variant)).collect();
@@ -83,7 +83,7 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> Golden<T, E, D> 
             let path = level.path().join(format!("{}.txt", self.name));
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for sample in text.split("\n\n").filter(|sample| !sample.is_empty()) {
-                let (words, hex) = sample.split_once('\n').expect("words above bytes");
+                let (words, hex) = sample.split_once('\n').expect("a line of text above the bytes");
                 let bytes = bytes(hex);
                 let value = (self.decode)(&bytes).unwrap_or_else(|e| panic!("{}: {words}: {e}", path.display()));
                 assert_eq!(format!("{value:?}"), words, "{}", path.display());

@@ -190,7 +190,7 @@ struct Snapshot {
     pairs: Vec<(Bytes, Bytes)>,
 }
 
-/// Checks a kind that has an envelope of its own.
+/// Checks a type that has its own envelope.
 fn enveloped<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(
     name: &'static str,
     kind: Kind,
@@ -219,7 +219,7 @@ fn golden_log() {
     body("log_id", vec![id(812)]);
 }
 
-/// The records are framed at one place, because their checksums depend on it.
+/// All records are framed at one fixed offset, because their checksums depend on it.
 #[test]
 fn golden_records() {
     const SPOT: Spot = Spot { salt: 0x5a17, offset: 4096 };
@@ -292,7 +292,7 @@ fn golden_snapshot() {
     Golden { name: "snapshot", samples, encode, decode }.check();
 }
 
-/// Values of the state follow one byte with the format. Both sled and snapshots hold them.
+/// A stored state value is a format byte followed by these bytes. Both sled and snapshots hold such values.
 #[test]
 fn golden_state() {
     let message = What::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };

@@ -1,4 +1,4 @@
-//! Reads the parts of keys.
+//! Parses keys into their parts.
 
 use super::END;
 use crate::{
@@ -17,7 +17,7 @@ pub fn position_of_entry(key: &[u8]) -> Option<Position> {
     key.last_chunk().map(|bytes| Position(u64::from_be_bytes(*bytes)))
 }
 
-/// End and user of a ban, from its key among the ban ends.
+/// Expiry time and user of a ban, from its key in the table of ban expiries.
 pub fn read_ban_end(key: &[u8]) -> Option<(Stamp, User)> {
     let (until, user) = key.get(1..)?.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*until), User::new(last_text(&[], user)?)?))

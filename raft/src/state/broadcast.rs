@@ -1,12 +1,14 @@
-//! Events of a team's handlers that are kept for clients that are away. Known since level 5.
+//! Stored broadcasts: events of application handlers, kept for disconnected clients. Added in level 5.
 //!
-//! An *audience* is a socket room, a single sid, or all sessions of a namespace. A broadcast is stored once, and listed under
-//! each of its audiences.
+//! An *audience* is a socket room, a single sid, or all sessions of a namespace. A broadcast is stored once, and
+//! indexed under each of its audiences.
 //!
 //! Invariants:
-//! - The list of an audience is complete above its floor. So a busy room does not keep the clients of a quiet one from recovering.
+//! - The index of an audience is complete above its floor. So a busy room does not prevent the clients of a quiet one
+//!   from recovering.
 //! - An audience has a record only while it has a session.
-//! - Each broadcast, and each end of a session, removes the oldest broadcasts whose time is over or that exceed [`BYTES_MAX`].
+//! - Each broadcast, and each end of a session, removes the oldest broadcasts that have expired or exceed
+//!   [`STORED_BYTES_MAX`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,11 +26,11 @@ use crate::{
     keys::{self, Table},
 };
 
-/// Largest size of all broadcasts that are kept.
+/// Largest total size of the stored broadcasts.
 const BYTES_MAX: u64 = 64 << 20;
 /// Rough size of the rows of a broadcast, without its contents.
 const ROW_BYTES: u64 = 64;
-/// Largest number of broadcasts that one command removes because of their age.
+/// Largest number of expired broadcasts that one command removes.
 const EXPIRED_MAX: usize = 1000;
 
 /// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
@@ -53,13 +55,13 @@ pub struct KeptBroadcast {
     pub broadcast: Broadcast,
 }
 
-/// All kept broadcasts together. The row exists since the cluster's first one.
+/// Totals of all stored broadcasts. The row exists from the cluster's first stored broadcast on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BroadcastTotals {
     pub bytes: u64,
     /// Position of the newest broadcast that was removed.
     pub floor: Position,
-    /// Time on the state's clock before which no broadcast has to be removed because of its age.
+    /// Time on the state's clock before which no broadcast expires.
     pub due: Stamp,
 }
 
@@ -99,7 +101,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Removes the oldest broadcasts as far as they are due, and stores the totals.
+    /// Removes the oldest broadcasts while they are expired or exceed the size limit, and stores the totals.
     fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
         let (mut removed, now) = (0, self.clock);
         let is_due =
@@ -132,7 +134,7 @@ impl State {
         }
     }
 
-    /// Deletes the records of audiences that have ended with this session.
+    /// Deletes the records of audiences whose last session was this one.
     pub(super) fn forget_receiver(&mut self, session: &Session) {
         let totals = self.broadcast_totals();
         // The record of a whole namespace is made only by a broadcast.
@@ -147,7 +149,7 @@ impl State {
         }
     }
 
-    /// Adds the broadcasts in `(offset, seam]` that are due to a session to its replay.
+    /// Adds the broadcasts in `(offset, seam]` that are addressed to a session to its replay.
     pub(super) fn replay_broadcasts(
         &self,
         session: &Session,

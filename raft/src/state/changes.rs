@@ -1,11 +1,11 @@
-//! Edits and deletions of messages, and the rows from which a client that was away learns of them. Known since level 6.
+//! Edits and deletions of messages, and the rows from which a reconnecting client learns of them. Added in level 6.
 //!
 //! Invariants:
-//! - A changed message stays in its place in the history, as [`What::Changed`]. Only such an entry has a [`MessageChanges`] row,
-//!   so other messages cost no further read.
-//! - The table of changes has one row for the last edit of a kept message, and one for its last reaction. A further change moves
-//!   the row forward.
-//! - Deletions are a list of their own, so they take no message's place.
+//! - A changed message keeps its position in the history, as [`EntryBody::Changed`]. Only such an entry has a
+//!   [`MessageChanges`] row, so other messages cost no further read.
+//! - The change index has one row for the last edit of a stored message, and one for its last reaction. A further
+//!   change moves the row forward.
+//! - Deletions are in a separate list, so they never evict a message.
 //! - A change never trims the history.
 
 use serde::{Deserialize, Serialize};
@@ -37,9 +37,9 @@ pub struct RoomChanges {
     pub oldest: Stamp,
     /// Position of the last edit whose message was trimmed.
     pub trimmed_edit: Position,
-    /// Size of the names in all reactions.
+    /// Total size of the user names in all reactions.
     pub names: u64,
-    /// Last message that takes no reactions any more, because its names were dropped.
+    /// Newest message that accepts no more reactions, because their user names were dropped.
     pub closed: Position,
 }
 
@@ -77,8 +77,8 @@ impl State {
         Ok(Reply::Edited { message, at: self.time() })
     }
 
-    /// Deletes a message of the session's user. A message that is gone counts as deleted, because the client may repeat its
-    /// request.
+    /// Deletes a message of the session's user. This is idempotent, because the client may retry its request: a message
+    /// that is gone counts as deleted.
     pub(super) fn delete_own(
         &mut self,
         by: &Holder,
@@ -94,7 +94,7 @@ impl State {
         }
     }
 
-    /// Adds a deletion to the room's list at the present position, and tells the room.
+    /// Adds a tombstone to the room's deletions at the current position, and notifies the room.
     pub(super) fn add_deletion(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
         let what = What::Deleted { message };
         let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
@@ -115,7 +115,7 @@ impl State {
         }
     }
 
-    /// Moves the row of a message's last edit or reaction from `last` to the present position.
+    /// Moves the index row of a message's last edit or reaction from `last` to the current position.
     pub(super) fn move_change(&mut self, ns: &Namespace, room: &Room, message: Position, last: &mut Position) {
         self.kv.delete(&keys::entry(Table::Changes, ns, room, *last));
         *last = self.position;

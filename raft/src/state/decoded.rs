@@ -1,18 +1,18 @@
-//! Cache of decoded sessions that were read lately.
+//! Cache of recently read sessions, in decoded form.
 //!
-//! Every command of a client begins with its session, and searching and decoding it took a seventh of the time of a
-//! join. Invariants: a cached session equals its row. Code that changes or deletes the row must call
-//! [`Decoded::forget`]. Absent rows are not cached.
+//! Every command of a client starts by reading its session, and searching and decoding it took a seventh of the time of
+//! a join. Invariants: a cached session equals its row. Code that changes or deletes the row must call
+//! [`SessionCache::invalidate`]. Absent rows are not cached.
 
 use std::{cell::RefCell, collections::HashMap};
 
 use super::Session;
 use crate::command::Sid;
 
-/// Largest number of cached sessions, about 6 MB. The cache is emptied at this size; sessions in use are soon back.
+/// Largest number of cached sessions, about 6 MB. The cache is cleared at this size; active sessions soon refill it.
 const SESSIONS_MAX: usize = 16_384;
 
-/// The `RefCell` costs readers nothing: they already take turns, as they hold the lock that apply takes.
+/// The `RefCell` costs readers nothing: they are already serialized by the lock that apply takes.
 #[derive(Debug, Default)]
 pub struct Decoded(RefCell<HashMap<Sid, Session>>);
 

@@ -1,9 +1,10 @@
-//! Operators' deletions: of messages, of rooms, and of everything that names a user. Known since level 3.
+//! Deletions by operators: of messages, of rooms, and of everything that names a user. Added in level 3.
 //!
 //! Invariants:
-//! - A deleted message leaves an entry that has its id and nothing else of it. The entry is replayed like a message, so
-//!   clients that were away learn of the deletion too. It is in the history below level 6, and in a list of its own since.
-//! - A deletion is no loss. It never makes a replay incomplete.
+//! - A deleted message leaves a tombstone: an entry with only its id. The tombstone is replayed like a message, so
+//!   clients that were disconnected learn of the deletion too. It is in the history below level 6, and in a separate
+//!   list since.
+//! - A deletion does not count as a loss: it never makes a replay incomplete.
 //! - One command deletes a bounded number of rows of a room, because apply waits for it.
 
 use std::ops::Bound;
@@ -19,12 +20,12 @@ use crate::{
 /// Largest number of rows that one command deletes of a room, or of a user's conversations.
 const ROWS_MAX: usize = 500;
 
-/// A place in the search for a user's entries.
+/// Cursor of a scan for a user's entries or reactions.
 #[derive(Clone, Debug)]
 pub struct EntryPlace(KeyBytes);
 
 impl State {
-    /// Deletes messages, and tells the room of each. Deletes joins and leaves without telling anybody.
+    /// Deletes messages, and notifies the room of each. Deletes joins and leaves without a notification.
     pub(super) fn delete_entries(
         &mut self,
         ns: &Namespace,
@@ -81,7 +82,7 @@ impl State {
         true
     }
 
-    /// Deletes a room: first its members and their past, so that nobody's replay asks for the entries, then the entries.
+    /// Deletes a room: first its members and former members, so that no replay needs the entries, then the entries.
     pub(super) fn delete_room(
         &mut self,
         ns: &Namespace,
@@ -139,7 +140,7 @@ impl State {
             self.put(keys::member_events_of(ns, room), &events);
             return Ok(Reply::Unfinished);
         }
-        // The floor is not remembered as that of an emptied room, because it would then count as a loss.
+        // The floor is not recorded, unlike that of an emptied room, because it would then count as a loss.
         self.forget_room(ns, room);
         if self.supports(level::DELETIONS) {
             self.put(keys::meta("room deleted"), &self.position.clone());
@@ -184,8 +185,8 @@ impl State {
         Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })
     }
 
-    /// Looks for the user's messages, joins and leaves among the next `look` entries of all rooms. Returns them, and the
-    /// place to continue after if there may be more.
+    /// Scans the next `limit` entries of all rooms for the user's messages, joins and leaves. Returns them, and a
+    /// cursor if there may be more.
     pub fn entries_of(
         &self,
         user: &User,
@@ -197,7 +198,7 @@ impl State {
         })
     }
 
-    /// Gives the next `look` rows of a range of tables to `find`. Their keys have to begin with a room.
+    /// Passes the next `limit` rows of a range of tables to `find`. Their keys must begin with a room.
     pub(super) fn search<T>(
         &self,
         [first, last]: [Table; 2],

@@ -1,18 +1,18 @@
-//! The last deploy: what clients noticed while nodes were restarted one after another. Known since level 3.
+//! Statistics of the last deploy: what clients noticed during a rolling restart of the nodes. Added in level 3.
 //!
 //! ```text
 //! a node takes the drain token ─▶ its sessions lose their transport ─▶ they are resumed on other nodes ─▶ the next node …
 //! ```
 //!
-//! The record is part of the state, so every node can show it, also after its own restart. It needs no tool that runs the
-//! deploy: a node takes the token whenever it is stopped as planned.
+//! The record is part of the state, so every node can show it, also after its own restart. It does not depend on a
+//! deploy tool: a node takes the token at every planned stop.
 //!
 //! Invariants:
-//! - A deploy goes on with the next node, and is replaced when another one begins: when one of its nodes drains again in
-//!   a later incarnation, or [`PAUSE_MAX_MS`] after anything last happened in it.
-//! - A session has moved if it lost its transport on a node that was draining. It is recovered if it was resumed, and
-//!   lost if it ended first. It is away until one of the two happens: `moved = recovered + lost + away`. A session that
-//!   is [kept](crate::command::Command::Keep) has not moved.
+//! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
+//!   again in a later incarnation, or at the first drain after it was idle for [`IDLE_TIMEOUT_MS`].
+//! - A session has *moved* if it lost its transport on a draining node. It is *recovered* if it was resumed, and *lost*
+//!   if it ended first. It is *away* until one of the two happens: `moved = recovered + lost + away`. A session that is
+//!   [inherited](crate::command::Command::Keep) in an upgrade in place has not moved.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::{
     keys, level,
 };
 
-/// Longest time in which nothing happens before the next drain begins another deploy.
+/// Idle time after which the next drain begins a new deploy.
 const PAUSE_MAX_MS: Stamp = 3_600_000;
 /// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
 const EXACT: u64 = 64;
@@ -39,7 +39,7 @@ pub struct Deploy {
     pub moved: u64,
     pub recovered: u64,
     pub lost: u64,
-    /// Number of gaps of each length. The key is the shortest length of its class, in milliseconds.
+    /// Histogram of the gaps. The key is the lower bound of a bucket, in milliseconds.
     pub gaps: BTreeMap<u64, u64>,
     pub longest_ms: Option<u64>,
 }
@@ -53,8 +53,7 @@ pub struct Drained {
 }
 
 impl Deploy {
-    /// Length of the gap that this percentage of the recovered sessions did not exceed, by nearest rank. It is exact to
-    /// one part in 64.
+    /// Percentile of the gaps of the recovered sessions, by nearest rank. It is exact to one part in 64.
     pub fn gap_ms(&self, percent: u64) -> Option<u64> {
         let rank = (self.gaps.values().sum::<u64>() * percent).div_ceil(100).max(1);
         let mut seen = 0;
@@ -64,7 +63,7 @@ impl Deploy {
         })
     }
 
-    /// Sessions that have neither returned nor ended yet.
+    /// Number of moved sessions that have neither been resumed nor ended yet.
     pub fn away(&self) -> u64 {
         self.moved.saturating_sub(self.recovered + self.lost)
     }
@@ -86,7 +85,7 @@ impl Deploy {
     }
 }
 
-/// The shortest length in the same class as this one.
+/// Lower bound of the histogram bucket that contains this gap.
 fn class(ms: u64) -> u64 {
     let step = (ms / EXACT).checked_ilog2().map_or(0, |log| log + 1);
     ms >> step << step
@@ -110,7 +109,7 @@ impl State {
         self.put_deploy(deploy);
     }
 
-    /// Records that a node has given the drain token back.
+    /// Records that a node has released the drain token.
     pub(super) fn deploy_pauses(&mut self) {
         if let Some(deploy) = self.deploy() {
             self.put_deploy(deploy);
@@ -127,7 +126,8 @@ impl State {
         }
     }
 
-    /// Records the return of a session, which is given as it was before. It may return before its loss is recorded.
+    /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
+    /// recorded.
     pub(super) fn deploy_recovers(&mut self, before: &Session, gap_ms: Option<u64>) {
         self.deploy_settles(before, |deploy| {
             deploy.recovered += 1;

@@ -1,10 +1,10 @@
-//! Direct conversations: rooms that the log makes for two users, and the blocks that stop them. Known since level 6.
+//! Direct conversations: rooms that the log creates for two users, and blocks between users. Added in level 6.
 //!
 //! Invariants:
 //! - A room is a conversation if it has a [`Conversation`] row. The prefix of its name only saves the search for that row.
 //! - Nobody but its two users is ever a member or receives in it. They need no right for it.
 //! - Each message makes both users members. So a user who leaves only hides the conversation until the next one.
-//! - A user's conversations are listed apart from its other rooms, and do not count among `rooms_per_user`.
+//! - A user's conversations are listed separately from its other rooms, and do not count towards `rooms_per_user`.
 //! - Neither of two users can write to the other while one of them has blocked the other.
 
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,8 @@ const BLOCKS_MAX: u64 = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversation {
     pub users: Vec<User>,
-    /// Users that were guests when it began. They are not made members again after their session has ended.
+    /// Users that were guests when the conversation began. They are not made members again after their session has
+    /// ended.
     pub guests: Vec<User>,
 }
 
@@ -36,7 +37,7 @@ impl Conversation {
         Room::new(format!("{PREFIX}{}", url_safe(&random))).expect("it is short, and has no control characters")
     }
 
-    /// False for most rooms that are no conversation. It does not read the state.
+    /// True if the name has the prefix of conversations. This rules out most other rooms without reading the state.
     pub fn may_be(room: &Room) -> bool {
         room.as_str().starts_with(PREFIX)
     }
@@ -61,7 +62,7 @@ impl State {
         let DirectMessage { to, name, text, fields, mid } = message;
         let session = self.held(by)?;
         let (ns, user, said) = (&session.ns, &session.user, Said { text, fields, mid: mid.as_deref() });
-        // The `mid` belongs to the receiver and not to the room, which may be another one at a retry. No room has this name.
+        // The `mid` is scoped to the recipient, not to the room, which may differ at a retry. No room has this name.
         let scope = format!("\u{1}{to}");
         let known = self.conversation_of(ns, user, to);
         if let Some(first) = self.repeated(ns, &scope, user, &said)? {
@@ -115,7 +116,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds a conversation to the user's list. Returns false if it was there.
+    /// Adds a conversation to the user's list. Returns false if it was already there.
     pub(super) fn list_conversation(
         &mut self,
         ns: &Namespace,
@@ -154,7 +155,7 @@ impl State {
         }
     }
 
-    /// Takes a deleted user out of up to `left` conversations. Their rooms stay private to the other user.
+    /// Removes a deleted user from up to `remaining` conversations. Their rooms stay private to the other user.
     pub(super) fn forget_conversations_of(&mut self, ns: &Namespace, user: &User, left: &mut usize) {
         let pairs = self.kv.scan(&keys::per_user(Table::Pairs, ns, user)).take(*left);
         let rooms: Vec<Room> = pairs.map(|(_, room)| decode(&room)).collect();
@@ -173,8 +174,8 @@ impl State {
         self.kv.delete(&keys::pair(ns, other, one));
     }
 
-    /// Blocks a user, or ends the block. The blocking user leaves their conversation, so that the other one no longer sees
-    /// when it is online.
+    /// Blocks or unblocks a user. The blocking user leaves their conversation, so that the other one no longer sees its
+    /// presence.
     pub(super) fn block(
         &mut self,
         by: &Holder,

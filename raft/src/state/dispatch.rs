@@ -1,4 +1,4 @@
-//! The function that carries out each command.
+//! Dispatches each command to the function that executes it.
 
 use super::{Proposer, State};
 use crate::command::{Command, Effect, Incarnation, Refusal, Reply, Said};

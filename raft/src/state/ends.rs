@@ -1,12 +1,12 @@
-//! Ends of sessions that a program above the store handles, each once in the cluster. Known since level 3.
+//! Ends of sessions, stored so that a program above the store handles each once in the cluster. Added in level 3.
 //!
 //! ```text
-//! AwaitEnd ─▶ the session ends, and its end is kept ─▶ TakeEnds: one node has it ─▶ ForgetEnds: it was handled
+//! AwaitEnd ─▶ the session ends, and its end is stored ─▶ TakeEnds: one node claims it ─▶ ForgetEnds: it was handled
 //! ```
 //!
 //! Invariants:
-//! - An awaited end is kept until a node has said that it was handled.
-//! - At most one live incarnation has an end. Any node can take the end once that incarnation is over.
+//! - An awaited end is stored until a node has reported that it was handled.
+//! - At most one live incarnation has a claim on an end. Any node can claim the end once that incarnation is over.
 
 use std::ops::Bound;
 
@@ -19,16 +19,16 @@ use crate::{
     level,
 };
 
-/// A session that has ended, as it was then.
+/// A session as it was when it ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
     pub sid: Sid,
     pub ns: Namespace,
     pub user: User,
-    /// Rooms in which it received.
+    /// Rooms in which the session received.
     pub rooms: Vec<Room>,
     pub why: Unseated,
-    /// Incarnation that handles the end. `None` until one has taken it.
+    /// Incarnation that handles the end. `None` until one has claimed it.
     pub taken: Option<(NodeId, Incarnation)>,
 }
 
@@ -39,7 +39,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Keeps the end of a session if it is awaited. The session's rows must still be there.
+    /// Stores the end of a session if it is awaited. The session's rows must still exist.
     pub(super) fn keep_end(&mut self, session: &Session, why: Unseated) {
         if !self.is_end_awaited(&session.sid) {
             return;
@@ -50,7 +50,7 @@ impl State {
         self.put(keys::end(&end.sid), &end);
     }
 
-    /// Gives these ends to the proposer, except those that another live incarnation has.
+    /// Claims these ends for the proposer, except those that another live incarnation has claimed.
     pub(super) fn take_ends(&mut self, by: Proposer, sids: &[Sid]) -> Result<Reply, Refusal> {
         for sid in sids {
             let end: Option<End> = self.get(&keys::end(sid));
@@ -66,12 +66,12 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// True if the end of this session will be kept.
+    /// True if the end of this session will be stored.
     pub fn is_end_awaited(&self, sid: &Sid) -> bool {
         self.supports(level::SESSION_ENDS) && self.kv.has(&keys::awaited(sid))
     }
 
-    /// True if a live incarnation has the end.
+    /// True if a live incarnation has claimed the end.
     pub fn is_taken(&self, end: &End) -> bool {
         end.taken.is_some_and(|(node, incarnation)| self.is_live(node, incarnation))
     }

@@ -1,6 +1,6 @@
-//! Reading the state for operators: names in order, the maps of Socket.IO, and counts.
+//! Listings for operators: names in order, the maps of Socket.IO, and counts.
 //!
-//! Invariants: nothing here reads the whole state while apply waits. Lists are lazy, and long lists are read in parts.
+//! Invariants: nothing here reads the whole state while apply waits. Lists are lazy, and long lists are paginated.
 
 use std::{collections::HashMap, ops::Bound};
 
@@ -11,10 +11,10 @@ use crate::{
     keys::{self, Table},
 };
 
-/// Part of a list, and the name to continue after if there may be more.
+/// One page of a list, and a cursor (the name to continue after) if there may be more.
 pub type ListPart<T, Name> = (Vec<T>, Option<Name>);
 
-/// A part that is as long as was asked for, or the last one.
+/// Makes a page of these names. It has a cursor only if it is full, with `limit` names.
 pub fn part<Name: Clone>(names: Vec<Name>, look: usize) -> ListPart<Name, Name> {
     let next = names.last().filter(|_| names.len() == look).cloned();
     (names, next)
@@ -49,7 +49,7 @@ impl State {
         })
     }
 
-    /// Rows whose keys have a name behind `table` that begins with `prefix` and comes after another name.
+    /// Rows of `table` whose key continues with a name that begins with `prefix` and sorts after `after`.
     fn names_after(&self, table: &[u8], prefix: &str, after: Option<&str>) -> Scan<'_> {
         let mut begin = KeyBytes::from_slice(table);
         begin.extend_from_slice(prefix.as_bytes());
@@ -57,20 +57,20 @@ impl State {
         self.kv.scan_from(&begin, Bound::Included(from.as_ref().unwrap_or(&begin)))
     }
 
-    /// True if the namespace has no more than `most` users, rooms and memberships together.
+    /// True if the namespace has no more than `max` users, rooms and memberships together.
     pub fn is_small(&self, ns: &Namespace, most: usize) -> bool {
         let tables = [Table::OfUser, Table::Rooms, Table::Members, Table::Entered].into_iter();
         let rows = tables.flat_map(|table| self.kv.scan(&keys::in_namespace(table, ns)));
         rows.take(most.saturating_add(1)).count() <= most
     }
 
-    /// Sessions of the next `look` users, in sid order, each with the rooms in which it receives.
+    /// Sessions of the next `limit` users, in sid order, each with the rooms in which it receives.
     pub fn rooms_of_sids(&self, ns: &Namespace, after: Option<&User>, look: usize) -> ListPart<(Sid, Vec<Room>), User> {
         let table = keys::in_namespace(Table::OfUser, ns);
         let (mut found, mut next) = (Vec::new(), None);
         for (nth, (key, sids)) in (1..).zip(self.names_after(&table, "", after.map(User::as_str)).take(look)) {
             for sid in decode::<NameSet>(&sids).names().filter_map(Sid::parse) {
-                // Read without the cache of sessions, because these are not needed again.
+                // Bypass the session cache, because these sessions are not needed again.
                 let session = self.get::<Session>(&keys::session(&sid));
                 found.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
             }
@@ -80,7 +80,7 @@ impl State {
         (found, next)
     }
 
-    /// Sessions of the next `look` members that receive in the room.
+    /// Sessions of the next `limit` members that receive in the room.
     pub fn sids_of_members(
         &self,
         ns: &Namespace,
@@ -98,20 +98,20 @@ impl State {
         self.of_user(ns, user).names().filter_map(Sid::parse).collect()
     }
 
-    /// Up to `limit` sessions that entered the room for themselves, in sid order, after a sid.
+    /// Up to `limit` sessions that entered the room individually, in sid order, after a sid.
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
         let table = keys::entered_prefix(ns, room);
         let rows = self.names_after(&table, "", after.map(Sid::as_str));
         rows.filter_map(|(key, _)| Sid::parse(keys::last_text(&table, &key)?)).take(limit).collect()
     }
 
-    /// Counts rooms among the next `look` after a name. Returns the number, and the name to continue after if there
-    /// may be more. All counts here work in such parts, so that apply never waits for a whole count.
+    /// Counts up to `limit` rooms after a name. Returns the number, and a cursor if there may be more. All counts here
+    /// are paginated like this, so that apply never waits for a whole count.
     pub fn count_rooms(&self, ns: &Namespace, after: Option<&str>, look: usize) -> (usize, Option<String>) {
         self.count(&keys::rooms_prefix(ns), after, look, |_, _| 1)
     }
 
-    /// Counts users that have a session. `tell` gets the number of sessions of each.
+    /// Counts users that have a session. `on_user` gets the number of sessions of each.
     pub fn count_users(
         &self,
         ns: &Namespace,
@@ -125,7 +125,7 @@ impl State {
         })
     }
 
-    /// Counts the sessions of the room's members. `known` keeps each member's number of sessions for the next room.
+    /// Counts the sessions of the room's members. `cache` keeps each member's number of sessions for the next room.
     pub fn count_members_sids(
         &self,
         ns: &Namespace,
@@ -146,7 +146,7 @@ impl State {
         })
     }
 
-    /// Counts sessions of members that receive nothing in the room, because they left it for themselves.
+    /// Counts sessions of members that receive nothing in the room, because they have silenced it.
     pub fn count_silent_sids(
         &self,
         ns: &Namespace,
@@ -158,8 +158,8 @@ impl State {
         self.count_sids(&keys::silenced_prefix(ns, room), after, look, is_counted)
     }
 
-    /// Counts sessions that receive in the room only because they entered it. Members' sessions plus these, minus the silent
-    /// ones, are as many as [`State::sids_in_room`] returns.
+    /// Counts sessions that receive in the room only because they entered it. Members' sessions plus these, minus the
+    /// silenced ones, are as many as [`State::sids_in_room`] returns.
     pub fn count_entered_sids(
         &self,
         ns: &Namespace,
@@ -171,7 +171,7 @@ impl State {
         self.count_sids(&keys::entered_prefix(ns, room), after, look, is_counted)
     }
 
-    /// Counts the sessions for which `is_counted` holds, in rows whose keys have a sid behind the prefix.
+    /// Counts the sessions for which `is_counted` holds, in rows whose keys have a sid after the prefix.
     fn count_sids(
         &self,
         prefix: &[u8],
@@ -185,7 +185,7 @@ impl State {
         })
     }
 
-    /// Sums up `see` over the next `look` rows whose keys have one name behind the prefix.
+    /// Sums `count_row` over the next `limit` rows whose keys have one name after the prefix.
     fn count(
         &self,
         prefix: &[u8],
@@ -204,7 +204,7 @@ impl State {
     }
 }
 
-/// Number of sessions of each user of a namespace, for some of the users that were counted before.
+/// Cache of the number of sessions per user of a namespace, for some of the users that were counted before.
 #[derive(Default)]
 pub struct SessionCounts(HashMap<String, usize>);
 

@@ -1,10 +1,11 @@
-//! Read marks, and the unread messages above them. Known since level 6.
+//! Read marks, and the unread messages above them. Added in level 6.
 //!
 //! Invariants:
 //! - A mark belongs to a membership, and ends with it.
-//! - A mark only moves forward, and never beyond the room's newest message. So late and repeated commands do no harm.
-//! - Unread messages are counted when somebody asks. So a message writes nothing for its readers, and the count is right after
-//!   deletions and trimming.
+//! - A mark only moves forward, and never beyond the room's newest message. So late commands do no harm, and marking is
+//!   idempotent.
+//! - Unread messages are counted on demand. So a message writes nothing for its readers, and the count stays right
+//!   after deletions and trimming.
 
 use serde::{Deserialize, Serialize};
 
@@ -66,8 +67,8 @@ impl State {
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
 
-    /// Number of messages of others above the user's mark, or since the join if there is no mark; at most [`UNREAD_MAX`]. Zero
-    /// for a user who is no member.
+    /// Number of other users' messages above the user's mark, or since the join if there is no mark; at most
+    /// [`UNREAD_MAX`]. Zero for a user who is not a member.
     pub fn unread(&self, ns: &Namespace, user: &User, room: &Room) -> usize {
         // The first message of a direct conversation has the position of both joins.
         let before_join = || self.joined_at(ns, user, room).map(|joined| Position(joined.0 - 1));

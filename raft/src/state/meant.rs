@@ -1,7 +1,8 @@
-//! Names as people mean them. Phones and systems write one letter in different bytes, and keyboards add blanks, so names that
-//! look the same count as the same: the usual form of a name is composed (NFC), without blanks at its ends.
+//! Resolves the names that people type. Phones and systems encode the same letter in different bytes, and keyboards add
+//! spaces, so names that look the same count as the same: a normalized name is in Unicode NFC, without whitespace at
+//! its ends.
 //!
-//! Rooms and users of earlier versions may have a name in another form. Whoever uses exactly that name still reaches them.
+//! Rooms and users of earlier versions may have a name that is not normalized. That exact name still reaches them.
 
 use super::State;
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
 };
 
 impl State {
-    /// The room that somebody means with this name.
+    /// The room that a name refers to: the normalized name, unless a room with exactly this name exists.
     pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room {
         match room.usual() {
             Some(usual) if self.room(ns, &room).is_none() => usual,
@@ -18,7 +19,7 @@ impl State {
         }
     }
 
-    /// The user that somebody means with this name.
+    /// The user that a name refers to: the normalized name, unless a user with exactly this name is known.
     pub fn user_meant(&self, user: User) -> User {
         match user.usual() {
             Some(usual) if !self.knows(&user) => usual,

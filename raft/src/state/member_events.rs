@@ -1,15 +1,15 @@
-//! Member events: that a user joined or left a room.
+//! Member events: the entries that record a join or a leave.
 //!
-//! Member events are kept apart from the room's messages since level 3, so that they never take a message's place in
-//! the history. They are entries of the history like messages below level 3.
+//! Since level 3, member events are stored separately from the room's messages, so that they never evict a message from
+//! the history. Below level 3, they are entries of the history like messages.
 //!
 //! Invariants from level 3 on:
-//! - A room has a [`MemberEvents`] record from its first join on. A room older than level 3 gets it when a member
-//!   comes or goes, or when its history has to be trimmed. Its history then holds no member events any more.
-//! - A room with more members than `presence_limit` neither sends nor keeps member events: their number would grow
+//! - A room has a [`MemberEventCounts`] record from its first join on. A room older than level 3 gets it when a member
+//!   joins or leaves, or when its history has to be trimmed. Its history then holds no member events any more.
+//! - A room with more members than `presence_limit` neither sends nor stores member events: their number would grow
 //!   with the square of its members. Nor does a direct conversation.
-//! - A user's stay in a room (a span) is known as long as the event of leaving is kept. A dropped span counts as a
-//!   gap only if something was said during it.
+//! - A membership span is known as long as its leave event is stored. A dropped span counts as a gap only if a message
+//!   was sent during it.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ pub struct MemberEvents {
 }
 
 impl State {
-    /// Counts a user in or out of a room, and tells the room.
+    /// Updates a room's member count for a join or a leave, and notifies the room.
     pub(super) fn change_members(
         &mut self,
         ns: &Namespace,
@@ -119,8 +119,8 @@ impl State {
         record.entries + deletions + self.member_events(ns, room).map_or(0, |events| events.entries)
     }
 
-    /// Smallest offset at which a client misses nothing when this stay in a room is forgotten: the position of the
-    /// stay's last message, also of one that was trimmed. It is the end of the stay below level 3.
+    /// Smallest offset from which a replay is still complete when this span in a room is dropped: the position of the
+    /// span's last message, even a trimmed one. Below level 3, it is the end of the span.
     pub(super) fn gap_without(&self, ns: &Namespace, room: &Room, since: Position, until: Position) -> Position {
         if !self.supports(level::MEMBER_EVENTS) {
             return until;
@@ -134,7 +134,7 @@ impl State {
         if last > since { last } else { Position(0) }
     }
 
-    /// The same as [`State::gap_without`], for a span.
+    /// The same as [`State::replay_floor_without`], for a [`MembershipSpan`].
     pub(super) fn gap_without_span(&self, ns: &Namespace, room: &Room, span: &Span) -> Position {
         self.gap_without(ns, room, span.joined, span.left.unwrap_or_default())
     }

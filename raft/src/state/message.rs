@@ -1,4 +1,4 @@
-//! Messages: who may write in a room, and how an entry gets into its history.
+//! Messages: permission to write in a room, and appending entries to its history.
 
 use super::{RoomRecord, Session, State};
 use crate::{
@@ -30,12 +30,13 @@ impl State {
         Some(self.held(by)?).filter(|session| self.receives(session, room)).ok_or(Refusal::NotMember)
     }
 
-    /// The session, if it receives in the room and no block stops it from writing there.
+    /// The session, if it receives in the room and no block prevents it from writing there.
     pub(super) fn writer(&self, by: &Holder, room: &Room) -> Result<Session, Refusal> {
         Some(self.receiver(by, room)?).filter(|session| !self.is_stopped(&session.ns, room)).ok_or(Refusal::Blocked)
     }
 
-    /// Adds a message to a room if `may` allows it, or answers as for the first one with its `mid`.
+    /// Adds a message to a room if `is_allowed` holds. This is idempotent: a retry with the same `mid` gets the reply
+    /// of the first message.
     pub(super) fn say(
         &mut self,
         ns: &Namespace,
@@ -46,7 +47,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         if let Some(first) = self.repeated(ns, room.as_str(), user, &said)? {
-            // The answer is the same if the user has left the room since, because the first message counted.
+            // The reply is the same if the user has left the room since, because the first message was accepted.
             return Ok(Reply::Published { position: first.position, at: first.at });
         }
         if !may(self) {
@@ -56,7 +57,7 @@ impl State {
         Ok(Reply::Published { position: self.position, at: self.time() })
     }
 
-    /// Adds a new message, and remembers its `mid` as one for `scope`.
+    /// Adds a new message, and stores its `mid` for `scope`.
     pub(super) fn add_message(
         &mut self,
         ns: &Namespace,
@@ -74,7 +75,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds an entry at the present position, applies `change` to the room's record, and trims the history to its
+    /// Adds an entry at the current position, applies `change` to the room's record, and trims the history to its
     /// limits.
     pub(super) fn append(
         &mut self,

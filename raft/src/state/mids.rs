@@ -1,9 +1,9 @@
-//! The `mid`s that make a retry harmless: a repeated `mid` is answered with the position and time of the first
-//! message.
+//! Deduplication by `mid`, which makes sending a message idempotent: a retry with the same `mid` gets the position and
+//! time of the first message.
 //!
-//! Invariants: a user's `mid`s are forgotten in the order in which they came, when they are older than the window or
-//! too many. Each row of that order has its `mid`, and each `mid` its row. Old ones are forgotten when the user's next
-//! `mid` comes. The leader also looks for those of users who no longer write, since level 2.
+//! Invariants: a user's `mid`s are deleted in order of arrival, when they are older than the window or too many. Each
+//! row of that order has its `mid`, and each `mid` its row. Old ones are deleted when the user's next `mid` arrives.
+//! Since level 2, the leader also scans for those of users who no longer write.
 
 use std::ops::Bound;
 
@@ -16,10 +16,10 @@ use crate::{
     level,
 };
 
-/// Largest number of `mid`s that one `ForgetMids` forgets.
+/// Largest number of `mid`s that one `ForgetMids` deletes.
 const FORGET_MAX: u64 = 1000;
 
-/// A `mid` that is remembered.
+/// Record of the first message that was sent with a `mid`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mid {
     pub position: Position,
@@ -28,7 +28,7 @@ pub struct Mid {
     pub content: u64,
 }
 
-/// Number and age of a user's remembered `mid`s.
+/// Number and age of a user's stored `mid`s.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MidsOf {
     pub count: u64,
@@ -38,7 +38,8 @@ pub struct MidsOf {
 }
 
 impl State {
-    /// Returns the first message with the same `mid`, if there was one within the window. `scope` stands for its receivers.
+    /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies its
+    /// receivers.
     pub(super) fn repeated(
         &self,
         ns: &Namespace,
@@ -53,7 +54,7 @@ impl State {
         }
     }
 
-    /// Hash of a message, which tells a retry from a reused `mid`. Messages have no fields below level 3.
+    /// Hash of a message, which distinguishes a retry from a reused `mid`. Messages have no fields below level 3.
     pub(super) fn content(&self, ns: &Namespace, scope: &str, said: &Said) -> u64 {
         content_hash(ns, scope, said.text, self.supports(level::MESSAGE_FIELDS).then_some(said.fields))
     }
@@ -67,8 +68,8 @@ impl State {
     pub(super) fn remember_mid(&mut self, user: &User, mid: &str, content: u64) {
         let mut of = self.get::<MidsOf>(&keys::mids_of(user)).unwrap_or_default();
         self.forget_mids(user, &mut of);
-        // The same `mid` may still be there although it is past the window: if the time of day was set back, it can stand
-        // behind a younger one.
+        // The same `mid` may still be stored although it is past the window: if the time of day was set back, it can
+        // come after a younger one in the order.
         if let Some(old) = self.get::<Mid>(&keys::mid(user, mid)) {
             self.kv.delete(&keys::mid_order(user, old.position));
             of.count -= 1;
@@ -82,7 +83,7 @@ impl State {
         self.put(keys::mid_order(user, self.position), &mid);
     }
 
-    /// Forgets `mid`s that are older than the window, and the oldest if one more would exceed the limit.
+    /// Deletes `mid`s that are older than the window, and the oldest if one more would exceed the limit.
     fn forget_mids(&mut self, user: &User, of: &mut MidsOf) {
         let too_many = (of.count + 1).saturating_sub(self.limits.mids_per_user);
         if of.count > 0 && (too_many > 0 || !self.in_window(of.oldest_at)) {
@@ -90,8 +91,8 @@ impl State {
         }
     }
 
-    /// Forgets old `mid`s of users who no longer write. It stops at [`FORGET_MAX`]; the next command forgets the
-    /// rest. Age is checked here, so a command that comes late forgets nothing that is still recognised.
+    /// Deletes expired `mid`s of users who no longer write. It stops at [`EXPIRY_BATCH`]; the next command deletes the
+    /// remainder. Age is checked here, so a late command deletes nothing that is still within the window.
     pub(super) fn forget_old_mids(&mut self, users: &[User]) -> Result<Reply, Refusal> {
         let mut left = FORGET_MAX;
         for user in users {
@@ -108,11 +109,11 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Forgets the first `too_many`, and then those older than the window, but no more than `most`.
+    /// Deletes the first `too_many` `mid`s, and then those older than the window, but no more than `max`.
     fn forget_oldest(&mut self, user: &User, of: &mut MidsOf, too_many: u64, most: u64) {
         let mut forgotten = Vec::new();
         for (nth, (order, mid)) in (0..).zip(self.mids_from(user, of.oldest)) {
-            let known: Mid = self.get(&keys::mid(user, &mid)).expect("each place has its `mid`");
+            let known: Mid = self.get(&keys::mid(user, &mid)).expect("each row of the order has its `mid`");
             if nth >= most || (nth >= too_many && self.in_window(known.at)) {
                 (of.oldest, of.oldest_at) = (known.position, known.at);
                 break;
@@ -126,7 +127,7 @@ impl State {
         }
     }
 
-    /// Forgets all `mid`s of a user.
+    /// Deletes all `mid`s of a user.
     pub(super) fn forget_all_mids(&mut self, user: &User) {
         let key = keys::mids_of(user);
         if let Some(mut of) = self.get::<MidsOf>(&key) {
@@ -135,8 +136,8 @@ impl State {
         }
     }
 
-    /// Looks at the next `look` users after a name. Returns those with `mid`s older than the window, and the user to
-    /// continue after, if there may be more.
+    /// Scans the next `limit` users after a name. Returns those with `mid`s older than the window, and a cursor if
+    /// there may be more.
     pub fn users_with_old_mids(&self, after: Option<&User>, look: usize) -> (Vec<User>, Option<User>) {
         let prefix = TableKey::new(Table::MidsOf).done();
         let from = after.map(keys::mids_of);
@@ -157,8 +158,8 @@ impl State {
         (old, last.filter(|_| seen == look))
     }
 
-    /// A user's `mid`s in the order in which they came. The search starts at the oldest one to skip rows that were
-    /// deleted a moment ago but are still in the way.
+    /// A user's `mid`s in order of arrival. The scan starts at the oldest one, to skip recently deleted rows that it
+    /// would otherwise have to step over.
     fn mids_from(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
         let (prefix, from) = (keys::mid_order_prefix(user), keys::mid_order(user, oldest));
         self.kv.scan_from(&prefix, Bound::Included(&from)).map(|(order, mid)| (order.to_vec(), decode(&mid)))

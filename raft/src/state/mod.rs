@@ -1,4 +1,4 @@
-//! The state machine: what the cluster knows, and what each command does to it.
+//! The state machine: the replicated state, and the effect of each command on it.
 //!
 //! [`State::apply`] is a function of the state and a batch alone: no clock, no random numbers, no I/O, no hash-map
 //! order. So the same batches give the same bytes on every node, wherever snapshots were taken.
@@ -7,19 +7,20 @@
 //! - Each command advances the position by one, even if it is refused, and by one more for each further entry that it
 //!   writes, such as the leaves of a guest. A skipped batch does not advance it. No two entries have the same position,
 //!   whatever their rooms are.
-//! - A batch takes effect only in its node's live incarnation and in its turn: once, and in the order in which its node
-//!   made it, whatever happened to it on its way.
+//! - A batch takes effect only in its node's live incarnation and in sequence: exactly once, and in the order in which
+//!   its node made it, whatever happened to it in transit.
 //! - A session is *attached* when no loss of it is recorded and its incarnation is live. So a node's start and its death
 //!   are one write each, whatever the number of its sessions.
 //! - A user's membership and a session's own rooms are each stored once. `sids → rooms` and `rooms → sids` are views of
 //!   these ([`read`]), and therefore mutual inverses.
-//! - Caches beside the rows (`decoded`, `never_left`, `oldest`) agree with them, and save a search.
-//! - The clock is the largest stamp seen, and never serves a session's life. The time of day is kept apart from it since
-//!   level 4 ([`shifts`]). At level 3, a stamp far below the clock sets it back, because an earlier leader's clock must have
-//!   been ahead.
+//! - The caches (`session_cache`, `never_left_cache`, `oldest_entry_cache`) agree with the rows, and only save a
+//!   search.
+//! - The clock is the largest stamp seen, and never measures a session's lifetime. Since level 4, the time of day is
+//!   stored separately ([`clock_shifts`]). At level 3, a stamp far below the clock sets it back, because an earlier
+//!   leader's clock must have been ahead.
 //!
-//! The state leaves two decisions to others: who may do what (the server decides before it proposes), and when a lost
-//! session expires and a lost user is offline (the leader's monotonic clock, `duties`).
+//! The state leaves two decisions to others: authorization (the server decides before it proposes), and when a lost
+//! session expires and a disconnected user goes offline (the leader's monotonic clock, `duties`).
 
 mod broadcast;
 mod changes;
@@ -109,7 +110,7 @@ pub struct State {
     decoded: Decoded,
     never_left: NeverLeft,
     oldest: Oldest,
-    /// Buffer in which values are encoded, because their length is not known before.
+    /// Buffer in which values are encoded, because their length is not known in advance.
     scratch: Vec<u8>,
 }
 
@@ -143,7 +144,7 @@ pub enum Outcome {
 /// Reason why a batch did nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Skipped {
-    /// The batch had been applied before.
+    /// The batch is a duplicate: it has already been applied.
     Repeated,
     /// An earlier batch of its node is still missing; the node sends both again.
     TooEarly,
@@ -151,18 +152,18 @@ pub enum Skipped {
     NotLive,
 }
 
-/// One command, carried out or refused.
+/// Result of one command, executed or refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub position: Position,
     pub at: Stamp,
     pub reply: Reply,
-    /// Changes that sockets have to be told of, in order.
+    /// Changes that sockets must be notified of, in order.
     pub effects: Vec<Effect>,
 }
 
 impl Applied {
-    /// False for a message that was sent again with its `mid`.
+    /// True if the command added a message. False for a retry with the same `mid`.
     pub fn is_new_message(&self) -> bool {
         matches!(self.reply, Reply::Published { position, .. } | Reply::Direct { position, .. } if position == self.position)
     }
@@ -175,7 +176,7 @@ struct Proposer {
     incarnation: Incarnation,
 }
 
-/// The holder of the cluster's one drain token.
+/// The cluster's single drain token, with the incarnation that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     pub node: NodeId,
@@ -235,7 +236,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Raises the level. A lower one changes nothing, as it may come from a leader that was late.
+    /// Raises the level. A lower one changes nothing, because it may be a late command of a leader.
     fn set_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|now| now < level) {
             self.level = Some(level);
@@ -248,7 +249,7 @@ impl State {
         self.position
     }
 
-    /// Clock that durations are measured with. [`State::time`] is the time of day.
+    /// Clock for measuring durations. [`State::time`] is the time of day.
     pub fn clock(&self) -> Stamp {
         self.clock
     }
@@ -278,7 +279,7 @@ impl State {
         self.kv.iter()
     }
 
-    /// The store of pairs below the state, for checkpoints.
+    /// The key-value store below the state, for checkpoints.
     pub fn kv(&self) -> &Kv {
         &self.kv
     }
@@ -288,8 +289,8 @@ impl State {
         &mut self.kv
     }
 
-    /// Reads the value under a key. Only [`State::put`] writes values, and their checksums are checked when they come
-    /// from a disk or a peer. So a value that does not decode is a bug, and this panics: going on would fork the
+    /// Reads the value under a key. Only [`State::put`] writes values, and their checksums are verified when they come
+    /// from a disk or a peer. So a value that does not decode is a bug, and this panics: continuing would fork the
     /// state.
     fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
         self.kv.get(key).map(|value| decode(&value))
@@ -307,7 +308,7 @@ impl State {
     }
 
     /// Changes the value under a key, or `absent` if there is none. If `change` returns an error, nothing is stored.
-    /// This takes one search for a row that changed lately, where `get` and `put` take two.
+    /// This needs one search for a recently changed row, where `get` and `put` need two.
     fn update<T: Serialize + DeserializeOwned, R, E>(
         &mut self,
         key: KeyBytes,

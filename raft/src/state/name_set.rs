@@ -1,7 +1,7 @@
 //! A short set of names in one row: the rooms that a user is a member of, the sessions that it has.
 //!
-//! All names are in one text, in order, each followed by a zero byte, which no name contains. A join reads and writes
-//! its user's whole set, and a separate text for each name took most of a join's time.
+//! All names are in one string, in order, each followed by a zero byte, which no name contains. A join reads and writes
+//! its user's whole set, and a separate string for each name took most of a join's time.
 
 use std::cmp::Ordering;
 
@@ -51,10 +51,10 @@ impl NameSet {
         }
     }
 
-    /// Byte at which the name begins or would be inserted, and whether it is there. Names sort by their bytes.
+    /// Byte offset at which the name begins or would be inserted, and whether it is there. Names sort by their bytes.
     fn place(&self, name: &str) -> (usize, bool) {
         let bytes = self.0.as_bytes();
-        // Both always point to the beginning of a name, or behind the last one.
+        // Both always point to the beginning of a name, or past the last one.
         let (mut low, mut high) = (0, bytes.len());
         while low < high {
             let middle = low + (high - low) / 2;
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn it_is_a_set_in_name_order() {
         let (mut set, mut model) = (NameSet::default(), BTreeSet::new());
-        // Some names are the beginning or the end of others: these must not be confused.
+        // Some names are a prefix or a suffix of others: these must not be confused.
         let names = ["b", "a", "ab", "방", "aa", "bb", "ba", "é"];
         for (nth, name) in (0..200).map(|nth| (nth, names[(nth * nth / 3) % names.len()])) {
             assert_eq!(set.contains(name), model.contains(name));

@@ -1,26 +1,26 @@
-//! Cache of whether users have left any room, as far as the state still knows.
+//! Negative cache for the table of former members: which users have no row in it.
 //!
-//! A join checks whether its user was in that room before. There is nearly always no such row, and each search for one
-//! went through the whole checkpoint. Invariants: a user is cached as having left none only while the table `left` has no
-//! row of that user. Code that writes one must call [`NeverLeft::has_left`]. The opposite may be outdated, which only costs a
-//! search.
+//! A join checks whether its user was in that room before. There is nearly never such a row, and each search for one
+//! went through the whole checkpoint. Invariants: a user is cached as having left no room only while the table has no
+//! row of that user. Code that writes one must call [`NeverLeftCache::record_leave`]. The opposite may be stale, which
+//! only costs a search.
 
 use std::collections::HashMap;
 
 use crate::disk::kv::KeyBytes;
 
-/// Largest number of cached users. The cache is emptied at this size; users who join are soon back.
+/// Largest number of cached users. The cache is cleared at this size; joining users soon refill it.
 const USERS_MAX: usize = 16_384;
 
-/// True for users who have left no room. Each user is given as the prefix of its rows' keys.
+/// True for users who have left no room. The key is the prefix of the user's rows.
 #[derive(Debug, Default)]
 pub struct NeverLeft(HashMap<KeyBytes, bool>);
 
 impl NeverLeft {
-    /// True if it is known that no row has this prefix, from the cache or else with `look`.
+    /// True if the user certainly has no row with this prefix, according to the cache or else to `has_no_rows`.
     pub fn is_known(&mut self, rows: KeyBytes, look: impl Fn(&KeyBytes) -> bool) -> bool {
         if let Some(none) = self.0.get(&rows) {
-            debug_assert!(!none || look(&rows), "a user with a row in `left` is cached as having none");
+            debug_assert!(!none || look(&rows), "a former member is cached as having left no room");
             return *none;
         }
         let none = look(&rows);

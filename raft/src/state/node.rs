@@ -1,4 +1,4 @@
-//! Nodes: who is alive, whose batches count, and who may drain.
+//! Nodes: their live incarnations, the fencing and ordering of their batches, and the drain token.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +15,13 @@ pub struct Node {
     pub info: NodeInfo,
     /// Incarnation that started last.
     pub incarnation: Incarnation,
-    /// False from `down` until the next start.
+    /// False from a `Down` until the next start.
     pub live: bool,
     /// Number of the last applied batch of this incarnation.
     pub sequence: u64,
-    /// The last incarnations that ended, each with the time at which that was found, oldest first.
+    /// The last incarnations that ended, each with the time at which that was detected, oldest first.
     pub ended: Vec<(Incarnation, Stamp)>,
-    /// True once the node was removed for good. Its id can never be used again.
+    /// True once the node was removed permanently. Its id can never be used again.
     pub removed: bool,
 }
 
@@ -53,7 +53,7 @@ impl State {
     pub(super) fn admit(&mut self, batch: &Batch) -> Result<(), Skipped> {
         let node = self.node(batch.node);
         if let (1, Some(Command::Started(_))) = (batch.sequence, batch.commands.first()) {
-            // `started` writes the row.
+            // `start_incarnation` writes the row.
             return match node {
                 Some(node) if node.removed => Err(Skipped::NotLive),
                 Some(node) if node.incarnation == batch.incarnation => Err(Skipped::Repeated),
@@ -159,7 +159,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Ends the drain token that `node` holds, unless it was taken in an incarnation after `last`.
+    /// Releases the drain token that `node` holds, unless it was acquired in an incarnation after `last`.
     pub(super) fn end_drain(
         &mut self,
         node: NodeId,

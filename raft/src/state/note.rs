@@ -1,4 +1,5 @@
-//! Notes that the server keeps on a session, for the node on which the session continues. The state does not read them.
+//! Session notes: bytes that the server stores with a session, for the node on which the session continues. They are
+//! opaque to the state.
 
 use super::State;
 use crate::{

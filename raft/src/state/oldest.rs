@@ -1,9 +1,9 @@
 //! Cache of the oldest entries of rooms' lists.
 //!
-//! A new entry in a room whose history is full removes the oldest one. Searching for that one took as long as
-//! everything else that is done for an entry. Invariants: the cached entries above a list's floor are the first ones of
-//! the list. Entries are only removed at the beginning, which moves the floor, and only added at the end. So a list has
-//! to be forgotten here only when it is rewritten.
+//! A new entry in a room whose history is full evicts the oldest one. Searching for that one took as long as all other
+//! work for an entry. Invariants: the cached entries above a list's floor are the first ones of the list. Entries are
+//! only removed at the beginning, which moves the floor, and only added at the end. So a list has to be invalidated
+//! only when it is rewritten.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -14,9 +14,9 @@ use crate::{
 
 /// Number of entries that are read at once: about as many as a scan loads anyway.
 pub const READ: usize = 16;
-/// Largest number of cached lists, about 16 MB. The cache is emptied at this size; full lists are soon back.
+/// Largest number of cached lists, about 16 MB. The cache is cleared at this size; full lists soon refill it.
 const ROOMS_MAX: usize = 16_384;
-/// Bytes counted for an entry beside its text.
+/// Bytes counted for an entry in addition to its text.
 const ENTRY_BYTES: u64 = 64;
 
 /// The part of an entry that is needed to remove it.
@@ -27,7 +27,7 @@ pub struct Old {
     pub bytes: u64,
     /// User who left the room with this entry.
     pub left: Option<User>,
-    /// True for a message that has rows in the tables of changes.
+    /// True for a message that has rows in the tables of message changes.
     pub is_changed: bool,
 }
 
@@ -61,7 +61,7 @@ impl Oldest {
         }
         debug_assert!(
             known.iter().zip(read()).all(|(known, row)| *known == row),
-            "its rows were changed behind its back"
+            "the cached entries of a list differ from its rows"
         );
         if known.len() < 2 {
             *known = read();
@@ -70,7 +70,7 @@ impl Oldest {
         Some((known.pop_front()?, next))
     }
 
-    /// Forgets a list whose rows were changed other than at its ends.
+    /// Invalidates a list whose rows were changed other than at its ends.
     pub fn forget(&mut self, rows: &KeyBytes) {
         self.0.remove(rows);
     }

@@ -1,10 +1,9 @@
-//! Operators' commands about a user: bans, the end of all its sessions, memberships that need no right. Known since
-//! level 3.
+//! Moderation of users by operators: bans, disconnects, and memberships that need no right. Added in level 3.
 //!
 //! Invariants:
-//! - A banned user has no session. `apply` decides that, not the node that a client asks, which may lag.
-//! - A membership that an operator gave is a member's row like any other, with a mark beside it. The mark goes with the
-//!   membership.
+//! - A banned user has no session. `apply` enforces that, not the node that a client connects to, which may lag.
+//! - A membership that an operator granted is a member's row like any other, plus a marker. The marker is deleted with
+//!   the membership.
 
 use std::ops::Bound;
 
@@ -17,7 +16,8 @@ use crate::{
     level,
 };
 
-/// Time for which a new time of day ends no ban, in milliseconds: an operator may see meanwhile that it is wrong.
+/// Grace period in which a shift of the time of day ends no ban, in milliseconds. An operator may notice meanwhile that
+/// the new time is wrong.
 const DOUBT_MS: u64 = 24 * 3_600_000;
 
 /// A ban of a user, in all namespaces.
@@ -30,7 +30,7 @@ pub struct Ban {
 }
 
 impl State {
-    /// Bans a user in the place of any earlier ban, and ends its sessions.
+    /// Bans a user, replacing any earlier ban, and ends its sessions.
     pub(super) fn ban(
         &mut self,
         user: &User,
@@ -60,7 +60,7 @@ impl State {
         self.kv.delete(&keys::ban(user));
     }
 
-    /// Deletes bans that are over, so that their number is that of the present ones.
+    /// Deletes expired bans, so that only active ones are stored.
     fn forget_ended_bans(&mut self) {
         let table = TableKey::new(Table::BanEnds).done();
         let ends = self.kv.scan(&table).filter_map(|(key, _)| keys::read_ban_end(&key));
@@ -69,13 +69,13 @@ impl State {
         over.iter().for_each(|user| self.delete_ban(user));
     }
 
-    /// The ban that holds for a user now.
+    /// The user's active ban.
     pub fn ban_of(&self, user: &User) -> Option<Ban> {
         let ban: Option<Ban> = if self.supports(level::BANS) { self.get(&keys::ban(user)) } else { None };
         ban.filter(|ban| self.holds(ban, self.time()))
     }
 
-    /// Bans that hold now, by user, behind `after`.
+    /// Active bans in user order, after a user.
     pub fn bans_after(&self, after: Option<&User>) -> impl Iterator<Item = (User, Ban)> {
         const TABLE: &[u8] = &[Table::Bans as u8];
         let from = after.map(keys::ban);
@@ -85,7 +85,7 @@ impl State {
         bans.filter(|(_, ban)| self.holds(ban, self.time()))
     }
 
-    /// True if the ban holds at this time of day.
+    /// True if the ban is active at this time of day.
     pub fn holds(&self, ban: &Ban, now: Stamp) -> bool {
         let doubt = self.time().saturating_sub(self.time_for_age(DOUBT_MS));
         ban.until.is_none_or(|until| until.saturating_add(doubt) > now)
@@ -101,7 +101,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Makes a user a member, whatever the rights of its sessions are.
+    /// Makes a user a member, regardless of the rights of its sessions.
     pub(super) fn grant(
         &mut self,
         ns: &Namespace,
@@ -116,12 +116,12 @@ impl State {
             granted.insert(room.as_str());
             self.put(keys::granted(ns, user), &granted);
         }
-        // This effect comes first, so that the user's sessions hear of the join itself.
+        // This effect comes first, so that the user's sessions receive the join itself.
         effects.insert(before, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         Ok(reply)
     }
 
-    /// Takes a user out of a room, with each of its sessions that had entered for itself or may return.
+    /// Removes a user from a room, with each of its sessions that has entered the room or may rejoin it.
     pub(super) fn revoke(
         &mut self,
         ns: &Namespace,
@@ -141,7 +141,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Deletes the mark of a membership that ends.
+    /// Deletes the grant marker of a membership that ends.
     pub(super) fn forget_grant(&mut self, ns: &Namespace, user: &User, room: &Room) {
         if !self.supports(level::GRANTS) {
             return;

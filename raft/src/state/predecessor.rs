@@ -1,7 +1,7 @@
-//! Predecessors: clusters whose data this one began with, from a backup or from the last node that was left.
+//! Predecessors: clusters whose data this one started from, through a backup or their last surviving node.
 //!
-//! A predecessor may have gone on after the data was taken, and its clients may still hold ids of messages that are not
-//! here. So a new cluster leaves positions out before it gives its first one, and remembers which.
+//! A predecessor may have kept running after the data was taken, and its clients may still hold ids of messages that
+//! are not here. So a new cluster skips a range of positions before it assigns its first one, and records that range.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,23 +11,23 @@ use crate::{
     disk::identity::ClusterId,
 };
 
-/// Smallest number of positions that a new cluster leaves out.
+/// Smallest number of positions that a new cluster skips.
 const GAP: u64 = 1 << 32;
-/// Positions that are left out besides, for each second since the data was taken. No cluster gives so many. So the ids of two
-/// clusters that began with the same backup differ, too.
+/// Further positions that are skipped for each second since the data was taken. No cluster assigns that many. So the
+/// ids of two clusters that started from the same backup differ, too.
 const GAP_PER_SECOND: u64 = 1 << 20;
-/// Longest time that counts, in seconds: a wrong clock must not use the positions up.
+/// Largest age of the data that counts, in seconds: a wrong clock must not exhaust the positions.
 const SECONDS_MAX: u64 = 10 * 366 * 24 * 3600;
 
-/// A cluster whose data this one began with.
+/// A cluster whose data this one started from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub cluster: ClusterId,
     /// Last position of the data.
     pub last: Position,
-    /// Last position that was left out.
+    /// Last position that was skipped.
     pub skipped: Position,
-    /// True if an operator said that the cluster has lost its majority for ever.
+    /// True if an operator declared that the cluster has lost its majority permanently.
     pub is_over: bool,
 }
 
@@ -45,12 +45,12 @@ impl Predecessor {
 }
 
 impl State {
-    /// Clusters whose data this one began with, oldest first.
+    /// Clusters whose data this one started from, oldest first.
     pub fn predecessors(&self) -> &[Predecessor] {
         &self.predecessors
     }
 
-    /// True if the position can only be that of a message which a predecessor had and this cluster has not.
+    /// True if this cluster skipped the position, so that only a predecessor can have had a message there.
     pub fn is_left_out(&self, position: Position) -> bool {
         self.predecessors.iter().any(|before| before.may_have_given(position))
     }
@@ -71,11 +71,11 @@ mod tests {
         const FASTEST: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
         for seconds in [0, 1, 60, 86_400] {
             let (first, second) = (after(seconds), after(seconds + 10));
-            assert!(first.last.0 + seconds * FASTEST < first.skipped.0, "the predecessor went on meanwhile");
+            assert!(first.last.0 + seconds * FASTEST < first.skipped.0, "the predecessor kept running meanwhile");
             assert!(first.skipped.0 + 10 * FASTEST < second.skipped.0);
         }
         let wrong = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
-        assert!(wrong.skipped.0 < 36_u64.pow(11) / 100, "a wrong clock leaves enough of them");
+        assert!(wrong.skipped.0 < 36_u64.pow(11) / 100, "a wrong clock leaves enough positions");
     }
 
     #[test]

@@ -7,10 +7,11 @@
 //! ```
 //!
 //! Invariants:
-//! - A present user has a session, with a transport or without. An absent one may have sessions, all without.
+//! - A present user has a session, with or without a transport. An absent user may have sessions, but none with a
+//!   transport.
 //! - The row holds the position at which one of the user's sessions was last attached. A user is *away* when it is
-//!   present but without a transport. A command about an absence names that position, so it cannot end a later
-//!   presence.
+//!   present but has no transport. A command about an absence names that position as a fencing token, so it cannot end
+//!   a later presence.
 //! - A node's start or end changes nobody's presence.
 
 use std::collections::BTreeSet;
@@ -37,7 +38,7 @@ impl State {
         who.collect()
     }
 
-    /// Rooms whose members are told when the user comes online or goes offline.
+    /// Rooms whose members are notified when the user comes online or goes offline.
     pub fn rooms_told_of(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
@@ -61,7 +62,7 @@ impl State {
     }
 
     /// Records that a session of the user is being attached. It must run before the seat is made, so that the session
-    /// is not told of itself.
+    /// is not notified of its own arrival.
     pub(super) fn arrive(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
         if !self.is_online(ns, user) {
             self.tell(ns, user, true, None, effects);

@@ -1,7 +1,7 @@
-//! Profiles: the data that other members may see of a user, and the time at which it was last seen. Known since level 6.
+//! Profiles: the data that other members may see of a user, and the time at which it was last seen. Added in level 6.
 //!
-//! Invariants: only a user that a node has described has a profile, so a cluster that does not publish them stores nothing. A
-//! profile is kept as long as its user has a session or a room. Guests have none.
+//! Invariants: a user has a profile only after a node has set one with `Describe`, so a cluster that does not publish
+//! profiles stores nothing. A profile is kept as long as its user has a session or a room. Guests have none.
 
 use serde::{Deserialize, Serialize};
 

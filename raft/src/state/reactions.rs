@@ -1,9 +1,9 @@
-//! Reactions: the emojis at a message, each with its users. Known since level 6.
+//! Reactions: the emojis on a message, each with its users. Added in level 6.
 //!
 //! Invariants:
 //! - All reactions to a message are in one row, whose size is bounded.
-//! - The names in a room's reactions are bounded too. The oldest messages lose theirs and are *closed*: their counts stay, and
-//!   cannot change any more.
+//! - The user names in a room's reactions are bounded too. The oldest messages lose theirs and are *closed*: their
+//!   counts stay, and cannot change any more.
 
 use std::ops::Bound;
 
@@ -18,14 +18,14 @@ use crate::{
     keys::{self, Table},
 };
 
-/// Largest number of different emojis at one message.
+/// Largest number of different emojis on one message.
 const EMOJIS_MAX: usize = 20;
-/// Largest size of the names in the reactions to one message: 1700 UUIDs.
+/// Largest size of the user names in the reactions to one message: 1700 UUIDs.
 const MESSAGE_NAMES_MAX: u64 = 64 << 10;
-/// Largest size of the names in all reactions of a room.
+/// Largest size of the user names in all reactions of a room.
 const ROOM_NAMES_MAX: u64 = 1 << 20;
 
-/// One emoji at a message.
+/// One emoji on a message, with the users who reacted with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Emoji {
     pub emoji: String,
@@ -35,7 +35,7 @@ pub struct Emoji {
 }
 
 impl MessageChanges {
-    /// Size of the names in all reactions.
+    /// Size of the user names in all reactions.
     pub(super) fn names(&self) -> u64 {
         self.emojis.iter().map(|each| each.users.bytes()).sum()
     }
@@ -134,7 +134,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Stores changed reactions, whose names had `before` bytes.
+    /// Stores changed reactions. `before` is the previous size of their user names.
     fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges, before: u64) {
         self.move_change(ns, room, message, &mut new.reacted);
         self.put(keys::entry(Table::Changed, ns, room, message), &new);
@@ -144,7 +144,7 @@ impl State {
         self.put_room_changes(ns, room, &record);
     }
 
-    /// Drops the names of the oldest message that is not closed. `None` if there is no such message.
+    /// Drops the user names of the oldest message that is not closed. `None` if there is no such message.
     fn close_oldest(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
         let (rows, closed) =
             (keys::entries(Table::Changed, ns, room), keys::entry(Table::Changed, ns, room, record.closed));
@@ -157,7 +157,7 @@ impl State {
         Some(())
     }
 
-    /// Reactions to a message, with those of `reader` as its own.
+    /// Reactions to a message, with those of `reader` in [`Reactions::mine`].
     pub fn reactions(&self, ns: &Namespace, room: &Room, message: &RoomEntry, reader: Option<&User>) -> Reactions {
         match message.what.is_changed() {
             true => self.message_changes(ns, room, message.position).reactions(reader),
@@ -165,8 +165,8 @@ impl State {
         }
     }
 
-    /// Looks for the user's reactions at the next `look` changed messages of all rooms. Returns the messages, and the place to
-    /// continue after if there may be more.
+    /// Scans the next `limit` changed messages of all rooms for the user's reactions. Returns the messages, and a
+    /// cursor if there may be more.
     pub fn reactions_of(
         &self,
         user: &User,

@@ -1,7 +1,7 @@
 //! Reading the state: the records, and the views that are derived from them.
 //!
 //! `rooms_of_session` and `sids_in_room` are the two sides of one relation. A session receives in the rooms of its
-//! user, except those that it left for itself, and in the rooms that it entered for itself.
+//! user, except those that it has silenced, and in the rooms that it has entered individually.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -31,7 +31,7 @@ impl State {
         nodes.filter(|node| !node.removed).collect()
     }
 
-    /// Ids of nodes that were removed for good.
+    /// Ids of nodes that were removed permanently.
     pub fn removed_nodes(&self) -> BTreeSet<NodeId> {
         let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode::<Node>(&value));
         nodes.filter(|node| node.removed).map(|node| node.id).collect()
@@ -79,8 +79,8 @@ impl State {
         self.get(&keys::of_user(ns, user)).unwrap_or_default()
     }
 
-    /// Sessions without a transport, as far as the log knows, in sid order. They expire if nobody resumes them. A
-    /// leader asks twice a second, so this reads short rows only and no session records.
+    /// Sessions without a transport, as far as the log knows, in sid order. They expire if nobody resumes them. The
+    /// leader polls this twice a second, so it reads only short rows and no session records.
     pub fn lost_sessions(&self) -> Vec<Holder> {
         let mut lost: Vec<Holder> = self.holders(&[Table::Lost as u8]).collect();
         let over = self.incarnations_with_sessions().into_iter().filter(|(node, inc)| !self.is_live(*node, *inc));
@@ -93,7 +93,7 @@ impl State {
         lost
     }
 
-    /// Holders from a table whose keys end with a sid and whose values are generations.
+    /// Session epochs from a table whose keys end with a sid and whose values are generations.
     fn holders<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Holder> + 'a {
         let holder = |key: &[u8], value: &[u8]| {
             let sid = Sid::parse(keys::last_text(prefix, key)?)?;
@@ -177,7 +177,8 @@ impl State {
         self.get(&keys::room(ns, room))
     }
 
-    /// True if the room's history grows by one more message of this many bytes. Otherwise older messages give way.
+    /// True if the room's history has capacity for one more message of this many bytes. Otherwise older ones are
+    /// evicted.
     pub fn grows(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool {
         let (limits, kept) = (self.limits(), self.room(ns, room).unwrap_or_default());
         kept.entries < limits.history_size && kept.bytes + bytes as u64 <= limits.history_bytes
@@ -237,7 +238,7 @@ impl State {
         self.rows_after(table, ns, room, after).take_while(move |entry: &RoomEntry| entry.position <= upto)
     }
 
-    /// All rooms in which the user is or was a member, each with the times.
+    /// All rooms in which the user is or was a member, each with the membership spans.
     pub(super) fn all_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, Spans)> {
         let present = self.rooms_of_user(ns, user).into_iter().filter_map(|room| {
             let spans = self.get(&keys::member(ns, &room, user))?;
@@ -249,7 +250,7 @@ impl State {
         present.chain(past).collect()
     }
 
-    /// End of the latest stay of the user, in any room, that was forgotten completely.
+    /// End of the user's latest membership span, in any room, whose row was deleted.
     pub(super) fn dropped(&self, ns: &Namespace, user: &User) -> Position {
         self.get(&keys::dropped(ns, user)).unwrap_or_default()
     }

@@ -1,14 +1,14 @@
-//! The replay: everything that a returning client missed, or the reason why it cannot be complete.
+//! The replay: everything that a reconnecting client missed, or the reason why it cannot be complete.
 //!
 //! A replay has, for each room in which the user was a member since the offset, the room's entries in `(offset, seam]`
-//! that lie between a join and a leave, merged by position. Rooms that the session entered for itself are added, and
-//! times at which it had left a room for itself are not included. A replay has every message or is refused: one trimmed
-//! message, one forgotten stay in a room or one exceeded limit refuses all of it.
+//! that lie between a join and a leave, merged by position. Rooms that the session entered individually are added, and
+//! ranges in which it had silenced a room are excluded. A replay has every message or is refused: one trimmed message,
+//! one dropped membership span or one exceeded limit refuses all of it.
 //!
 //! Missing member events do not refuse a replay (from level 3 on). If some of a room's are missing or would exceed a
-//! limit, the replay names the room and contains none of its member events. The same holds for edits and reactions, which
-//! are replayed for the rooms in which the session still receives. A deletion counts as a message, because a client must not go on
-//! showing its text.
+//! limit, the replay names the room and contains none of its member events. The same holds for edits and reactions,
+//! which are replayed for the rooms in which the session still receives. A deletion counts as a message, because a
+//! client must not keep showing the deleted text.
 
 use std::collections::BTreeMap;
 
@@ -25,22 +25,22 @@ pub struct ReplayLimit {
     pub bytes: usize,
 }
 
-/// Everything that a returning client missed.
+/// Everything that a reconnecting client missed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replay {
     /// Entries in order of position.
     pub entries: Vec<(Room, RoomEntry)>,
-    /// Rooms whose member events are left out. The client has to ask who is in them.
+    /// Rooms whose member events are omitted. The client has to request their members.
     pub untold: Vec<Room>,
     /// The last edit of each message, and the last change of its reactions.
     pub changes: Vec<(Room, Position, MessageChange)>,
-    /// Rooms whose edits and reactions are left out. The client has to read their history again.
+    /// Rooms whose edits and reactions are omitted. The client has to reload their history.
     pub missed: Vec<Room>,
     /// Read marks of the user that have moved.
     pub marks: Vec<(Room, KeptMark)>,
-    /// Events of a team's handlers, in order of position.
+    /// Events of application handlers, in order of position.
     pub broadcasts: Vec<(Position, Broadcast)>,
-    /// Position of the last broadcast that went to a room of the session, and left the session out.
+    /// Position of the last broadcast that went to a room of the session, but excluded the session.
     pub skipped: Option<Position>,
 }
 
@@ -65,7 +65,7 @@ impl Incomplete {
 }
 
 impl State {
-    /// The entries in `(offset, seam]` that are due to the session. An offset before the session's first position
+    /// The entries in `(offset, seam]` that the session should receive. An offset before the session's first position
     /// counts as that position. The state must have applied the seam, and may be ahead of it.
     pub fn replay(
         &self,
@@ -133,7 +133,7 @@ impl State {
             if spans.dropped > offset {
                 return Err(Incomplete::Trimmed);
             }
-            // The entry of a join is due too: it tells the user's other sessions about the room.
+            // The entry of the join is included, because it notifies the user's other sessions of the room.
             let range = |span: &Span| (Position(span.joined.0.saturating_sub(1)), span.left.unwrap_or(seam));
             received.entry(room).or_default().extend(spans.spans.iter().map(range));
         }
@@ -156,7 +156,7 @@ impl State {
         Ok(received)
     }
 
-    /// The member events of a room that are due to the session in these ranges; `None` if some may be missing or
+    /// The member events of a room that the session should receive in these ranges; `None` if some may be missing or
     /// there are too many to replay.
     fn member_events_in(
         &self,
@@ -174,18 +174,18 @@ impl State {
         let is_due = |at: Position| ranges.iter().any(|(from, upto)| *from < at && at <= *upto);
         let since = self.entries(Table::MemberEvents, &session.ns, room, offset, seam);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = since.partition(|entry| is_due(entry.position));
-        // An event of this user outside its known stays shows that a stay in the room was forgotten. The ranges alone
-        // cannot tell, because they also leave out the times at which the session was silent.
+        // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
+        // cannot show that, because they also exclude the times at which the session had silenced the room.
         let is_known = |at| self.spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
         let is_forgotten = others.iter().any(|entry| entry.user == session.user && !is_known(entry.position));
         (!is_forgotten && budget.has_room_for(due.len())).then_some(due)
     }
 }
 
-/// Positions above the first number, up to the second.
+/// A range of positions that excludes its start and includes its end.
 type PositionRange = (Position, Position);
 
-/// Joins overlapping ranges, so that no position is in two: a session can enter a room that its user has joined.
+/// Merges overlapping ranges, so that no position is in two: a session can enter a room that its user has joined.
 fn merged(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges.retain(|(from, upto)| from < upto);
     ranges.sort_unstable();
@@ -199,7 +199,7 @@ fn merged(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges
 }
 
-/// A range without the positions at which the session was silent.
+/// A range without the positions at which the session had silenced the room.
 fn without((from, upto): PositionRange, silence: &Silence) -> impl Iterator<Item = PositionRange> {
     let behind = silence.until.map(|until| (from.max(until), upto));
     [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
@@ -222,7 +222,7 @@ impl Budget {
         }
     }
 
-    /// Adds so many entries without text to the count, if they fit.
+    /// Counts this many entries without text if they fit. Returns false otherwise.
     fn has_room_for(&mut self, entries: usize) -> bool {
         let fits = self.entries + entries <= self.limit.entries;
         self.entries += if fits { entries } else { 0 };

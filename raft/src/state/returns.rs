@@ -1,7 +1,7 @@
-//! Rights to return: a session whose user left a granted room by itself may join it again, and the membership is granted again.
-//! A component that joins, leaves and joins would otherwise lock its user out of a private room. Known since level 6.
+//! Rejoin rights: a session that made its user leave a granted room may join it again, which restores the grant. A
+//! component that joins, leaves and joins would otherwise lock its user out of a private room. Added in level 6.
 //!
-//! The right ends with the session, when an operator takes the user out of the room, and when the room is deleted.
+//! The right ends with the session, when an operator removes the user from the room, and when the room is deleted.
 
 use super::{NameSet, Session, State};
 use crate::{
@@ -31,7 +31,7 @@ impl State {
         self.supports(level::REJOIN) && self.kv.has(&keys::sid_in_room(Table::Returns, &session.ns, room, &session.sid))
     }
 
-    /// Gives the session the right to return, if its user is about to leave a granted room.
+    /// Gives the session a rejoin right, if its user is about to leave a granted room.
     pub(super) fn allow_return(&mut self, session: &Session, room: &Room) {
         if !self.supports(level::REJOIN) || !self.granted(&session.ns, &session.user).contains(room.as_str()) {
             return;
@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    /// Ends a session's right to return to a room. Returns false if it had none.
+    /// Removes a session's right to rejoin a room. Returns false if it had none.
     pub(super) fn end_return(&mut self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
         let had = self.kv.delete(&keys::sid_in_room(Table::Returns, ns, room, sid));
         if had {
@@ -55,7 +55,7 @@ impl State {
         had
     }
 
-    /// Ends the rights of a session that ends.
+    /// Deletes the rejoin rights of a session that ends.
     pub(super) fn forget_returns(&mut self, session: &Session) {
         for room in self.returns(&session.sid).names().filter_map(Room::new) {
             self.end_return(&session.ns, &room, &session.sid);

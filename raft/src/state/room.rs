@@ -9,18 +9,17 @@ use crate::{
     level,
 };
 
-/// Number of exits that a session's record keeps. A client whose offset lies before an exit that was dropped has to
-/// start anew.
+/// Number of exits that a session's record keeps. A client whose offset lies before a dropped exit cannot be recovered.
 const EXITS_KEPT: usize = 16;
 
 /// Counts of a room, and the start of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomRecord {
     pub members: u64,
-    /// Sessions that entered for themselves.
+    /// Number of sessions that entered the room individually.
     pub entered: u64,
-    /// Entries of the history: messages, below level 6 notes that one was deleted, and as long as the room has no record of its member
-    /// events, joins and leaves.
+    /// Number of entries in the history: messages, tombstones below level 6, and also joins and leaves as long as the
+    /// room has no record of its member events.
     pub entries: u64,
     pub bytes: u64,
     /// Position of the last entry that was trimmed. All later ones are kept, except those that an operator deleted.
@@ -39,8 +38,7 @@ pub struct Span {
     pub left: Option<Position>,
 }
 
-/// The times at which a user was a member of a room: the last two stays, and the end of the last one that was
-/// dropped.
+/// The times at which a user was a member of a room: the last two spans, and the end of the last one that was dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spans {
     pub spans: Vec<Span>,
@@ -52,7 +50,7 @@ impl Spans {
         self.spans.last().is_some_and(|span| span.left.is_none())
     }
 
-    /// True if the position lies within one of the stays.
+    /// True if the position lies within one of the spans.
     pub(super) fn contains(&self, at: Position) -> bool {
         self.spans.iter().any(|span| span.joined <= at && span.left.is_none_or(|left| at <= left))
     }
@@ -95,7 +93,7 @@ impl State {
         Ok(Reply::Joined { count: record.members })
     }
 
-    /// Adds a room to the user's list. Returns false if it was there.
+    /// Adds a room to the user's list. Returns false if it was already there.
     fn list_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
         let rooms_max = self.limits.rooms_per_user;
         let listed = self.update(
@@ -127,7 +125,7 @@ impl State {
         self.forget_unused_profile(ns, user);
     }
 
-    /// Removes and returns the record of the user's earlier stays in the room.
+    /// Removes and returns the record of the user's earlier membership spans in the room.
     fn take_left(&mut self, ns: &Namespace, user: &User, room: &Room) -> Spans {
         let kv = &self.kv;
         if self.never_left.is_known(keys::left_prefix(ns, user), |rows| kv.scan(rows).next().is_none()) {
@@ -143,8 +141,8 @@ impl State {
 
     pub(super) fn leave(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         let mut session = self.held(by)?;
-        // Leaving also ends what this session entered for itself (from level 3 on), because it should receive nothing
-        // more from the room.
+        // Leaving also undoes this session's `Enter` (from level 3 on), because the session should receive nothing more
+        // from the room.
         let exited = self.supports(level::SESSION_ONLY) && self.exit_entered(&mut session, room, effects);
         if !self.is_member(&session.ns, &session.user, room) {
             return if exited { Ok(Reply::Done) } else { Err(Refusal::NotMember) };
@@ -202,7 +200,7 @@ impl State {
         if exited || receives { Ok(Reply::Done) } else { Err(Refusal::NotMember) }
     }
 
-    /// Ends an [`State::enter`]. Returns false if the session had not entered.
+    /// Undoes [`State::enter_room`]. Returns false if the session had not entered.
     pub(super) fn exit_entered(&mut self, session: &mut Session, room: &Room, effects: &mut Vec<Effect>) -> bool {
         let Some(nth) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
         let (_, since) = session.entered.remove(nth);
@@ -241,8 +239,8 @@ impl State {
         self.put_room(ns, room, &record);
     }
 
-    /// Stores the record, or deletes a room in which nothing is left. The end of its history is then remembered in
-    /// one value for all deleted rooms.
+    /// Stores the record, or deletes a room in which nothing is left. The end of its history is then recorded in one
+    /// value for all deleted rooms.
     pub(super) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
         let has_events = || self.member_events(ns, room).is_some_and(|events| events.entries > 0);
         if record.members + record.entered + record.entries > 0 || has_events() {

@@ -20,13 +20,13 @@ pub struct Session {
     pub user: User,
     pub guest: bool,
     pub pid: PidHash,
-    /// Rooms that the session entered for itself, and the position at which it did.
+    /// Rooms that the session entered individually, each with the position at which it did.
     pub entered: Vec<(Room, Position)>,
     /// Rooms that the session exited, with the positions of enter and exit, in order of the exits. The session still
     /// gets the messages that it missed there.
     pub exited: Vec<(Room, Position, Position)>,
-    /// A replay from an offset below this would lack something, because an exit was dropped from `exited`, or a socket room
-    /// was left.
+    /// A replay from an offset below this would be incomplete, because an exit was dropped from `exited`, or a socket
+    /// room was left.
     pub forgotten: Position,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -37,12 +37,12 @@ pub struct Session {
     pub lost_at: Option<Stamp>,
 }
 
-/// Limit for taking a session over while it is attached. A client that exceeds it has to open a new session. Otherwise
-/// two clients with one secret (a duplicated tab) would take the session from each other for ever.
+/// Rate limit for taking over a session while it is attached. A client that exceeds it has to open a new session.
+/// Otherwise two clients with one secret (a duplicated tab) would take the session from each other forever.
 struct Takeovers {
     max: usize,
-    /// Time by the state's clock. The clock may stand still after a leader's was ahead. Then a takeover may be
-    /// refused without need: that client gets a new session, and no message is lost.
+    /// Length of the window, on the state's clock. That clock may stand still after a leader's clock was ahead. A
+    /// takeover may then be refused needlessly: that client gets a new session, and no message is lost.
     within_ms: Stamp,
 }
 
@@ -110,8 +110,8 @@ impl State {
         Ok(self.seat(&session, None, false, effects))
     }
 
-    /// If the user has too many sessions, ends the one that was lost longest ago. The limit counts attached sessions
-    /// too below level 3, and a new session is refused if none is lost.
+    /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
+    /// attached sessions too, and a new session is refused if none is lost.
     fn make_room_for_session(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
         let bound = self.limits.sessions_per_user;
         if self.of_user(ns, user).len() < bound {
@@ -160,8 +160,8 @@ impl State {
         Ok(self.reseat(by, session, gap, false, effects))
     }
 
-    /// Continues a session in the next process of its node. The client does not notice it, so it counts neither as a
-    /// takeover nor in the deploy.
+    /// Continues a session in the successor process of its node, after an upgrade in place. The client does not notice,
+    /// so this counts neither as a takeover nor in the deploy.
     pub(super) fn keep(&mut self, by: Proposer, holder: &Holder, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         let session = self.held(holder)?;
         Ok(self.reseat(by, session, None, true, effects))
@@ -194,7 +194,7 @@ impl State {
         seated
     }
 
-    /// Records a takeover, or refuses it if there were too many lately.
+    /// Records a takeover, or refuses it if it exceeds the rate limit.
     fn take_over(&mut self, sid: &Sid) -> Result<(), Refusal> {
         let allowed = if self.supports(level::MORE_TAKEOVERS) { TAKEOVERS } else { TAKEOVERS_FIRST };
         let key = keys::taken(sid);
@@ -305,7 +305,7 @@ impl State {
         self.put(keys::session(&session.sid), session);
     }
 
-    /// The session, unless it was resumed since the holder's generation.
+    /// The session, unless it has been resumed since this epoch. This is the fencing check for commands of a session.
     pub(super) fn held(&self, holder: &Holder) -> Result<Session, Refusal> {
         let session = self.session(&holder.sid).filter(|session| session.generation == holder.generation);
         session.ok_or(Refusal::Moved)

@@ -1,18 +1,18 @@
-//! The difference between the state's clock and the time of day.
+//! Clock shifts: the offset between the state's clock and the time of day.
 //!
-//! The state's clock only runs: at the pace of the leader's monotonic clock, and only while the cluster does. Wall clocks leap.
-//! A time server is wrong for some seconds, a machine starts in the year 1970, or the whole cluster was off for a night. When
-//! the leader believes such a leap ([`cluster::clock`](crate::cluster::clock)), it proposes a [`Command::Shift`]. Known since
-//! level 4; below it, the clock is the time of day.
+//! The state's clock never jumps: it advances with the leader's monotonic clock, and only while the cluster runs. Wall
+//! clocks do jump: a time server is wrong for some seconds, a machine starts in the year 1970, or the whole cluster was
+//! off for a night. When the leader believes such a jump ([`cluster::clock`](crate::cluster::clock)), it proposes a
+//! [`Command::Shift`]. Added in level 4; below it, the clock is the time of day.
 //!
 //! | time | made of | used for |
 //! | --- | --- | --- |
 //! | clock | the stamps of batches | durations: gaps, takeovers, deploys |
-//! | time of day | clock and present shift | the time of a message, and every time that is shown |
-//! | time for an age | clock and the lowest shift within that age | deleting old entries, forgetting `mid`s, ending bans |
+//! | time of day | clock and current shift | the time of a message, and every time that is shown |
+//! | time for expiry | clock and the lowest shift within the maximum age | deleting old entries, expiring `mid`s, ending bans |
 //!
-//! Invariant: the cluster has run for at least the age at which something is deleted before it deletes that, whatever the wall
-//! clocks have said meanwhile.
+//! Invariant: before the cluster deletes something because of its age, it has run for at least that long, whatever the
+//! wall clocks showed meanwhile.
 //!
 //! [`Command::Shift`]: crate::command::Command::Shift
 
@@ -24,14 +24,14 @@ use crate::{
     keys,
 };
 
-/// Largest number of shifts that are kept. One more joins the two oldest, and the lower of the two counts for both.
+/// Largest number of stored shifts. A further one merges the two oldest, and the lower of the two counts for both.
 const KEPT: usize = 32;
 
 /// Shifts of the time of day, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shifts(Vec<Shift>);
 
-/// A difference between time of day and clock, in milliseconds, from one moment on.
+/// An offset between time of day and clock, in milliseconds, that applies from one moment on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shift {
     /// The state's clock at that moment.
@@ -40,7 +40,7 @@ pub struct Shift {
 }
 
 impl Shifts {
-    /// The present shift.
+    /// The current shift.
     pub fn last(&self) -> Shift {
         self.0.last().copied().unwrap_or_default()
     }
@@ -56,7 +56,7 @@ impl Shifts {
         self.0.push(shift);
     }
 
-    /// The lowest shift that has been the present one within the last `age` milliseconds.
+    /// The lowest shift that was in effect within the last `age` milliseconds.
     fn lowest(&self, clock: Stamp, age: u64) -> i64 {
         let ends = self.0.iter().skip(1).map(|next| next.since).chain([Stamp::MAX]);
         let counts = |end: Stamp| end.saturating_add(age) >= clock;
@@ -65,8 +65,8 @@ impl Shifts {
 }
 
 impl State {
-    /// Changes the difference between time of day and clock. `seen` is the moment of the last shift that the leader knew: a
-    /// command that comes late changes nothing.
+    /// Changes the offset between time of day and clock. `seen` is the time of the last shift that the leader knew. It
+    /// is a fencing token: a late command changes nothing.
     pub(super) fn shift(&mut self, seen: Stamp, ms: i64) -> Result<Reply, Refusal> {
         if self.shifts.last().since == seen {
             self.shifts.add(Shift { since: self.clock, ms });
@@ -89,7 +89,7 @@ impl State {
         clock.saturating_add_signed(self.shifts.last().ms)
     }
 
-    /// Time with which the time of day of an entry is compared to find out whether the entry has reached an age.
+    /// Time against which an entry's time of day is compared to decide whether the entry has reached this age.
     pub(super) fn time_for_age(&self, age: u64) -> Stamp {
         self.clock.saturating_add_signed(self.shifts.lowest(self.clock, age))
     }

@@ -1,7 +1,7 @@
-//! Silences: rooms that one session has left for itself, while its user stays a member.
+//! Silenced (muted) rooms: rooms that a single session has exited, while its user stays a member.
 //!
 //! Invariants:
-//! - A session that is silent in a room has not entered it and receives nothing there. The silence ends when the
+//! - A session that has silenced a room has not entered it, and receives nothing there. The silence ends when the
 //!   session joins or enters the room again, or when the session ends. It does not end when its user leaves and joins
 //!   again.
 //! - There are no silences below level 3.
@@ -31,18 +31,18 @@ impl State {
         self.supports(level::SESSION_ONLY) && self.kv.has(&keys::silenced(ns, room, sid))
     }
 
-    /// A session's silences, oldest first.
+    /// A session's silenced ranges, oldest first.
     pub(super) fn silences(&self, sid: &Sid) -> Vec<Silence> {
         self.get(&keys::silences(sid)).unwrap_or_default()
     }
 
-    /// Rooms in which the session is silent now.
+    /// Rooms that are currently silenced for the session.
     pub(super) fn silent_rooms(&self, sid: &Sid) -> Vec<Room> {
         let silences = self.silences(sid).into_iter();
         silences.filter(|silence| silence.until.is_none()).map(|silence| silence.room).collect()
     }
 
-    /// Starts a silence in a room of the session's user.
+    /// Silences a room of the session's user for this session.
     pub(super) fn silence(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
         let mut silences = self.silences(&session.sid);
         if silences.iter().filter(|silence| silence.until.is_none()).count() as u64 >= self.limits.rooms_per_user {

@@ -1,4 +1,4 @@
-//! Everything that has happened to a room's messages since a position: for the replay, and for a client with a cache.
+//! All changes to a room's messages since a position: for the replay, and for a client with a cache.
 
 use std::ops::Bound;
 
@@ -8,20 +8,20 @@ use crate::{
     keys::{self, Table},
 };
 
-/// One page of the answer to the question what has changed in a room.
+/// One page of a room's changes since a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Since {
     /// New and changed messages, in the order of their last change. All pages together have each of them once.
     pub messages: Vec<RoomEntry>,
     pub deleted: Vec<Position>,
-    /// Position with which to ask next.
+    /// Cursor: the position for the next request.
     pub next: Position,
     pub more: bool,
-    /// True if something after the position is not kept any more. `messages` are the newest ones then.
+    /// True if something after the position is no longer stored. `messages` then holds the newest messages.
     pub trimmed: bool,
 }
 
-/// A row of one of the lists that [`State::since`] merges.
+/// A row of one of the lists that [`State::changes_since`] merges.
 enum Row {
     Entry(RoomEntry),
     /// An edit of this message, or a reaction to it.
@@ -52,7 +52,7 @@ impl State {
                 Row::Entry(entry) => match entry.what {
                     What::Message { .. } | What::Object { .. } => page.messages.push(entry),
                     What::Deleted { message } => page.deleted.push(message),
-                    // A changed message comes with its last change.
+                    // A changed message is returned at its last change.
                     What::Changed { .. } | What::Joined | What::Left => {}
                 },
                 Row::Change(message) => {

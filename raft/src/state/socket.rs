@@ -1,5 +1,5 @@
-//! Rooms and data that a team's handlers have given a socket. They belong to its session, so they come back with it on any
-//! node, and end with it. Known since level 5.
+//! Rooms and data that application handlers have given a socket. They belong to its session, so they are restored with
+//! it on any node, and end with it. Added in level 5.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl State {
         self.put_audience(&session.ns, Some(room), &record);
     }
 
-    /// Takes a session out of a socket room. Returns the position of the last broadcast that it got there, if any.
+    /// Removes a session from a socket room. Returns the position of the last broadcast that it got there, if any.
     fn leave_socket_room(&mut self, session: &Session, room: &str) -> Option<Position> {
         let key = keys::socket_room(&session.sid, room);
         let (_, since): (String, Position) = self.get(&key)?;
@@ -73,7 +73,7 @@ impl State {
 
     /// The socket rooms of a session, each with the position at which it was joined.
     pub fn socket_rooms(&self, sid: &Sid) -> BTreeMap<String, Position> {
-        // Sessions of the chat alone need no scan.
+        // Sessions that only use the chat need no scan.
         if !self.kv.has(&keys::socket(sid)) {
             return BTreeMap::new();
         }

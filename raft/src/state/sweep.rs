@@ -1,9 +1,10 @@
-//! The sweep: trims by age the rooms in which nothing is written any more, and deletes a room with its last entry.
+//! The sweep: trims idle rooms by age, and deletes a room with its last entry.
 //!
 //! Invariants since level 6:
-//! - A room keeps its newest message as long as it has a member, so that state which is kept there survives a quiet time.
+//! - A room keeps its newest message as long as it has a member, so that state which is stored there survives an idle
+//!   period.
 //! - A direct conversation needs both members for that. Otherwise it ends when its last message is too old.
-//! - A room is stale only if a sweep changes it. The leader would otherwise propose the same sweep for ever.
+//! - A room is stale only if a sweep changes it. The leader would otherwise propose the same sweep forever.
 
 use std::ops::Bound;
 
@@ -18,8 +19,8 @@ use crate::{
 const SWEEP_ENTRIES: usize = 1000;
 
 impl State {
-    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at
-    /// [`SWEEP_ENTRIES`]; the next command trims the rest.
+    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`SWEEP_BATCH`]; the next command
+    /// trims the remainder.
     pub(super) fn sweep(&mut self, rooms: &[(Namespace, Room)], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         let mut left = SWEEP_ENTRIES;
         for (ns, room) in rooms {
@@ -28,8 +29,8 @@ impl State {
             let is_old = |state: &Self, old: &Old| state.is_too_old(old.at) && Some(old.position) != kept;
             let mut swept = self.remove_first(ns, room, &mut record.messages(), &mut left, is_old);
             if swept {
-                // The record is stored before member events are removed: what a forgotten stay in the room counts for
-                // depends on the floor.
+                // The record is stored before member events are removed, because the gap that a dropped membership span
+                // leaves depends on the floor.
                 self.put(keys::room(ns, room), &record);
             }
             if let Some(mut events) = self.member_events(ns, room)
@@ -59,8 +60,8 @@ impl State {
         self.bounds(Table::History).too_old(at)
     }
 
-    /// Looks at the next `look` rooms after a name. Returns those with entries that are too old, and the room to
-    /// continue after, if there may be more.
+    /// Scans the next `limit` rooms after a name. Returns those with entries that are too old, and a cursor if there
+    /// may be more.
     pub fn stale_rooms(&self, after: Option<&RoomName>, look: usize) -> (Vec<RoomName>, Option<RoomName>) {
         let prefix = TableKey::new(Table::Rooms).done();
         let from = after.map(|(ns, room)| keys::room(ns, room));

@@ -1,7 +1,7 @@
 //! Trimming: keeps the lists of a room's entries within their limits.
 //!
 //! Invariants: a list is complete above its floor. An append trims what exceeds the limits, but never the new entry
-//! itself. Rooms in which nothing is written any more are trimmed by a sweep (`sweep`).
+//! itself. Idle rooms are trimmed by a sweep (`history_sweep`).
 
 use std::ops::Bound;
 
@@ -20,7 +20,7 @@ const MEMBER_EVENTS_MAX: u64 = 1000;
 /// Number of deletions that a room keeps. `history_size` applies instead if it is larger.
 const DELETIONS: u64 = 1000;
 
-/// Counts of one of the room's lists: its history, its member events or its deletions.
+/// Counters of one of the room's lists: its history, its member events or its deletions.
 pub(super) struct List<'a> {
     table: Table,
     entries: &'a mut u64,
@@ -67,14 +67,14 @@ pub(super) struct ListBounds {
     entries: u64,
     bytes: u64,
     ttl_ms: u64,
-    /// Time that the age of an entry is found with.
+    /// Time against which the age of an entry is measured.
     now: Stamp,
 }
 
 impl ListBounds {
     pub(super) fn allow(&self, list: &List) -> bool {
         let too_many = *list.entries > self.entries || *list.bytes > self.bytes;
-        // The newest entry stays, whatever its size: its sender was just told that it is stored.
+        // The newest entry stays, whatever its size: its sender gets an ack that it is stored.
         *list.entries <= 1 || !(too_many || self.too_old(*list.oldest))
     }
 
@@ -145,7 +145,7 @@ impl State {
         if oldest.is_changed {
             self.forget_changes(ns, room, oldest.position, true);
         }
-        // A stay in the room is forgotten together with the event of leaving.
+        // A membership span is dropped together with its leave event.
         if let Some(user) = &oldest.left {
             self.drop_past_spans(ns, room, user, Position(0), oldest.position);
         }
@@ -157,7 +157,7 @@ impl State {
         self.oldest.take(rows, *list.floor, || above(kv, ns, room, list).take(READ).collect())
     }
 
-    /// Forgets the user's stays that ended from `from` to `last`, both included. One of them ended at `last`.
+    /// Drops the user's membership spans that ended from `from` to `last`, both included. One of them ended at `last`.
     pub(super) fn drop_past_spans(&mut self, ns: &Namespace, room: &Room, user: &User, from: Position, last: Position) {
         self.kv.delete(&keys::past(ns, room, last));
         let (member, left) = (keys::member(ns, room, user), keys::left(ns, user, room));
@@ -183,8 +183,8 @@ impl State {
     }
 }
 
-/// The entries of a list, oldest first. The search starts at the floor to skip rows that were deleted a moment ago
-/// but are still in the way.
+/// The entries of a list, oldest first. The scan starts at the floor, to skip recently deleted rows that it would
+/// otherwise have to step over.
 fn above<'a>(kv: &'a Kv, ns: &Namespace, room: &Room, list: &List) -> impl Iterator<Item = Old> + use<'a> {
     let (rows, floor) = (keys::entries(list.table, ns, room), keys::entry(list.table, ns, room, *list.floor));
     let rows = kv.scan_from(&rows, Bound::Excluded(&floor));
