@@ -15,7 +15,7 @@ fn main() {
 }
 
 fn present_commit() -> Option<String> {
-    // This file grows with each commit, and with each change to another one.
+    // This file grows with each commit and each checkout.
     println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);
     git(&["rev-parse", "--short", "HEAD"])
 }

@@ -1,7 +1,7 @@
 //! Reads JSON from clients without changing it.
 //!
-//! `serde_json::Value` is not suitable: it rounds large numbers, sorts the names of an object, and refuses half of a
-//! surrogate pair (a part of an emoji, for example).
+//! `serde_json::Value` is not suitable: it rounds large numbers, sorts the names of an object, and rejects a lone
+//! surrogate (half of an emoji, for example).
 
 use std::{borrow::Cow, fmt};
 
@@ -11,13 +11,13 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// Largest number of arrays and objects inside each other. .NET reads 64 levels, and clients get a message inside others.
+/// Maximum nesting depth of arrays and objects. .NET reads 64 levels, and clients get a message nested in other values.
 pub const DEPTH_MAX: usize = 50;
 pub const TOO_DEEP: &str = "it has more than 50 arrays and objects inside each other, which some clients cannot read";
-/// The largest whole number that every JSON library reads exactly.
+/// The largest integer that every JSON library reads exactly.
 const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
-/// The members of a JSON object, in the order in which they came.
+/// The members of a JSON object as raw JSON, in their original order.
 pub struct Object<'a>(Vec<(Cow<'a, str>, &'a str)>);
 
 impl<'a> Object<'a> {
@@ -37,7 +37,7 @@ impl<'a> Object<'a> {
         self.get(name).filter(|json| *json != "null")
     }
 
-    /// All members: each name as the shortest JSON has it between the quotes, with the JSON of its value.
+    /// All members: each name in minified form without its quotes, with the JSON of its value.
     pub fn members(&self) -> impl Iterator<Item = (&str, &'a str)> {
         self.0.iter().map(|(name, json)| (&**name, *json))
     }
@@ -76,7 +76,7 @@ fn unquoted(string: &str) -> &str {
     &string[1..string.len() - 1]
 }
 
-/// Reads the name of a user, a room or the like. A safe integer counts as its digits, because ids from a database are
+/// Parses the name of a user, a room or the like. A safe integer counts as its digits, because ids from a database are
 /// numbers: `42` and `"42"` are the same name.
 ///
 /// # Errors
@@ -97,8 +97,8 @@ pub fn text(json: &str) -> Result<String, &'static str> {
 }
 
 /// Converts valid JSON to the form that `JSON.stringify` writes: without white space between values, and with only
-/// those escapes that JSON needs. Numbers stay as they are. Half of a surrogate pair stays an escape, because UTF-8
-/// text cannot hold it.
+/// those escapes that JSON needs. Numbers stay as they are. A lone surrogate stays an escape, because UTF-8 text cannot
+/// hold it.
 pub fn shortest(json: &str) -> String {
     let mut short = String::with_capacity(json.len());
     let mut rest = json;
@@ -110,7 +110,7 @@ pub fn shortest(json: &str) -> String {
     short
 }
 
-/// True if there are more than [`DEPTH_MAX`] arrays and objects inside each other.
+/// True if arrays and objects are nested deeper than [`DEPTH_MAX`].
 pub fn is_too_deep(json: &str) -> bool {
     let opens = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
     let (mut depth, mut deepest, mut rest) = (0_usize, 0, if opens > DEPTH_MAX { json } else { "" });
@@ -129,7 +129,7 @@ pub fn is_too_deep(json: &str) -> bool {
     deepest > DEPTH_MAX
 }
 
-/// The same JSON for readers that refuse half of a surrogate pair: U+FFFD stands in its place, as browsers show it.
+/// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
 pub fn readable(json: &str) -> String {
     let short = shortest(json);
     let (mut readable, mut rest) = (String::with_capacity(short.len()), short.as_str());

@@ -16,7 +16,7 @@ use moim::{Config, Handlers, Namespace, Server};
 use serde_json::{Value, json};
 
 const ROOM: &str = "help";
-/// Pause between two looks at the room.
+/// Interval at which the room is polled.
 const LOOK: Duration = Duration::from_millis(100);
 
 #[tokio::main]
@@ -42,7 +42,7 @@ async fn bot(chat: Namespace) {
             let is_answered = messages.iter().any(|message| message["mid"] == *mid);
             let Some(text) = answer(question, &chat).filter(|_| !is_answered) else { continue };
             if chat.publish(ROOM, &json!({ "text": text, "mid": mid })).await.is_err() {
-                // The next look begins with this question again, so answers keep the order of their questions.
+                // The next poll retries this question first, so answers keep the order of their questions.
                 break;
             }
         }

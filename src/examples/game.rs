@@ -28,7 +28,7 @@ const ROOM: &str = "quiz";
 struct Game {
     round: u32,
     sum: (u32, u32),
-    /// `None` while the round goes on.
+    /// `None` until the round is won.
     winner: Option<String>,
     points: BTreeMap<String, u32>,
 }
@@ -56,7 +56,7 @@ async fn connected(socket: SocketRef, quiz: Namespace) {
 }
 
 async fn answered(socket: SocketRef, quiz: Namespace, Data(answer): Data<Answer>, ack: AckSender) {
-    // A client that gets no answer, because the cluster cannot take one now, sends the event again.
+    // If the cluster is unavailable, the client gets no ack, and sends the event again.
     if let Ok(has_won) = wins(socket.user(), &quiz, answer).await {
         // An error here means that the client has gone.
         ack.send(&has_won).ok();
@@ -86,7 +86,7 @@ async fn referee(quiz: Namespace) {
         if is_over && quiz.members(ROOM).iter().any(|player| player.online) {
             let round = game.round + 1;
             let next = Game { round, sum: (round * 7 % 10, round * 3 % 8), winner: None, points: game.points };
-            // An error needs no handling, because the loop tries again.
+            // An error needs no handling, because the loop retries.
             publish(&quiz, &format!("round {round}"), &next).await.ok();
         }
     }

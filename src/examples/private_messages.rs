@@ -15,7 +15,7 @@ use moim::{AckSender, CallError, Config, Data, Event, Handlers, Namespace, Serve
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Room that tells all users when others come and go. Nobody writes there.
+/// Room that notifies all users when others come and go. Nobody writes there.
 const EVERYBODY: &str = "everybody";
 
 #[derive(Deserialize)]
@@ -48,7 +48,7 @@ async fn connected(socket: SocketRef, chat: Namespace) {
     socket.emit("users", &[users.collect::<Vec<_>>()]).ok();
 }
 
-/// Keeps the chat's own events out: with `join`, everybody could read everybody's messages.
+/// Rejects the chat's built-in events: with `join`, everybody could read everybody's messages.
 async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
     match event.name.as_str() {
         "private message" => Ok(()),

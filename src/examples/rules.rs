@@ -1,4 +1,4 @@
-//! A chat with own rules: only editors write in the room `news`, and nobody writes rude words.
+//! A chat with custom rules: only editors write in the room `news`, and nobody writes rude words.
 //!
 //! The rules hold for messages, direct messages and edits, and rude words are no reactions either. Everything else is moim's ordinary
 //! chat. Start it with `MOIM_AUTH=open cargo run --example rules`, then connect a stock client:
@@ -41,7 +41,7 @@ struct Reaction {
     emoji: String,
 }
 
-/// Checks each event before the chat gets it. An error refuses the event, and the client is told the reason.
+/// Checks each event before the chat gets it. An error refuses the event, and the client gets the reason.
 async fn judge(socket: SocketRef, event: Event) -> Result<(), &'static str> {
     // A payload that cannot be read is refused. The chat may read it in another way, so it could get around the rules.
     let text = match event.name.as_str() {

@@ -1,4 +1,4 @@
-//! The cluster, for code of a team's program that handles no socket: a game loop, an HTTP route, a command line.
+//! The cluster, for application code that handles no socket: a game loop, an HTTP route, a command line.
 
 use std::{
     convert::Infallible,
@@ -17,7 +17,7 @@ use crate::{
     socketio::PeerAdapter,
 };
 
-/// Longest wait for the node to start in its cluster.
+/// Timeout for the node to start in its cluster.
 const START: Duration = Duration::from_secs(5);
 
 /// The cluster to which this program's node belongs. It may be kept from before the node runs: calls wait up to 5
@@ -51,7 +51,7 @@ impl Handlers {
         }
     }
 
-    /// Tells all that wait for the node why it has failed. `None` stands for a new start.
+    /// Notifies all that wait for the node of its failure. `None` clears the failure at a new start.
     pub(crate) fn set_failure(&self, failure: Option<String>) {
         self.clusters().for_each(|cluster| cluster.0.send_modify(|node| node.failure.clone_from(&failure)));
     }
@@ -91,7 +91,7 @@ impl Cluster {
         Ok(SocketIo::new(io, self.clone()))
     }
 
-    /// Sends an event to all other nodes, and returns the answers of their handlers
+    /// Sends an event to all other nodes, and returns the responses of their handlers
     /// ([`Handlers::on_server_side`](super::Handlers::on_server_side)) within 5 seconds. The event is not stored.
     ///
     /// ```no_run
@@ -102,7 +102,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// If the data is no JSON or larger than 1 MiB, or this node is not in its cluster.
+    /// If the data is not JSON or larger than 1 MiB, or this node is not in its cluster.
     pub async fn server_side_emit<A: DeserializeOwned>(
         &self,
         event: &str,
@@ -121,7 +121,7 @@ impl Cluster {
         cluster
     }
 
-    /// Sets the node that carries out the calls.
+    /// Sets the node that runs the calls.
     pub(super) fn runs(&self, chat: &Chat) {
         self.0.send_replace(NodeHandle { chat: Arc::downgrade(&chat.0), failure: None });
     }
@@ -130,7 +130,7 @@ impl Cluster {
     /// loop that begins with one waits here first.
     ///
     /// # Panics
-    /// If the node fails before, with its reason. A test would otherwise wait for ever.
+    /// If the node fails first, with its reason. A test would otherwise wait for ever.
     pub async fn started(&self) {
         if let Err(why) = self.try_started().await {
             panic!("{why}");
@@ -140,20 +140,20 @@ impl Cluster {
     /// The same as [`started`](Self::started), without a panic.
     ///
     /// # Errors
-    /// If the node fails before, with its reason.
+    /// If the node fails first, with its reason.
     pub async fn try_started(&self) -> Result<(), CallError> {
         self.node().await.map(drop)
     }
 
-    /// Waits until this node is told to stop. The stop waits for running handlers and requests up to `drain.deadline`, so one
-    /// that has no end of its own should end with this.
+    /// Waits until this node begins to shut down. The shutdown waits for running handlers and requests up to
+    /// `drain.deadline`, so one that never ends by itself should end when this returns.
     pub async fn stopping(&self) {
         if let Ok(told) = self.node().await.map(|chat| chat.told_to_stop.clone()) {
             told.cancelled().await;
         }
     }
 
-    /// The node as it is now; `None` before it has started in its cluster.
+    /// The node, without waiting; `None` before it has started in its cluster.
     pub(super) fn now(&self) -> Option<Chat> {
         self.0.borrow().chat.upgrade().map(Chat)
     }

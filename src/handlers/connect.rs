@@ -1,4 +1,4 @@
-//! Functions that a team registers for connections and their ends.
+//! Handlers that an application registers for connects and disconnects.
 
 use std::{any::type_name, sync::Arc};
 

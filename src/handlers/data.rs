@@ -19,11 +19,12 @@ use crate::workarounds::arguments;
 
 /// The arguments of an event, or the `auth` of a connection. A tuple is several arguments, and any other type is the first one.
 ///
-/// Further arguments are ignored. A missing one is `null`, which an `Option` or a [`serde_json::Value`] takes. The handler is not
-/// called if an argument has another type, and the client is told so. A binary argument is a [`Bytes`](crate::Bytes).
+/// Further arguments are ignored. A missing one is `null`, which an `Option` or a [`serde_json::Value`] takes. The
+/// handler is not called if an argument has another type, and the client is notified of that. A binary argument is a
+/// [`Bytes`](crate::Bytes).
 pub struct Data<T>(pub T);
 
-/// The same as [`Data`], for a handler that is also called if the arguments are no `T`.
+/// The same as [`Data`], for a handler that is also called if the arguments are not a `T`.
 pub struct TryData<T>(pub Result<T, ParserError>);
 
 macro_rules! extractor {

@@ -1,4 +1,4 @@
-//! Errors of the calls that a team's program makes.
+//! Errors of the calls that an application makes.
 
 use std::fmt::{self, Display};
 
@@ -30,17 +30,17 @@ pub struct CallError {
     pub code: &'static str,
     /// A sentence on what is wrong.
     pub message: String,
-    /// True if the same call can succeed later, and may be repeated without harm even if this one took effect after all.
+    /// True if the error is transient and a retry is safe, even if this call took effect after all.
     pub retry: bool,
 }
 
 impl CallError {
-    /// A call that changed nothing, and never will.
+    /// A permanent error: the call changed nothing, and never will.
     pub(super) fn refused(code: &'static str, why: impl Display) -> Self {
         Self { code, message: why.to_string(), retry: false }
     }
 
-    /// A call that could not be made now.
+    /// A transient error: the call could not be made now.
     pub(super) fn passing(why: impl Display) -> Self {
         Self { code: "unavailable", message: why.to_string(), retry: true }
     }

@@ -1,4 +1,4 @@
-//! Functions that a team registers for events.
+//! Handlers that an application registers for events.
 
 use std::{any::type_name, sync::Arc};
 
@@ -33,7 +33,7 @@ pub trait EventHandler<T>: Send + Sync + 'static {
     fn takes() -> Vec<&'static str>;
 }
 
-/// The function as the chat calls it.
+/// Erases the handler's type, so that the chat can call it.
 pub fn on_event<T: 'static>(handler: impl EventHandler<T>) -> OnEvent {
     Arc::new(move |socket, data, ack| handler.read(socket, data, ack))
 }

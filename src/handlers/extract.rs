@@ -1,6 +1,7 @@
-//! Arguments of handlers that are made from the socket alone.
+//! Extractors that are made from the socket alone.
 
-/// Lets handlers of connections, events and disconnects take a type. The last part makes a value of it from the socket.
+/// Makes a type an extractor for handlers of connects, events and disconnects. The last part builds its value from the
+/// socket.
 macro_rules! from_socket {
     ({$($generics:tt)*} $type:ty, $error:ty, $socket:ident => $value:expr) => {
         impl<$($generics)*> socketioxide::handler::FromConnectParts<PeerAdapter> for $type {

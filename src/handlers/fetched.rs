@@ -24,7 +24,7 @@ pub struct FetchedSocket {
 }
 
 impl FetchedSocket {
-    /// Asks the nodes of these sockets about them. A socket that has ended meanwhile is left out.
+    /// Requests the details of these sockets from their nodes. A socket that has ended meanwhile is left out.
     pub(super) async fn describe(
         hub: &Hub,
         ns: &str,
@@ -40,7 +40,7 @@ impl FetchedSocket {
         Ok(fetched.collect())
     }
 
-    /// A value of the socket's [data](super::SocketRef::set_data); `None` if there is none, or if it is no `T`.
+    /// A value of the socket's [data](super::SocketRef::set_data); `None` if there is none, or if it is not a `T`.
     pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         self.data.get(name)
     }
@@ -48,7 +48,7 @@ impl FetchedSocket {
     /// Disconnects the client from the namespace. A stock client does not come back by itself.
     ///
     /// # Errors
-    /// If more waits for the client than may.
+    /// If the client's queue is full.
     pub async fn disconnect(self) -> Result<(), RemoteActionError> {
         self.socket.disconnect().await
     }

@@ -1,4 +1,4 @@
-//! The server as a team's handlers see it.
+//! The server as application handlers see it.
 
 use std::{convert::Infallible, fmt, ops::Deref, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use super::{Answers, BroadcastOperators, CallError, Cluster, FetchedSocket, Sock
 use crate::{peer::Unsendable, socketio, socketio::PeerAdapter};
 
 /// All namespaces of the server. Everything that socketioxide's `SocketIo` has can be called on it; the functions below
-/// take the place of those of the same name.
+/// replace those of the same name.
 #[derive(Clone)]
 pub struct SocketIo {
     io: socketio::SocketIo,
@@ -70,12 +70,12 @@ impl SocketIo {
         self.select(self.io.broadcast())
     }
 
-    /// Selects all sockets of `/`, and sets how long acks are waited for.
+    /// Selects all sockets of `/`, and sets the timeout of acks.
     pub fn timeout(&self, timeout: Duration) -> BroadcastOperators {
         self.select(self.io.timeout(timeout))
     }
 
-    /// Selects all sockets of `/`, and lets the event be lost for those that are busy.
+    /// Selects all sockets of `/`, and allows the event to be dropped for those that are busy.
     pub fn volatile(&self) -> BroadcastOperators {
         self.select(self.io.volatile())
     }
@@ -93,12 +93,12 @@ impl SocketIo {
     /// The sockets of `/` on all nodes, each with its user, address, rooms and data.
     ///
     /// # Errors
-    /// If the other nodes cannot be asked.
+    /// If the request cannot be sent to the other nodes.
     pub async fn fetch_sockets_with_data(&self) -> Result<Vec<FetchedSocket>, Unsendable> {
         self.broadcast().fetch_sockets_with_data().await
     }
 
-    /// Sends an event to all other nodes, and returns their answers: see [`Cluster::server_side_emit`].
+    /// Sends an event to all other nodes, and returns their responses: see [`Cluster::server_side_emit`].
     ///
     /// # Errors
     /// The same.
@@ -113,7 +113,7 @@ impl SocketIo {
     /// Puts all sockets of `/` into these rooms.
     ///
     /// # Errors
-    /// If the other nodes cannot be told.
+    /// If the other nodes cannot be notified.
     pub async fn join(self, rooms: impl RoomParam) -> Result<(), Unsendable> {
         self.io.join(rooms).await
     }
@@ -121,7 +121,7 @@ impl SocketIo {
     /// Takes all sockets of `/` out of these rooms.
     ///
     /// # Errors
-    /// If the other nodes cannot be told.
+    /// If the other nodes cannot be notified.
     pub async fn leave(self, rooms: impl RoomParam) -> Result<(), Unsendable> {
         self.io.leave(rooms).await
     }

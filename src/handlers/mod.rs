@@ -1,4 +1,4 @@
-//! A team's own handlers, on the same connections, sessions and nodes as the chat.
+//! Application handlers, on the same connections, sessions and nodes as the chat.
 //!
 //! ```no_run
 //! use std::sync::{Arc, atomic::{AtomicU32, Ordering::Relaxed}};
@@ -20,7 +20,7 @@
 //! Invariants:
 //! - A socket of a namespace with a handler has a session like any other: the same `id`, rooms and data after a
 //!   reconnect, on any node.
-//! - Several handlers of one thing are all called, in the order of their registration.
+//! - Several handlers of the same event are all called, in the order of their registration.
 //! - The connect handler runs for each connection, recovered or not. The client gets `ready` when it has returned, however
 //!   long that takes. If it panics, the client is cut off, and connects again.
 //! - Events that have a handler go there, also those that the client sent before it was registered. All others go to the
@@ -91,10 +91,10 @@ use crate::{
     socketio::ServerSide,
 };
 
-/// A team's handlers by namespace. Cheap to clone.
+/// An application's handlers by namespace. Cheap to clone.
 ///
-/// A namespace that is named here is served, even if the configuration does not name it. A name such as
-/// `/t/{tenant}/game` stands for many namespaces, whose own handlers come after its. The slash at the beginning may be left out.
+/// A namespace that is named here is served, even if the configuration does not name it. A pattern such as
+/// `/t/{tenant}/game` matches many namespaces, and its handlers run before theirs. The leading slash may be left out.
 #[derive(Clone, Default)]
 pub struct Handlers {
     team: Team,
@@ -112,9 +112,9 @@ impl Handlers {
     /// Runs `handler` for each connection to a namespace. It takes socketioxide's extractors: the socket, a
     /// [`State<T>`](State), and with `Data<T>` the client's `auth`. The client gets `ready` when it has returned.
     ///
-    /// A function that is generic over socketioxide's own `SocketRef<A>` can be used too. socketioxide itself then runs the
-    /// events that it registers, in any order. An event that comes before it is registered is answered `unknown_event`. The
-    /// socket's `id` is not the one that clients know.
+    /// A function that is generic over socketioxide's own `SocketRef<A>` can be used too. socketioxide itself then runs
+    /// the events that it registers, in any order. An event that comes before it is registered gets the error
+    /// `unknown_event`. The socket's `id` is not the one that clients know.
     pub fn on<H, T>(mut self, ns: &str, handler: H) -> Self
     where
         H: ConnectHandler<T>,
@@ -139,7 +139,7 @@ impl Handlers {
     }
 
     /// Registers a handler of an event for each socket of a namespace. The first events reach it when the connect
-    /// handler has returned. A handler that the connect handler registers with `socket.on` takes its place for that socket.
+    /// handler has returned. A handler that the connect handler registers with `socket.on` replaces it for that socket.
     pub fn event<H, T>(mut self, ns: &str, event: &str, handler: H) -> Self
     where
         H: EventHandler<T>,
@@ -150,9 +150,10 @@ impl Handlers {
         self
     }
 
-    /// Asks `judge` about each event of a namespace before its handler gets it, the chat's events included. An error
-    /// refuses the event: the client's ack gets `{ ok: false, error: { code: "refused", message } }` with the error's text.
-    /// Several functions are asked in the order in which they were registered. The client's next events wait meanwhile.
+    /// Calls `judge` for each event of a namespace before its handler gets it, the chat's events included. An error
+    /// refuses the event: the client's ack gets `{ ok: false, error: { code: "refused", message } }` with the error's
+    /// text. Several functions are called in the order in which they were registered. The client's next events wait
+    /// meanwhile.
     ///
     /// ```no_run
     /// use moim::{Event, Handlers, SocketRef};
@@ -212,15 +213,15 @@ impl Handlers {
         }
         self.state_twice = self.team.states.append(team.states).or(self.state_twice).or(state_twice);
         self.server_side.append(server_side);
-        // The newest cluster is the one that a server hands out, because clones of one builder share the first.
+        // A server exposes the newest cluster, because clones of one builder share the first.
         self.merged.extend(merged.into_iter().chain([std::mem::replace(&mut self.cluster, cluster)]));
         self.taken.extend(taken);
         self
     }
 
-    /// Asks `decide` about each client that connects to a namespace, before it gets a session there, and again when it returns.
-    /// Several checks are asked in the order of their registration, until one refuses. A check can name the user and hand on
-    /// what it has found: see [`Handshake`].
+    /// Calls `decide` for each client that connects to a namespace, before it gets a session there, and again when it
+    /// returns. Several checks run in the order of their registration, until one refuses. A check can name the user and
+    /// attach what it has found: see [`Handshake`].
     ///
     /// ```no_run
     /// use moim::handlers::{Handlers, Handshake, Refusal};
@@ -239,8 +240,8 @@ impl Handlers {
         self
     }
 
-    /// Runs `handler` when a session of a namespace has ended for good, on any one node of the cluster. A client that
-    /// reconnects in time goes on in its session, so a restart of a node ends none.
+    /// Runs `handler` when a session of a namespace has ended permanently, on any one node of the cluster. A client
+    /// that reconnects in time resumes its session, so a restart of a node ends none.
     ///
     /// ```no_run
     /// use moim::handlers::{Handlers, SessionEnd};
@@ -250,14 +251,16 @@ impl Handlers {
     /// });
     /// ```
     ///
-    /// The handler runs once for each session, with one exception: if its node dies or is cut off meanwhile, or stops and the
-    /// handler takes longer than 5 seconds, another node calls it again from its beginning. The `id` is the same then. So a
-    /// message that has the `id` as its `mid`, for example, is there once in any case.
+    /// The handler runs once for each session, with one exception: if its node dies or is cut off meanwhile, or stops
+    /// and the handler takes longer than 5 seconds, another node calls it again from its beginning. The `id` is the
+    /// same then, so it can make the handler idempotent: a message that has the `id` as its `mid`, for example, is
+    /// stored once in any case.
     ///
     /// No end is lost, not even when all nodes stop at once. Sessions whose clients do not come back then end `session.ttl`
     /// after the cluster is up again. A handler that has panicked is not called again.
     ///
-    /// The handler is called for sessions whose client has connected to a node that had one for the namespace.
+    /// The handler is called only for sessions whose client has connected to a node that had such a handler for the
+    /// namespace.
     pub fn on_session_end<F, Fut>(mut self, ns: &str, handler: F) -> Self
     where
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,

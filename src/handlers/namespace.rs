@@ -1,4 +1,4 @@
-//! The rooms and users of the chat, for a team's program.
+//! The rooms and users of the chat, for an application.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::{
     socketio::{PeerAdapter, name_rule},
 };
 
-/// Number of rows that one read of the state takes, because the log waits meanwhile.
+/// Maximum number of rows in one read of the state, because the log waits meanwhile.
 const READ: usize = 500;
 
 /// The rooms and users of one namespace, the same on every node. Cheap to clone.
@@ -44,15 +44,15 @@ const READ: usize = 500;
 /// Changes are in the log: they hold for all of a user's sockets on all nodes, and survive restarts. They are not bound
 /// by the rights of clients. Each takes effect before its call returns, and waits at most 8 seconds for a majority.
 ///
-/// Reads answer from this node's copy. They know everything that this node has changed; a change that was made on another
-/// node arrives a moment later. They find nothing before the node has [started](Cluster::started).
+/// Reads use this node's copy. They see everything that this node has changed; a change that was made on another node
+/// arrives a moment later. They find nothing before the node has [started](Cluster::started).
 #[derive(Clone, Debug)]
 pub struct Namespace {
     cluster: Cluster,
     name: Arc<str>,
 }
 
-/// A message that was published. Its form in an ack is `{ ok: true, id, at }`, like the chat's own.
+/// A message that was published. In an ack it has the form `{ ok: true, id, at }`, as in the chat's acks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
     pub id: String,
@@ -66,7 +66,7 @@ impl Serialize for Published {
     }
 }
 
-/// A user, as the lists of a [`Namespace`] have it.
+/// A user in the lists of a [`Namespace`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Member {
     pub user: String,
@@ -105,14 +105,14 @@ impl Namespace {
         let (user, room) = (chat.user_meant(user), chat.room_meant(&ns, room));
         match chat.change(Command::Grant { ns, user, room }).await?.reply {
             Reply::Joined { count } => Ok(count),
-            other => Err(CallError::passing(format!("the log gave an unexpected answer: {other:?}"))),
+            other => Err(CallError::passing(format!("the log gave an unexpected reply: {other:?}"))),
         }
     }
 
     /// Takes a user out of a room, with all of the user's sockets. Nothing happens if the user is not in it.
     ///
     /// # Errors
-    /// If a name cannot be one, or there is no majority.
+    /// If a name is invalid, or there is no majority.
     pub async fn leave(&self, user: &str, room: &str) -> Result<(), CallError> {
         let (user, room) = (named(user)?, room_named(room)?);
         let (chat, ns) = self.here().await?;
@@ -126,7 +126,8 @@ impl Namespace {
     /// Sends a message to a room, from the server: its `user` is `null`. It is kept like those of clients.
     ///
     /// The message is a text, or an object like the one that clients send: `text` can be any JSON, and other fields are
-    /// delivered beside it. A `mid` makes it safe to repeat the call, because the same `mid` makes no second message.
+    /// delivered beside it. A `mid` makes the call idempotent, and so safe to retry: the same `mid` makes no second
+    /// message.
     ///
     /// ```no_run
     /// # async fn f(game: moim::handlers::Namespace) -> Result<(), moim::handlers::CallError> {
@@ -161,7 +162,7 @@ impl Namespace {
         let (user, room) = (chat.user_meant(user), chat.room_meant(&ns, room));
         let command = said(ns, room, user, &json, chat.settings.text_bytes_max)?;
         let has_mid = matches!(command, Command::Post { mid: Some(_), .. });
-        match chat.post(command, "(the team's program)").await {
+        match chat.post(command, "(the application)").await {
             Ok((id, at)) => Ok(Published { id: id.to_string(), at }),
             Err(NotDone::Unavailable(why)) if !has_mid => {
                 let message =
@@ -222,7 +223,7 @@ impl Namespace {
         self.all(|state, ns, after| state.users_after(ns, "", after).take(READ).collect())
     }
 
-    /// Reads users until `next` finds less than [`READ`] after the last one.
+    /// Reads users in batches, until `next` returns fewer than [`READ_BATCH`].
     fn all(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
         let (mut all, mut last) = (Vec::new(), None);
         loop {
@@ -266,7 +267,7 @@ impl Namespace {
         Some(chat.store.read(|state| read(state, &ns)))
     }
 
-    /// The node that carries out a call, and the name of a namespace that it serves.
+    /// Waits for the node that runs a call, and checks that it serves this namespace. Returns both.
     async fn here(&self) -> Result<(Chat, command::Namespace), CallError> {
         let wrong = || CallError::refused("bad_request", name_rule("a namespace", &self.name));
         let ns = command::Namespace::new(&self.name).ok_or_else(wrong)?;
@@ -287,7 +288,7 @@ fn room_named(room: &str) -> Result<Room, CallError> {
     Room::new(room).ok_or_else(|| Refused::room_name(room).into())
 }
 
-/// The arguments of an event as JSON. socketioxide's own encoder makes several of a tuple.
+/// Encodes the arguments of an event as JSON. socketioxide's encoder turns a tuple into several arguments.
 fn arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<RawValue>>, CallError> {
     let wrong = |why: &dyn std::fmt::Display| CallError::refused("bad_request", why);
     match CommonParser.encode_value(data, Some(event)).map_err(|why| wrong(&why))? {

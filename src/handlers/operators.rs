@@ -1,5 +1,5 @@
-//! Selections of sockets, as a team's handlers see them. They are socketioxide's own, but know sockets by the ids that
-//! clients have.
+//! Selections of sockets, as application handlers see them. They wrap socketioxide's, but identify sockets by the ids
+//! that clients have.
 
 use std::{fmt, time::Duration};
 
@@ -23,17 +23,17 @@ use crate::{
 #[derive(Clone)]
 pub struct BroadcastOperators(pub(super) operators::BroadcastOperators<PeerAdapter>, pub(super) Option<Hub>);
 
-/// The way in which an event goes to one socket. The functions are those of socketioxide's
+/// Options for sending an event to one socket. The functions are those of socketioxide's
 /// [`ConfOperators`](operators::ConfOperators).
 #[derive(Clone)]
 pub struct ConfOperators<'a>(
     pub(super) operators::ConfOperators<'a, PeerAdapter>,
     pub(super) Option<&'a SocketRef>,
-    /// Time limit of an ack.
+    /// Timeout of an ack.
     pub(super) Duration,
 );
 
-/// Passes functions on that select sockets.
+/// Defines the methods that select sockets. Each delegates to socketioxide.
 macro_rules! selects {
     () => {
         /// Selects the sockets in any of these rooms, except the sender.
@@ -66,7 +66,7 @@ macro_rules! selects {
             BroadcastOperators(self.0.broadcast(), hub)
         }
 
-        /// Lets the event be lost for a socket that is busy.
+        /// Allows the event to be dropped for a socket that is busy.
         #[must_use]
         pub fn volatile(mut self) -> Self {
             self.0 = self.0.volatile();
@@ -78,7 +78,7 @@ macro_rules! selects {
 impl BroadcastOperators {
     selects!();
 
-    /// Sets how long an ack is waited for.
+    /// Sets the timeout of acks.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self(self.0.timeout(timeout), self.1)
@@ -131,7 +131,7 @@ impl BroadcastOperators {
     /// The sockets on all nodes.
     ///
     /// # Errors
-    /// If the other nodes cannot be asked.
+    /// If the request cannot be sent to the other nodes.
     pub async fn fetch_sockets(self) -> Result<Vec<RemoteSocket<PeerAdapter>>, Unsendable> {
         self.0.fetch_sockets().await
     }
@@ -139,7 +139,7 @@ impl BroadcastOperators {
     /// The sockets on all nodes, each with its user, address, rooms and data.
     ///
     /// # Errors
-    /// If the other nodes cannot be asked.
+    /// If the request cannot be sent to the other nodes.
     pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, Unsendable> {
         let ns = self.ns_path().to_owned();
         let hub =
@@ -150,7 +150,7 @@ impl BroadcastOperators {
     /// The rooms of these sockets.
     ///
     /// # Errors
-    /// If the other nodes cannot be asked.
+    /// If the request cannot be sent to the other nodes.
     pub async fn rooms(self) -> Result<Vec<Room>, Unsendable> {
         self.0.rooms().await
     }
@@ -158,7 +158,7 @@ impl BroadcastOperators {
     /// Puts the sockets into these rooms.
     ///
     /// # Errors
-    /// If the other nodes cannot be told.
+    /// If the other nodes cannot be notified.
     pub fn join(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), Unsendable>> + Send {
         self.0.join(rooms)
     }
@@ -166,7 +166,7 @@ impl BroadcastOperators {
     /// Takes the sockets out of these rooms.
     ///
     /// # Errors
-    /// If the other nodes cannot be told.
+    /// If the other nodes cannot be notified.
     pub fn leave(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), Unsendable>> + Send {
         self.0.leave(rooms)
     }
@@ -174,7 +174,7 @@ impl BroadcastOperators {
     /// Disconnects the sockets from the namespace. Stock clients do not come back by themselves.
     ///
     /// # Errors
-    /// If the other nodes cannot be told, or a socket of this node cannot.
+    /// If the other nodes or a socket of this node cannot be notified.
     pub async fn disconnect(self) -> Result<(), BroadcastError> {
         self.0.disconnect().await
     }
@@ -183,7 +183,7 @@ impl BroadcastOperators {
 impl ConfOperators<'_> {
     selects!();
 
-    /// Sets how long an ack is waited for.
+    /// Sets the timeout of the ack.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self(self.0.timeout(timeout), self.1, timeout)
@@ -196,7 +196,7 @@ impl ConfOperators<'_> {
     /// Emits an event to the socket. A tuple is several arguments, and `[(); 0]` is none.
     ///
     /// # Errors
-    /// If the data cannot be encoded, more waits for the client than may, or the client has gone.
+    /// If the data cannot be encoded, the client's queue is full, or the client has gone.
     pub fn emit<T: ?Sized + Serialize>(self, event: impl AsRef<str>, data: &T) -> Result<(), SendError> {
         self.0.emit(event, data)
     }

@@ -1,4 +1,4 @@
-//! The server as handlers of the first release name it.
+//! The `SocketIo` type of the first release, for compatibility.
 
 use std::{convert::Infallible, ops::Deref, sync::Arc};
 

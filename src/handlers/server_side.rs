@@ -12,13 +12,13 @@ use crate::{
     socketio::Reach,
 };
 
-/// Longest wait for the answers.
+/// Timeout for the responses of the other nodes.
 const ANSWERS: Duration = Duration::from_secs(5);
-/// Largest data of an event.
+/// Maximum size of an event's data.
 const DATA_BYTES_MAX: usize = 1 << 20;
 
 impl Handlers {
-    /// Answers an event that other nodes send with [`Cluster::server_side_emit`](super::Cluster::server_side_emit).
+    /// Responds to an event that other nodes send with [`Cluster::server_side_emit`](super::Cluster::server_side_emit).
     ///
     /// ```no_run
     /// # let players = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
@@ -40,13 +40,13 @@ impl Handlers {
     }
 }
 
-/// The answers of the other nodes to an event, in the order of their names. A node that has no handler for the event, as
-/// one that runs an older program, is in neither list.
+/// The responses of the other nodes to an event, in the order of their names. A node that has no handler for the event,
+/// such as one that runs an older program, is in neither list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answers<A> {
-    /// Each node's name and its answer.
+    /// Each node's name and its response.
     pub answers: Vec<(String, A)>,
-    /// Names of the nodes that should have answered and did not.
+    /// Names of the nodes that should have responded and did not.
     pub missing: Vec<String>,
 }
 
@@ -70,7 +70,7 @@ impl<A: DeserializeOwned> Answers<A> {
                 Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str(&json) {
                     Ok(answer) => all.answers.push((name, answer)),
                     Err(why) => {
-                        tracing::warn!(event, node = name, %why, "another node's answer does not have the type that the caller expects");
+                        tracing::warn!(event, node = name, %why, "another node's response does not have the type that the caller expects");
                         all.missing.push(name);
                     }
                 },

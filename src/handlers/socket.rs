@@ -1,4 +1,4 @@
-//! A socket as a team's handlers see it.
+//! A socket as application handlers see it.
 
 mod register;
 
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// One client in one namespace. Everything that socketioxide's `Socket` has can be called on it; the functions below
-/// take the place of those of the same name.
+/// replace those of the same name.
 #[derive(Clone)]
 pub struct SocketRef {
     /// The id that the client knows as its own, and keeps when it reconnects. `io.to(id)` reaches the client on any
@@ -49,7 +49,7 @@ impl SocketRef {
     /// Reads the `auth` of the client's handshake. A client without one counts as one with an empty object.
     ///
     /// # Errors
-    /// If it is no `T`.
+    /// If it is not a `T`.
     pub fn auth<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         self.extensions.get::<HandshakeAuth>().unwrap_or(HandshakeAuth(None)).read()
     }
@@ -107,7 +107,7 @@ impl SocketRef {
         }
     }
 
-    /// A value of the socket's data; `None` if there is none, or if it is no `T`.
+    /// A value of the socket's data; `None` if there is none, or if it is not a `T`.
     pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         SavedSocket::of(self)?.read_data(|data| data.get(name))
     }
@@ -141,7 +141,7 @@ impl SocketRef {
     /// Emits an event to the socket, and returns its ack. A planned stop of the node waits for the ack.
     ///
     /// # Errors
-    /// If the data cannot be encoded, more waits for the client than may, or the client has gone.
+    /// If the data cannot be encoded, the client's queue is full, or the client has gone.
     pub fn emit_with_ack<T: ?Sized + Serialize, V>(
         &self,
         event: impl AsRef<str>,
@@ -190,12 +190,12 @@ impl SocketRef {
         self.own.as_ref().map(|own| own.chat.hub.clone())
     }
 
-    /// Sets how long the next `emit_with_ack` waits for the ack.
+    /// Sets the ack timeout of the next `emit_with_ack`.
     pub fn timeout(&self, timeout: Duration) -> ConfOperators<'_> {
         ConfOperators(self.socket.timeout(timeout), Some(self), timeout)
     }
 
-    /// Lets the next event be lost if the client is busy.
+    /// Allows the next event to be dropped if the client is busy.
     pub fn volatile(&self) -> ConfOperators<'_> {
         ConfOperators(self.socket.volatile(), Some(self), ACK_TIMEOUT)
     }
@@ -203,7 +203,7 @@ impl SocketRef {
     /// Disconnects the client from this namespace. A stock client does not come back by itself.
     ///
     /// # Errors
-    /// If more waits for the client than may.
+    /// If the client's queue is full.
     pub fn disconnect(self) -> Result<(), SocketError> {
         socketio::lifetimes::disconnect(self.socket)
     }

@@ -27,7 +27,7 @@ pub fn missing<'a>(states: &States, types: &[&'a str]) -> Option<&'a str> {
     types.iter().copied().find(|name| is_foreign(name) || name.starts_with(any) && !states.has(name))
 }
 
-/// There is no state of this type.
+/// Error of a [`State`] extractor whose type has no value.
 #[derive(Debug)]
 pub struct NoState(&'static str);
 

@@ -3,8 +3,8 @@
 //! Reason: each connection is an open file. If clients took the last one, the log could not open its next file, and the
 //! node would end. Its clients would then go to another node and end that too.
 //!
-//! Invariant: a client's connection, or one that relays its requests, is closed at once if it got one of the last
-//! descriptors. The system always gives out the lowest free number, so the number shows how many are in use.
+//! Invariant: a client's connection, or one that proxies its requests, is closed at once if it got one of the last
+//! descriptors. The system always assigns the lowest free number, so the number shows how many are in use.
 
 use std::os::{fd::AsRawFd, unix::net::UnixDatagram};
 
@@ -14,13 +14,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// most half of the limit.
 const RESERVE: u64 = 512;
 
-/// Raises the limit as far as the system allows. [`limit`] tells the result.
+/// Raises the limit as far as the system allows. [`file_limit`] returns the result.
 pub(crate) fn raise_quietly() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
 }
 
-/// Raises the limit as far as the system allows, and warns if that is too little for so many clients.
+/// Raises the limit as far as the system allows, and warns if it is still too low for `clients`.
 pub fn raise(clients: usize) {
     raise_quietly();
     let (limit, wanted) = (limit(), clients as u64 + RESERVE);

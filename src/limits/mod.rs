@@ -1,12 +1,12 @@
-//! Limits on what others can cause: open files, places in common pools, and how often a refusal is logged or counted.
+//! Limits on what others can cause: open files, permits of shared pools, and how often a refusal is logged or counted.
 //!
 //! | file | purpose |
 //! | --- | --- |
+//! | `address_quota` | pools of permits that any client can acquire; no address can starve the others |
+//! | `capacity` | counts the connections of clients, and rejects those beyond the node's capacity |
 //! | `descriptors` | raises the system's limit of open files, and reserves the last ones for the node itself |
-//! | `reached` | counts how often each limit of a client was reached |
-//! | `room` | counts the connections of clients, and turns away those for which there is no room |
-//! | `seldom` | keeps log lines about clients from filling the disk |
-//! | `shares` | pools of places that anybody can take; no address can keep the others out |
+//! | `hits` | counts how often each limit on clients was reached |
+//! | `log_throttle` | keeps log lines about clients from filling the disk |
 
 pub mod descriptors;
 pub(crate) mod rate;

@@ -9,10 +9,11 @@ use std::{
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 
-/// Time between two log lines about one limit.
+/// Minimum interval between two log lines about one limit.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// A limit on what clients may do. Each is named as its setting behind `limits.`, except for the system's own limit of files.
+/// A limit on what clients may do. Each is named after its setting under `limits.`, except the system's limit of open
+/// files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
     Files,
@@ -51,7 +52,7 @@ impl Limit {
     }
 }
 
-/// Counts for all limits of a node. Cheap to clone.
+/// Counts how often each limit of a node was reached. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Reached(Arc<ReachedInner>);
 

@@ -1,5 +1,5 @@
-//! Room for the connections of clients. There is none left if `limits.connections` are open, or if the process has no file to
-//! spare.
+//! A node's capacity for client connections. It is exhausted when `limits.connections` are open, or when the process
+//! has no file descriptor to spare.
 
 use std::sync::{
     Arc,
@@ -24,7 +24,7 @@ pub struct Room(Arc<RoomInner>);
 struct RoomInner {
     size: usize,
     slots: Arc<Semaphore>,
-    /// True after a connection was turned away for want of a file, until a file is free again.
+    /// True after a connection was rejected for lack of file descriptors, until one is free again.
     lacks_files: AtomicBool,
     reached: Reached,
 }
@@ -35,7 +35,8 @@ impl Room {
         Self(Arc::new(RoomInner { size, slots: Arc::new(Semaphore::new(size)), lacks_files: false.into(), reached }))
     }
 
-    /// Takes a slot for a connection. Returns `None` if it has to be turned away, and tells the operator.
+    /// Acquires a slot for a new connection. Returns `None` if the connection must be rejected, which is counted and
+    /// logged.
     pub fn take(&self, connection: &TcpStream) -> Option<OwnedSemaphorePermit> {
         let limit = match self.slot() {
             None => Limit::Connections,
@@ -49,7 +50,7 @@ impl Room {
         None
     }
 
-    /// A slot for a connection that is open already.
+    /// Acquires a slot for a connection that is already open.
     pub fn slot(&self) -> Option<OwnedSemaphorePermit> {
         self.0.slots.clone().try_acquire_owned().ok()
     }
@@ -59,12 +60,12 @@ impl Room {
         self.0.slots.available_permits() < self.0.size / 2
     }
 
-    /// Reason why the next client would be turned away; `None` if there is room for it.
+    /// Reason why the next client would be rejected; `None` if there is capacity for it.
     pub fn is_full(&self) -> Option<String> {
         if self.0.slots.available_permits() == 0 {
             return Some(self.explain(Limit::Connections));
         }
-        // The system is asked only after it had none.
+        // Probe the system only after it has run out of descriptors.
         let lacks_files = self.0.lacks_files.load(Relaxed) && descriptors::are_used_up();
         self.0.lacks_files.store(lacks_files, Relaxed);
         lacks_files.then(|| self.explain(Limit::Files))
@@ -73,12 +74,12 @@ impl Room {
     fn explain(&self, limit: Limit) -> String {
         match limit {
             Limit::Files => format!(
-                "this process has all of its {} files open, so further clients are turned away: allow more (`ulimit -n`, or \
+                "this process has all of its {} files open, so further clients are rejected: allow more (`ulimit -n`, or \
                  LimitNOFILE= of systemd)",
                 descriptors::limit()
             ),
             _ => format!(
-                "limits.connections ({}) is reached, so further clients are turned away: allow more, or add a node",
+                "limits.connections ({}) is reached, so further clients are rejected: allow more, or add a node",
                 self.0.size
             ),
         }

@@ -1,5 +1,4 @@
-//! Log lines that others can cause, such as one about a client that is refused. Each is written seldom, so that nobody can
-//! fill the log.
+//! Throttles log lines that others can cause, such as one about a refused client, so that nobody can flood the log.
 
 use std::{
     collections::BTreeMap,
@@ -8,13 +7,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Largest number of different lines within a period.
+/// Maximum number of distinct lines per interval.
 const LINES_MAX: usize = 64;
 
-/// Times at which lines were written.
+/// Allows each distinct log line once per interval.
 #[derive(Debug)]
 pub struct Seldom {
-    /// Shortest time between two lines about the same thing.
+    /// Minimum interval between two lines about the same subject.
     period: Duration,
     told: Mutex<BTreeMap<String, Instant>>,
 }
@@ -24,7 +23,7 @@ impl Seldom {
         Self { period, told: Mutex::new(BTreeMap::new()) }
     }
 
-    /// True if it is time for a line about `what`, which the caller then writes.
+    /// True if a line about `what` is due. The caller then writes it.
     pub fn is_due(&self, what: &str) -> bool {
         let mut told = self.told.lock();
         told.retain(|_, at| at.elapsed() < self.period);

@@ -1,9 +1,9 @@
-//! Pools of places that anybody can take, such as those for questions to the team's backend. No address can keep the others
-//! out.
+//! Per-address quotas on pools of permits that any client can acquire, such as those for requests to the application's
+//! backend. No address can starve the others.
 //!
-//! - A place that is taken at once ([`Shares::take`]) is refused to an address that holds as many places as are free. So one
-//!   address gets half of them, and two get a third each.
-//! - Whoever waits for a place ([`Shares::wait`]) comes before all whose address holds more places.
+//! - [`AddressQuota::try_acquire`] refuses an address that holds as many permits as are free. So one address gets half
+//!   of them, and two get a third each.
+//! - A waiter in [`AddressQuota::acquire`] is served before all waiters whose address holds more permits.
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// A pool. Cheap to clone.
+/// A pool of permits that addresses share fairly. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Shares(Arc<Pool>);
 
@@ -28,20 +28,20 @@ struct Pool {
 struct Taken {
     all: usize,
     by: HashMap<IpAddr, OfAddress>,
-    /// Addresses that wait, in the order in which they get the next places: by the number of places that each holds, and the
-    /// arrival of the first that waits there.
+    /// Addresses with waiters, in the order in which they get the next permits: by the number of permits that each
+    /// holds, then by the arrival of its first waiter.
     next: BTreeSet<(usize, u64, IpAddr)>,
     arrivals: u64,
 }
 
-/// Places of one address, and those that wait there for more.
+/// Number of permits that one address holds, and its queue of waiters.
 #[derive(Debug, Default)]
 struct OfAddress {
     held: usize,
     waiting: VecDeque<(u64, oneshot::Sender<Share>)>,
 }
 
-/// A place in a pool. It is free again when this is dropped.
+/// A permit of an [`AddressQuota`]. Dropping it releases the permit.
 #[derive(Debug)]
 pub struct Share {
     pool: Arc<Pool>,
@@ -53,7 +53,8 @@ impl Shares {
         Self(Arc::new(Pool { size, places: Mutex::default() }))
     }
 
-    /// Takes a place for a client at `address`. Returns `None` if all are taken, or its address has its share.
+    /// Acquires a permit for a client at `address`. Returns `None` if none is free, or the address has reached its
+    /// quota.
     pub fn take(&self, address: IpAddr) -> Option<Share> {
         let address = network(address);
         let mut taken = self.0.places.lock();
@@ -61,7 +62,7 @@ impl Shares {
         (held < free).then(|| self.0.hand_out(&mut taken, address))
     }
 
-    /// Waits for a place for a client at `address`.
+    /// Waits for a permit for a client at `address`.
     pub async fn wait(&self, address: IpAddr) -> Share {
         let address = network(address);
         let handed = {
@@ -75,10 +76,10 @@ impl Shares {
             taken.change(address, |of| of.waiting.push_back((arrival, give)));
             handed
         };
-        handed.await.expect("a pool keeps who waits until there is a place")
+        handed.await.expect("a pool keeps each waiter until a permit is free")
     }
 
-    /// True if nobody would get a place at once.
+    /// True if all permits are in use.
     #[cfg(test)]
     fn are_taken(&self) -> bool {
         self.0.places.lock().all >= self.0.size
@@ -98,7 +99,7 @@ impl Taken {
         self.by.get(&address).map_or(0, |of| of.held)
     }
 
-    /// Changes what is known of an address, and its place in `next` with it.
+    /// Updates the state of an address, and its position in `next_waiting`.
     fn change<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut OfAddress) -> T) -> T {
         let mut of = self.by.remove(&address).unwrap_or_default();
         let place = |of: &OfAddress| of.waiting.front().map(|(arrival, _)| (of.held, *arrival, address));
@@ -113,7 +114,7 @@ impl Taken {
         changed
     }
 
-    /// The one that waits and whose address holds the fewest places; the first of them.
+    /// Pops the earliest waiter among those whose address holds the fewest permits.
     fn next(&mut self) -> Option<(IpAddr, oneshot::Sender<Share>)> {
         while let Some((_, _, address)) = self.next.first().copied() {
             match self.change(address, |of| of.waiting.pop_front()) {
@@ -132,13 +133,13 @@ impl Drop for Share {
         taken.change(self.address, |of| of.held -= 1);
         let Some((address, give)) = taken.next() else { return };
         let share = self.pool.hand_out(&mut taken, address);
-        // The lock is free before a share that nobody takes is dropped.
+        // Unlock first: if the waiter has gone, its permit is dropped, which takes the lock.
         drop(taken);
         drop(give.send(share));
     }
 }
 
-/// Addresses that count as one client: a single IPv4 address, or all IPv6 addresses with the same first 64 bits.
+/// The network that counts as one client: a single IPv4 address, or all IPv6 addresses with the same first 64 bits.
 pub fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -184,23 +185,23 @@ mod tests {
         assert!((&mut third).now_or_never().is_none());
         let late = late.now_or_never().expect("its address holds none");
         held.pop();
-        let third = third.now_or_never().expect("a place is free");
+        let third = third.now_or_never().expect("a permit is free");
         drop((late, third));
         assert!(!pool.are_taken() && pool.0.places.lock().by.is_empty());
     }
 
-    /// This test runs without a runtime, because tokio lets a task poll only so often before it has to pause.
+    /// This test runs without a runtime, because tokio's cooperative budget makes a task yield after a number of polls.
     #[test]
     fn many_can_wait() {
         for addresses in [1, 5000] {
             let pool = Shares::new(2);
             let at = |n: u32| IpAddr::from((n % addresses).to_be_bytes());
-            let held = [0, 1].map(|n| pool.wait(at(n)).now_or_never().expect("a place is free"));
+            let held = [0, 1].map(|n| pool.wait(at(n)).now_or_never().expect("a permit is free"));
             let mut waiting: Vec<_> = (0..5000).map(|n| Box::pin(pool.wait(at(n)))).collect();
             assert!(waiting.iter_mut().all(|each| each.now_or_never().is_none()));
             drop(held);
             for each in waiting {
-                each.now_or_never().expect("those before it have given their places back");
+                each.now_or_never().expect("the earlier waiters have released their permits");
             }
             assert!(pool.0.places.lock().by.is_empty());
         }

@@ -1,4 +1,4 @@
-//! Agreement: checks that this node has the same settings as the cluster.
+//! Checks that this node has the same settings as the cluster.
 //!
 //! Settings that limit the replicated state apply to all nodes: the leader stores its own ones in the state. A node with
 //! different settings would not be noticed until it leads, and a smaller `history.size` would then delete messages. So
@@ -29,7 +29,7 @@ const SHARED: [&str; 8] = [
     "presence.limit",
 ];
 
-/// The limits of the replicated state that these settings ask for.
+/// The limits of the replicated state that these settings define.
 pub fn limits(config: &Config) -> Limits {
     Limits {
         history_size: config.history.size as u64,
@@ -67,12 +67,12 @@ fn differences(own: &Config, clusters: &Limits) -> Vec<String> {
         .collect()
 }
 
-/// Differences that were already logged.
+/// Compares this node's limits with the cluster's. Holds the differences that were already logged.
 #[derive(Default)]
 pub struct Agreement(Vec<String>);
 
 impl Agreement {
-    /// Logs new differences. Called regularly, once the node has caught up.
+    /// Logs new differences. Called periodically, once the node has caught up.
     pub fn look(&mut self, config: &Config, store: &Store) {
         let (own, clusters) = (limits(config), store.read(|state| state.limits().clone()));
         let differ = || clusters != own && clusters != Limits::UNBOUNDED;

@@ -1,17 +1,17 @@
-//! Draining: takes a node out of service without losing an answer, one node at a time.
+//! Draining: takes a node out of service without losing an ack, one node at a time.
 //!
 //! ```text
-//! not ready ─▶ token ─▶ leadership handed over ─▶ balancers notice (`drain.delay`, or as long as they need)
-//!           ─▶ new clients are turned away; they were accepted until now
-//!           ─▶ requests and WebSockets that pass through this node to others are released
+//! not ready ─▶ token ─▶ leadership transfer ─▶ balancers notice (`drain.delay`, or as long as they need)
+//!           ─▶ new clients are rejected; they were admitted until now
+//!           ─▶ requests and WebSockets that this node proxies to others are released
 //!           ─▶ transports closed one by one over drain.window, each after its handlers have returned and its acks are written;
-//!              first those that come through another node, which may be the next to be restarted
+//!              first those that another node proxies, because that node may be the next to be restarted
 //!           ─▶ the losses are in the log
-//!           ─▶ if the node stops: the team's remaining handlers and requests are finished
+//!           ─▶ if the node stops: the application's remaining handlers and requests are finished
 //! ```
 //!
-//! A drain that an operator asks for is refused when another node has the cluster's one drain token, or when the
-//! quorum would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
+//! A drain that an operator requests is refused when another node has the cluster's one drain token, or when the quorum
+//! would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -34,9 +34,9 @@ use crate::{
     observe::health::Health,
 };
 
-/// Longest time that a stopping node waits for the token. It can drain without one.
+/// Timeout for a stopping node to get the drain token. It can drain without one.
 const TOKEN: Duration = Duration::from_secs(1);
-/// Pause between two checks of the same condition.
+/// Interval at which a condition is polled.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Reason why a drain was refused. The text says what to do.
@@ -59,8 +59,8 @@ impl Drainer {
         &self.chat.store
     }
 
-    /// Starts a drain for an operator; it goes on by itself. `others_ready` is the number of other voters that are
-    /// ready now. `force` takes the token from another node that has it.
+    /// Starts a drain for an operator; it continues in the background. `others_ready` is the number of other voters
+    /// that are ready now. `force` takes the token from another node that has it.
     ///
     /// # Errors
     /// Returns the reason if a drain would not be safe.
@@ -102,7 +102,7 @@ impl Drainer {
     /// Takes the cluster's one drain token, so that no other node leaves at the same time.
     ///
     /// # Errors
-    /// If another node has it, or the log does not take the command.
+    /// If another node has it, or the command cannot be committed.
     pub async fn take_token(&self, force: bool) -> Result<(), DrainRefused> {
         match self.store().call(Command::TakeDrain { force }).await.map(|applied| applied.reply) {
             Ok(Reply::Refused(Refusal::DrainHeld(node))) => Err(DrainRefused(self.held_by(node))),
@@ -119,7 +119,7 @@ impl Drainer {
     /// Takes the node back into service. Transports that are not closed yet stay.
     ///
     /// # Errors
-    /// Fails if the process was told to stop, or if the log does not take the command.
+    /// If the process is shutting down, or the command cannot be committed.
     pub async fn undo(&self) -> Result<(), DrainRefused> {
         if self.chat.told_to_stop.is_cancelled() {
             return Err(DrainRefused("this node was told to stop; start it again when it has".to_owned()));
@@ -130,13 +130,13 @@ impl Drainer {
         Ok(())
     }
 
-    /// Drains a node that was told to stop, with or without the token.
+    /// Drains a node that is shutting down, with or without the token.
     pub async fn for_stop(&self) {
         self.chat.told_to_stop.cancel();
         if !self.health.is_draining() {
             self.health.set_draining(true);
             if tokio::time::timeout(TOKEN, self.store().call(Command::TakeDrain { force: false })).await.is_err() {
-                tracing::warn!("the log does not answer in time, so this node stops without the drain token");
+                tracing::warn!("the request for the drain token timed out, so this node stops without it");
             }
         }
         tokio::select! {
@@ -158,7 +158,7 @@ impl Drainer {
         self.chat.hub.work().so_far().await;
     }
 
-    /// True if a handler of the team runs, or a request to its routes.
+    /// True if an application handler or a request to the application's routes is running.
     pub(crate) fn has_work(&self) -> bool {
         !(self.chat.hub.work().is_idle() && self.routes.requests.is_idle())
     }
@@ -173,7 +173,7 @@ impl Drainer {
         }
     }
 
-    /// Hands leadership over and closes every transport.
+    /// Transfers leadership and closes every transport.
     async fn empty(&self) {
         let until = Instant::now() + self.settings.for_work();
         self.store().hand_over().await;
@@ -184,9 +184,9 @@ impl Drainer {
         self.chat.losses.settled().await;
     }
 
-    /// Waits until balancers send no more clients. This takes `drain.delay`, or nothing if there are no clients. If
-    /// balancers that ask `/readyz` need longer, it takes that long, as far as the deadline leaves time to close all
-    /// transports.
+    /// Waits until balancers send no more clients. This takes `drain.delay`, or no time if there are no clients. If
+    /// balancers that poll `/readyz` need longer, the wait is extended, as long as the deadline leaves time to close
+    /// all transports.
     async fn noticed(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
         let needed = self.balancers.notice().min(deadline.saturating_sub(window));
@@ -201,10 +201,10 @@ impl Drainer {
         self.health.is_draining() || self.chat.told_to_stop.is_cancelled()
     }
 
-    /// Closes every transport. The team's work for a client is awaited up to `until`.
+    /// Closes every transport. Waits for the application's work for a client until `deadline`.
     async fn close_all(&self, until: Instant) {
         let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
-        // Each transport is closed once, so that its client is told only once, however long closing takes.
+        // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin = |transport: Transport, seats| {
             if begun.insert(transport.id()) {
                 closing.spawn(graceful_close::close_after_work(transport, seats, until));
@@ -216,7 +216,7 @@ impl Drainer {
         tracing::info!(transports = transports.len(), passing, "moving all clients to other nodes");
         shuffle(&mut transports);
         transports.sort_by_key(|(transport, _)| !transport.is_relayed());
-        // The clients of a node that is alone can go nowhere else. They wait for its next start, so it does not take its time.
+        // The clients of a lone node have nowhere else to go. They wait for its next start, so the window is skipped.
         let window = if self.chat.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
         let mut moments = moments(window, transports.len() + passing);
         self.relay.leave(&mut moments).await;
@@ -242,8 +242,8 @@ impl Drainer {
         self.pass_out(until).await;
     }
 
-    /// Waits until no other node's connections pass through this one. The wait has a limit, because a balancer may notice
-    /// the drain late or never, and still send some. A WebSocket may stay up to `for_work`, for the handlers of its node.
+    /// Waits until this node proxies no more connections. The wait has a deadline, because a balancer may notice the
+    /// drain late or never, and still send some. A WebSocket may stay until `for_work`, for the handlers on its node.
     async fn pass_out(&self, for_work: Instant) {
         let until = Instant::now() + self.settings.delay + graceful_close::REST;
         let may_work = || !self.chat.team.is_empty() && self.relay.websockets() > 0 && Instant::now() < for_work;
@@ -254,7 +254,7 @@ impl Drainer {
     }
 }
 
-/// Times at which transports are closed: the first at once, each other one at a random time in its share of the
+/// Times at which transports are closed: the first at once, each other one with random jitter in its part of the
 /// window. If there are more than `count`, the rest are closed at the end of the window.
 fn moments(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
     let (begin, share) = (Instant::now(), window / count.max(1) as u32);
@@ -282,7 +282,7 @@ mod tests {
         let (window, count) = (Duration::from_secs(10), 5);
         let all: Vec<Instant> = moments(window, count).take(count + 3).collect();
         assert!(all.is_sorted() && all[0] <= Instant::now(), "the first is not kept waiting");
-        assert!(all[count - 1] - all[0] <= window / 5 * 4, "and whoever is last has its share of time left");
+        assert!(all[count - 1] - all[0] <= window / 5 * 4, "the last one has its part of the window left");
         assert_eq!(all[count + 2] - all[0], window, "more than were counted do not make it longer");
     }
 }

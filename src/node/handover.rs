@@ -1,25 +1,27 @@
-//! An upgrade in place: the process replaces itself by the new version of its program, and its clients stay connected.
+//! An upgrade in place: the process replaces itself with the new version of its program, and its clients stay
+//! connected.
 //!
-//! A TCP connection belongs to the kernel, not to the program. So the node brings its clients' connections to rest, stops
-//! in the usual way, and runs the new program under the same process id, with the connections still open:
+//! A TCP connection belongs to the kernel, not to the program. So the old process (the *predecessor*) pauses its
+//! clients, stops in the usual way, and execs the new program (the *successor*) under the same process id, with the
+//! connections still open:
 //!
 //! ```text
-//! new clients wait in the kernel's queue ─▶ the clients that cannot be kept are moved away
-//!   ─▶ the node reads no more from clients, and writes all answers that are due   (everything can be undone up to here)
+//! new clients wait in the kernel's queue ─▶ the clients that cannot be kept are closed
+//!   ─▶ the node stops reading from clients, and writes all acks that are due   (everything can be undone up to here)
 //!   ─▶ the player stops at a position ─▶ everything that was written before has left this process
 //!   ─▶ the store closes ─▶ the new program runs, starts, and is in its cluster
-//!   ─▶ it resumes the clients' sessions from that position ─▶ clients are read again
+//!   ─▶ it resumes the clients' sessions from that position ─▶ reading from clients resumes
 //! ```
 //!
 //! Invariants:
-//! - No client misses an event, gets one twice or loses an answer: an event that has not left the old process does not
-//!   count as played, and the new process plays it again.
-//! - A client that does not come to rest in time is cut off, and recovers like after any restart.
-//! - A team's handlers and requests are finished by the old process, or the upgrade is refused.
+//! - No client misses an event, gets one twice or loses an ack: an event that has not left the predecessor does not
+//!   count as played, and the successor plays it again.
+//! - A client that cannot be paused in time is cut off, and recovers as after any restart.
+//! - The predecessor finishes the application's handlers and requests, or the upgrade is refused.
 //!
-//! Clients in namespaces with a team's handlers are kept only if it allows that. WebSockets that speak TLS with this node are moved
-//! away as in a drain, because their keys end with the process. So are relayed WebSockets and sessions that poll, as long as one
-//! node runs a version that cannot keep them.
+//! Clients in namespaces with application handlers are kept only if the application opts in. WebSockets that speak TLS
+//! with this node are closed as in a drain, because their keys end with the process. So are proxied WebSockets and
+//! polling sessions, as long as one node runs a version that cannot keep them.
 
 mod arrive;
 mod client;
@@ -48,19 +50,19 @@ use tokio_util::task::TaskTracker;
 
 use crate::client::accept::listener::Accepts;
 
-/// A process that can be upgraded in place.
+/// The program and the inherited state of a process that can be upgraded in place.
 pub struct InPlace {
     pub program: Program,
-    /// Everything that the process before this one has left open. `None` after an ordinary start.
+    /// Everything that the predecessor has left open. `None` after an ordinary start.
     pub legacy: Option<Legacy>,
 }
 
-/// Reason why the process was not replaced. The node goes on as before.
+/// Reason why the process was not replaced. The node continues as before.
 #[derive(Debug)]
 pub enum UpgradeRefused {
-    /// The node would not start with the settings that are there now.
+    /// The node would not start with the current settings.
     Settings(String),
-    /// The upgrade is not possible now: something has to be repaired first, or it can be tried again later.
+    /// The upgrade is not possible now: something has to be repaired first, or a later retry can succeed.
     NotNow(String),
     /// This node can only be restarted.
     NeedsRestart(String),
@@ -73,18 +75,18 @@ impl fmt::Display for UpgradeRefused {
     }
 }
 
-/// Answer to an operator who has asked for an upgrade.
+/// Sends the response to an operator's upgrade request.
 pub(crate) type UpgradeAnswer = oneshot::Sender<Result<(), UpgradeRefused>>;
 
-/// The upgrade in place, as the parts of a running node see it.
+/// State of the upgrade in place, which the parts of a running node share.
 pub struct Handover {
     /// The program that may replace this process. `None` if this process cannot be replaced.
     program: Option<Program>,
-    /// Locked while an operator waits for the answer.
+    /// Locked while an operator waits for the response.
     asked: tokio::sync::Mutex<mpsc::Sender<UpgradeAnswer>>,
     /// While this is false, new clients wait in the kernel's queue.
     accepts: watch::Sender<bool>,
-    /// Connections that were accepted, and whose first request is not answered yet.
+    /// Accepted connections whose first request has no response yet.
     arriving: TaskTracker,
     /// Last position that the player has to play, once it has to stop.
     last: watch::Sender<Option<Position>>,
@@ -93,9 +95,9 @@ pub struct Handover {
     /// True if this process has taken over the clients of another one.
     is_successor: bool,
     outcome: watch::Sender<Option<Outcome>>,
-    /// Reason why the others do not let this node in with its new settings.
+    /// Reason why the other nodes reject this node with its new settings.
     refused: watch::Sender<Option<String>>,
-    /// Address of the admin port in the next process, if it changes.
+    /// Address of the successor's admin port, if it changes.
     next_admin: watch::Sender<Option<SocketAddr>>,
 }
 
@@ -108,14 +110,14 @@ pub struct Outcome {
     pub closed: usize,
     /// Time for which the kept clients were neither read nor written to, in milliseconds.
     pub silence_ms: u64,
-    /// Reason why the new program could not start. The former one goes on with its settings.
+    /// Reason why the new program could not start. The former one continues with its settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
 
 impl Handover {
-    /// Makes the hand-over of a node, and the receiver of operators' requests. `accepts` says whether clients are let in
-    /// from the beginning. A process that has taken over clients lets others in when it can serve them.
+    /// Creates a node's upgrade state, and the receiver of operators' requests. `accepts` is true if clients are
+    /// accepted from the start. A successor accepts new clients only when it can serve them.
     pub fn new(accepts: bool, program: Option<Program>) -> (Self, mpsc::Receiver<UpgradeAnswer>) {
         let (asked, requests) = mpsc::channel(1);
         let handover = Self {
@@ -133,10 +135,10 @@ impl Handover {
         (handover, requests)
     }
 
-    /// Asks for an upgrade. Returns when nothing can stop it any more.
+    /// Requests an upgrade. Returns when nothing can stop it any more.
     ///
     /// # Errors
-    /// Returns the reason if the process goes on as it is.
+    /// Returns the reason if the upgrade is refused.
     pub async fn ask(&self) -> Result<(), UpgradeRefused> {
         let busy = || UpgradeRefused::NotNow("it is being upgraded or stopped already; see moim status".to_owned());
         let asked = self.asked.try_lock().map_err(|_| busy())?;
@@ -150,29 +152,29 @@ impl Handover {
         self.outcome.borrow().clone()
     }
 
-    /// Address of the admin port in the next process, if it changes.
+    /// Address of the successor's admin port, if it changes.
     pub fn next_admin(&self) -> Option<SocketAddr> {
         *self.next_admin.borrow()
     }
 
-    /// Waits until it is clear that the process before this one has to go on, and returns the reason.
+    /// Waits until a rollback to the predecessor is necessary, and returns the reason.
     pub(crate) async fn has_failed(&self) -> String {
         known(&self.refused).await
     }
 
-    /// True until all clients that this process has taken over are served.
+    /// True until all inherited clients are served.
     pub(crate) fn is_arriving(&self) -> bool {
         self.is_successor && self.outcome.borrow().is_none()
     }
 
-    /// Waits until all clients that this process has taken over are served.
+    /// Waits until all inherited clients are served.
     async fn has_arrived(&self) {
         if self.is_successor {
             _ = known(&self.outcome).await;
         }
     }
 
-    /// Switch of the client port, and the clients that are just arriving there.
+    /// The switch that pauses accepting on the client port, and the tracker of new connections.
     pub(crate) fn accepts(&self) -> Accepts {
         Accepts { now: self.accepts.subscribe(), arriving: self.arriving.clone() }
     }
@@ -182,7 +184,7 @@ impl Handover {
         known(&self.last).await
     }
 
-    /// Notes the position at which the player has stopped.
+    /// Records the position at which the player has stopped.
     pub(crate) fn has_played(&self, upto: Position) {
         self.played.send_replace(Some(upto));
     }
@@ -190,7 +192,7 @@ impl Handover {
     /// Stops the player after everything that is applied now. Returns the position at which it has stopped, and the users
     /// that were online then.
     async fn stop_player(&self, store: &Store) -> (Position, Online) {
-        // Nothing is applied while the state is read. So the player hears of the last position before it can pass it.
+        // Nothing is applied while the state is read. So the player receives the stop position before it can pass it.
         let online = store.read(|state| {
             self.last.send_replace(Some(state.position()));
             state.online()
@@ -199,7 +201,7 @@ impl Handover {
     }
 }
 
-/// Waits until the value is known.
+/// Waits until the channel holds a value, and returns it.
 async fn known<T: Clone + Default>(value: &watch::Sender<Option<T>>) -> T {
     let known = value.subscribe().wait_for(Option::is_some).await.map(|value| value.clone());
     // No error is possible, because the caller has the sender.

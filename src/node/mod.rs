@@ -2,11 +2,11 @@
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `prepared`, `ports` | opened first: the files that the settings name, and the ports |
-//! | `parts` | the parts of a node, made from its settings |
-//! | `agreement` | checks that this node has the same settings as the cluster |
-//! | [`drain`] | takes the node out of service without losing an answer |
-//! | [`handover`] | an upgrade in place, through which clients stay connected |
+//! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
+//! | `wiring` | creates the parts of a node from its settings |
+//! | `settings_check` | checks that this node has the same settings as the cluster |
+//! | [`drain`] | takes the node out of service without losing an ack |
+//! | [`upgrade`] | an upgrade in place, through which clients stay connected |
 //!
 //! [`server`](crate::server) starts a node and runs it.
 
@@ -39,7 +39,7 @@ use crate::{
 /// Parts that the tasks of a running node share.
 pub struct Node {
     pub config: Config,
-    /// Operators that may ask the admin port.
+    /// Operators that may use the admin port.
     pub operators: Operators,
     pub handlers: Handlers,
     pub store: Store,

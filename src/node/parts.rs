@@ -1,4 +1,4 @@
-//! The parts of a node, made from its settings.
+//! Creates the parts of a node from its settings, and wires them together.
 
 use std::{sync::Arc, time::Duration};
 
@@ -140,7 +140,7 @@ impl Node {
     }
 }
 
-/// Functions by which the relay reaches other nodes and their clients.
+/// Callbacks through which the proxy reaches other nodes and their clients.
 fn others(chat: &Chat, for_work: Duration) -> proxy::Others {
     let (dialing, asking, leaving) = (chat.store.clone(), chat.store.clone(), chat.clone());
     proxy::Others {

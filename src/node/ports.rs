@@ -15,12 +15,12 @@ use socket2::{Domain, Socket, Type};
 
 use crate::config::Config;
 
-/// Largest number of connections that wait to be accepted. When a node goes away, its clients all come to the others
-/// at once, and a client that does not fit tries again after a second. The system may allow fewer
-/// (`net.core.somaxconn`, 4096).
+/// Maximum number of connections that wait to be accepted. When a node goes away, its clients all come to the others at
+/// once, and a client that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`,
+/// 4096).
 const BACKLOG: i32 = 4096;
 
-/// Longest time for which a port that is in use is tried again.
+/// Total time for which binding a port that is in use is retried.
 const IN_USE_MAX: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -45,13 +45,13 @@ impl Ports {
 /// Opens the port of the setting `name`.
 ///
 /// # Errors
-/// Names the reason, and says what to do about it. `Unavailable` if the reason may pass by itself.
+/// Names the reason, and says what to do about it. `Unavailable` if the error may be transient.
 pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
     listen(address).map_err(|error| cannot_open(name, address, &error))
 }
 
-/// Tries whether the port of the setting `name` can be opened by the next process of this node. Only the address is tried if
-/// the number `is_ours`, because this process still has it.
+/// Checks that the successor can open the port of the setting `name`. If the port number `is_ours`, this process still
+/// holds it, so only the IP address is probed.
 ///
 /// # Errors
 /// The same as for [`open`].
@@ -87,13 +87,13 @@ pub fn on_localhost(client: &tokio::net::TcpListener) -> Option<tokio::net::TcpL
     let address = client.local_addr().ok()?;
     let is_local = matches!(address.ip(), IpAddr::V4(ip) if ip.is_unspecified() || ip.is_loopback());
     let port = is_local.then(|| listen_once((Ipv6Addr::LOCALHOST, address.port()).into()))?;
-    port.inspect_err(|error| tracing::debug!(%error, "the client port does not answer on ::1"))
+    port.inspect_err(|error| tracing::debug!(%error, "the client port does not listen on ::1"))
         .ok()
         .and_then(|port| serve(port).ok())
 }
 
-/// Opens a port. One that is in use is tried again for a moment: the process before this one may still hold it, and so does each
-/// process that is being started, until it has closed what it inherited.
+/// Opens a port, and retries briefly if it is in use: the previous process may still hold it, and so does each process
+/// that is being spawned, until it has closed its inherited descriptors.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let until = Instant::now() + IN_USE_MAX;
     loop {
@@ -104,7 +104,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-/// The same as `TcpListener::bind`, with a longer queue: 128 is its fixed length.
+/// The same as `TcpListener::bind`, with a longer backlog than its fixed 128.
 fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
@@ -113,7 +113,7 @@ fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Gives a port to the runtime.
+/// Registers a listener with the current tokio runtime.
 pub fn serve(port: TcpListener) -> Result<tokio::net::TcpListener> {
     let served = port.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(port));
     served.map_err(|e| Error::fatal(format!("a port cannot be served: {e}")))

@@ -1,5 +1,4 @@
-//! Preparation of a node, before it opens a port: reads the files with keys, certificates, tokens and secrets that its
-//! settings name.
+//! Loads what a node's settings name, before it opens a port: the files with keys, certificates, tokens and secrets.
 
 use std::path::{Path, PathBuf};
 

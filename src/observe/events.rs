@@ -1,13 +1,13 @@
 //! Recent events of the cluster, for `GET /v1/events`.
 //!
-//! It is made from the played log, so every node has the same events in the same order, under the same positions. A reader
-//! that loses its node goes on at another one.
+//! The events are derived from the played log, so every node has the same events in the same order, at the same
+//! positions. A reader that loses its node resumes at another one.
 //!
 //! Invariants:
 //! - All events of one command are recorded at once. So a reader has either all of them or none.
-//! - The memory is bounded, and does not grow with the number of readers: each reader only knows its place. A reader that
-//!   is too slow misses the oldest events, and is told so.
-//! - Events of nodes are also kept apart, so that no number of messages pushes them out.
+//! - Memory is bounded, and does not grow with the number of readers: each reader holds only a cursor. A reader that is
+//!   too slow misses the oldest events, and is notified of that.
+//! - Node events are also kept in a separate ring, so that messages cannot evict them.
 
 mod kept;
 
@@ -29,7 +29,7 @@ pub struct ClusterEvent {
 
 #[derive(Debug)]
 pub enum Happening {
-    /// A session was opened or resumed on this node, the latter after so many milliseconds.
+    /// A session was opened or resumed on `node`. For a resume, `gap_ms` is the time without a transport.
     Attached {
         ns: Namespace,
         user: User,
@@ -59,9 +59,9 @@ pub enum Happening {
     },
     Up(NodeId),
     Down(NodeId),
-    /// A node takes its clients out of service, or is back in service.
+    /// A node has begun to drain, or is back in service.
     Draining(NodeId, bool),
-    /// A new leader. The node is `None` if this one has not heard yet which it is.
+    /// A new leader. `node` is `None` if this node does not know the leader yet.
     Leader {
         term: u64,
         node: Option<NodeId>,
@@ -138,7 +138,7 @@ impl Happening {
     }
 }
 
-/// Names of all types. The last ones are events of nodes.
+/// Names of all event types. The last ones are node events.
 pub const NAMES: [&str; 16] = [
     "opened",
     "resumed",

@@ -3,10 +3,10 @@
 //! Invariants:
 //! - A node that cannot keep its guarantees (not in a cluster, without a quorum, behind, draining) is not ready, and
 //!   gives the reason.
-//! - A node that is not ready takes no new clients, because it could not answer them. A drain is the exception: balancers
-//!   send clients until they notice it, and the node can still serve them.
-//! - Who replaces machines one after another takes "ready" for "the next one may go". So a new node without a vote is not ready
-//!   while the cluster would lose its quorum with one more voter. A node that was ready once is not asked this again.
+//! - A node that is not ready admits no new clients, because it could not serve them. A drain is the exception:
+//!   balancers send clients until they notice it, and the node can still serve them.
+//! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node without a vote is
+//!   not ready while the loss of one more voter would cost the quorum. This check ends once the node has been ready.
 //! - A node that was cut off is not ready before it has everything that was committed meanwhile. The others may have
 //!   declared it down, and then it has to start again.
 
@@ -50,7 +50,7 @@ struct HealthInner {
     room: Room,
     /// Time at which the current drain began.
     draining: Mutex<Option<Instant>>,
-    /// True once the current drain turns new clients away.
+    /// True once the current drain rejects new clients.
     closed: AtomicBool,
     stopping: AtomicBool,
     /// True once the namespaces are registered and the player runs.
@@ -69,14 +69,14 @@ impl Health {
         Self(Arc::new(HealthInner { store, room, draining, closed, stopping, serving, returning, settled }))
     }
 
-    /// Begins or ends a drain. Beginning it twice keeps the first time.
+    /// Begins or ends a drain. Idempotent: beginning it twice keeps the first start time.
     pub fn set_draining(&self, draining: bool) {
         let mut since = self.0.draining.lock();
         *since = draining.then(|| since.unwrap_or_else(Instant::now));
         self.0.closed.fetch_and(draining, Ordering::Relaxed);
     }
 
-    /// Turns new clients away from now on, until the drain ends.
+    /// Rejects new clients from now on, until the drain ends.
     pub fn close_door(&self) {
         self.0.closed.store(true, Ordering::Relaxed);
     }
@@ -103,8 +103,8 @@ impl Health {
         self.0.serving.load(Ordering::Relaxed)
     }
 
-    /// All reasons why balancers should send no clients, the most important one first. A full node is well, but it has no room
-    /// for them.
+    /// All reasons why balancers should send no clients, the most important one first. A full node is healthy, but has
+    /// no capacity for them.
     pub fn reasons_for_balancers(&self) -> Vec<NotReady> {
         let full = self.0.room.is_full().map(|why| NotReady { word: "full", why });
         self.reasons().into_iter().chain(full).collect()
@@ -179,14 +179,14 @@ impl Health {
         }
     }
 
-    /// True if the cluster counts this very start of the node as live.
+    /// True if the cluster counts this incarnation of the node as live.
     fn is_live(&self) -> bool {
         let store = &self.0.store;
         let known = store.read(|state| state.node(store.node()));
         known.is_some_and(|node| node.live && node.incarnation == store.incarnation())
     }
 
-    /// Answer to balancers: `Ok`, or the word for the first reason against this node.
+    /// Readiness as reported to balancers: `Ok`, or the word for the first reason against it.
     pub fn check(&self) -> Result<(), &'static str> {
         self.reasons_for_balancers().first().map_or(Ok(()), |reason| Err(reason.word))
     }
@@ -199,7 +199,7 @@ impl Health {
         reasons.iter().find(counts).map_or(Ok(()), |reason| Err(reason.word))
     }
 
-    /// Time since a leader with a quorum was last heard; `None` if never since the start.
+    /// Time since the last contact with a leader that has a quorum; `None` if there was none since the start.
     pub fn silent_for(&self) -> Option<Duration> {
         self.0.store.status().silent_for
     }
@@ -208,8 +208,8 @@ impl Health {
 /// Word for a new node whose vote the cluster needs.
 const NO_VOTE: &str = "no_vote";
 
-/// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster has
-/// no quorum without one more of its live voters.
+/// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster
+/// would lose its quorum if one more live voter stopped.
 fn needed_vote(
     node: NodeId,
     voters: &BTreeSet<NodeId>,
@@ -226,13 +226,13 @@ fn needed_vote(
     (replaced.is_some() || is_last).then(|| {
         format!(
             "this new node has no vote yet, and {up} of {} voters run: if one more is stopped now, nobody is served. Wait until \
-             this node votes, or give it the place of the lost one (moim node replace)",
+             this node votes, or have it replace the lost one (moim node replace)",
             voters.len()
         )
     })
 }
 
-/// The leader, if it was heard lately. A node that was cut off still remembers the previous one.
+/// The leader, if this node had contact with it recently. A node that was cut off still remembers the previous one.
 pub fn leader(status: &Status) -> Option<NodeId> {
     status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READY_WITHIN))
 }
@@ -257,7 +257,7 @@ fn isolated(silent: Option<Duration>, refused: Option<String>) -> String {
 
 fn stuck(time: Duration) -> String {
     format!(
-        "a leader is heard, but nothing that this node says has got into the log for {} ms: see that it can connect to the \
+        "a leader is heard, but nothing that this node proposes has got into the log for {} ms: see that it can connect to the \
          peer addresses of the other nodes, and not only they to its own",
         time.as_millis()
     )

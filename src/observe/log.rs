@@ -18,8 +18,8 @@ pub fn subscriber(
     config: &Log,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> Result<Dispatch, String> {
-    // The store's directives hide lines that the store reports in its own words. A directive for the same target in
-    // `log.filter` overrides them.
+    // The store's directives hide lines that the store reports itself. A directive for the same target in `log.filter`
+    // overrides them.
     let filter = EnvFilter::try_new(format!("{},{}", moim_raft::TRACE_FILTER, config.filter))
         .map_err(|error| format!("log.filter \"{}\": {error}", config.filter))?;
     let silent = filter_fn(|line| !may_hold_secrets(line));
@@ -32,7 +32,7 @@ pub fn subscriber(
     })
 }
 
-/// Starts the log of a team's program, unless the program has set a subscriber, or `log.filter` is `off`.
+/// Installs the global subscriber for an application, unless it has set one, or `log.filter` is `off`.
 ///
 /// # Errors
 /// The same as for [`subscriber`].
@@ -47,7 +47,7 @@ pub(crate) fn start_unless_set(
     Ok(())
 }
 
-/// True if a log line, or the context of other lines, is dropped whatever `log.filter` says.
+/// True for a log line or span that may hold secrets. It is dropped regardless of `log.filter`.
 fn may_hold_secrets(line: &Metadata<'_>) -> bool {
     *line.level() > Level::WARN && PACKET_LOGGERS.iter().any(|library| line.target().starts_with(library))
 }

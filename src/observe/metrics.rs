@@ -1,7 +1,7 @@
 //! Metrics of this node, for Prometheus.
 //!
 //! Names of metrics never change, because operators build dashboards on them. Counters and histograms are updated when
-//! something happens. Gauges (sockets, Raft's indexes) are read when somebody asks. All metrics exist from the start, with
+//! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start, with
 //! the value 0.
 
 mod gauges;
@@ -34,7 +34,7 @@ pub enum Cause {
     Drain,
     /// The transport was lost. The gap starts at the loss that the log has recorded.
     Lost,
-    /// Its node died. The gap starts at that node's last sign of life.
+    /// Its node died. The gap starts when that node was last known to be alive.
     Killed,
     /// The client was back before its old connection was found dead. The gap starts at the new connection's CONNECT.
     Takeover,
@@ -53,10 +53,10 @@ impl Cause {
     }
 }
 
-/// Reasons why a client did not get its session again (`chat/connect.rs`, `moim_raft::state::replay`).
+/// Reasons why a client could not resume its session (`chat/connect.rs`, `moim_raft::state::replay`).
 const REFUSALS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
 
-/// Reasons why a client was not let in.
+/// Reasons why a client was not admitted.
 const NOT_LET_IN: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
 
 /// Reasons why a request to the admin port was refused.
@@ -85,14 +85,14 @@ pub struct Metrics {
     states: Gauges,
 }
 
-/// A counter for changes of a number that never falls.
+/// A counter that follows the increases of a monotonic value.
 struct GrowingCounter {
     last: AtomicU64,
     counter: IntCounter,
 }
 
 impl GrowingCounter {
-    /// Adds `by` for a change. The first number is none.
+    /// Adds `by(increase)` if the value has risen. The first value only sets the baseline.
     fn see(&self, now: u64, by: impl Fn(u64) -> u64) {
         let last = self.last.swap(now, Relaxed);
         if last > 0 && now > last {
@@ -101,7 +101,7 @@ impl GrowingCounter {
     }
 }
 
-/// Makes metrics and registers each of them.
+/// Creates metrics and registers each of them.
 struct Make(Registry);
 
 impl Make {
@@ -145,7 +145,7 @@ impl Default for Metrics {
         Cause::ALL.iter().for_each(|cause| _ = gap.with_label_values(&[cause.as_str()]));
         REFUSALS.iter().for_each(|cause| _ = refused.with_label_values(&[*cause]));
         let not_let_in =
-            Opts::new("moim_connections_refused_total", "Clients that were not let into a namespace, by cause.");
+            Opts::new("moim_connections_refused_total", "Clients that were not admitted to a namespace, by cause.");
         let not_let_in: IntCounterVec = make.add(IntCounterVec::new(not_let_in, &["cause"]));
         NOT_LET_IN.iter().for_each(|cause| _ = not_let_in.with_label_values(&[*cause]));
         let operators = Opts::new(
@@ -156,7 +156,7 @@ impl Default for Metrics {
         OPERATORS.iter().for_each(|cause| _ = operators.with_label_values(&[*cause]));
         let hook = HistogramOpts::new(
             "moim_hook_seconds",
-            "From a question to your backend (hook.url) to its answer, by what became of it.",
+            "From a request to your backend (hook.url) to its response, by outcome.",
         );
         let hook: HistogramVec = make.add(HistogramVec::new(hook.buckets(SECONDS.to_vec()), &["outcome"]));
         HookOutcome::ALL.iter().for_each(|outcome| _ = hook.with_label_values(&[outcome.as_str()]));
@@ -175,7 +175,7 @@ impl Default for Metrics {
             ),
             delivered: make.counter(
                 "moim_messages_delivered_total",
-                "Messages that this node has sent on, once for each socket. Replayed ones are counted apart.",
+                "Messages that this node has delivered, once for each socket. Replayed ones are counted apart.",
             ),
             elections: make.seen(
                 "moim_raft_elections_total",
@@ -183,8 +183,10 @@ impl Default for Metrics {
             ),
             snapshots: make
                 .seen("moim_raft_snapshots_total", "Snapshots that this node has written or received since its start."),
-            resumed: make
-                .counter("moim_sessions_resumed_total", "Sessions that went on over a new connection on this node."),
+            resumed: make.counter(
+                "moim_sessions_resumed_total",
+                "Sessions that were resumed over a new connection on this node.",
+            ),
             replayed: make.counter(
                 "moim_messages_replayed_total",
                 "Entries of rooms that were sent again to clients that had missed them.",
@@ -216,27 +218,27 @@ impl Metrics {
         self.replayed.inc_by(replayed as u64);
     }
 
-    /// Counts a refused replay. `why` is one of `REFUSALS`.
+    /// Counts a refused replay. `why` is one of `REPLAY_REFUSALS`.
     pub fn replay_refused(&self, why: &str) {
         self.refused.with_label_values(&[why]).inc();
     }
 
-    /// Counts a refused connection. `why` is one of `NOT_LET_IN`.
+    /// Counts a refused connection. `why` is one of `CONNECT_REFUSALS`.
     pub fn connection_refused(&self, why: &str) {
         self.not_let_in.with_label_values(&[why]).inc();
     }
 
-    /// Counts a refused request to the admin port. `why` is one of `OPERATORS`.
+    /// Counts a refused request to the admin port. `why` is one of `ADMIN_REFUSALS`.
     pub fn operator_refused(&self, why: &str) {
         self.operators.with_label_values(&[why]).inc();
     }
 
-    /// Counts a question to the team's backend about a client.
+    /// Records a request to the application's backend about a client.
     pub fn asked_hook(&self, outcome: HookOutcome, took: Duration) {
         self.hook.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
 
-    /// Counts the outcome of a command if that is a new message.
+    /// Counts an applied command if it is a new message.
     pub fn applied(&self, applied: &Applied) {
         if applied.is_new_message() {
             self.accepted.inc();
@@ -248,7 +250,7 @@ impl Metrics {
         self.delivered.clone()
     }
 
-    /// Counts what has changed in the store. Called regularly.
+    /// Counts new elections and snapshots. Called periodically.
     pub fn look(&self, status: &Status) {
         self.elections.see(status.term, |terms| terms);
         self.snapshots.see(status.snapshot + 1, |_| 1);

@@ -1,14 +1,14 @@
-//! Everything that tells operators what happens on this node.
+//! Observability: everything that reports to operators what happens on this node.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `health` | decides whether the node may get clients, and names the reason if not |
 //! | `metrics` | counters and times for Prometheus |
 //! | `vitals` | the numbers that matter first during an incident |
-//! | `events`, `report` | recent events of the cluster, and sessions that were opened and resumed |
+//! | `events`, `session_report` | recent events of the cluster, and sessions that were opened and resumed |
 //! | `timeline` | number of clients of each node in the last minutes |
 //! | `log` | the filter and the format of the log |
-//! | `story` | log lines about the state of the cluster |
+//! | `status_log` | log lines about the state of the cluster |
 
 pub mod events;
 pub mod health;

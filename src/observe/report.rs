@@ -1,7 +1,7 @@
 //! Report of sessions that were opened and resumed, as `moim rolling-restart` needs it.
 //!
-//! It is kept apart from [`events`](super::events): messages push sessions out of those within seconds in a busy chat, and a
-//! rolling restart takes minutes.
+//! The report is separate from [`events`](super::events): in a busy chat, messages evict session events there within
+//! seconds, and a rolling restart takes minutes.
 //!
 //! The report is made from the played log, so it is the same on all nodes, except for sessions from before a node's own start.
 //! A session that is kept through an upgrade in place is not in it, because its client was never without a connection.
@@ -15,7 +15,7 @@ use moim_raft::{
 };
 use parking_lot::Mutex;
 
-/// Largest number of sessions that are kept. The oldest are dropped above this number.
+/// Maximum number of attachments that are kept. The oldest are evicted first.
 const KEPT: usize = 100_000;
 
 /// One session that was opened or resumed.
@@ -52,8 +52,8 @@ impl Report {
         });
     }
 
-    /// Attachments after a position, oldest first. A client that cannot go on in its session gets a new one beside it,
-    /// and is in the list once, as resumed.
+    /// Attachments after a position, oldest first. A client that cannot continue its session gets an additional new
+    /// one, and is listed once, as resumed.
     pub fn after(&self, position: Position) -> Vec<Attachment> {
         let seen = self.0.lock();
         let mut seen: Vec<_> = seen.iter().filter(|attachment| attachment.position > position).cloned().collect();

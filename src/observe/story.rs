@@ -14,18 +14,18 @@ use super::health::{self, Health};
 struct Scene {
     /// A word and a sentence; `None` if the node is ready.
     not_ready: Option<(&'static str, String)>,
-    /// Name and term of the leader, if one is heard.
+    /// Name and term of the leader, if this node has contact with one.
     leader: Option<(String, u64)>,
     /// The other nodes by name: whether each counts as live, and its number of starts.
     others: BTreeMap<String, (bool, u64)>,
 }
 
-/// The last scene that was logged.
+/// Logs changes of the cluster's status. Holds the last snapshot that was logged.
 #[derive(Default)]
 pub struct Story(Option<Scene>);
 
 impl Story {
-    /// Logs what has changed. Called regularly.
+    /// Logs the changes since the last call. Called periodically.
     pub fn look(&mut self, health: &Health, store: &Store) {
         let status = store.status();
         let name = |id| status.peers.iter().find(|(peer, _)| *peer == id).map(|(_, peer)| peer.name.clone());
@@ -62,7 +62,7 @@ fn changes(before: &Scene, now: &Scene) -> Vec<String> {
         match (before.others.get(name), live) {
             (Some((true, _)), (false, _)) => lines.push(format!("{name} is gone")),
             (Some((false, _)), (true, _)) => lines.push(format!("{name} is back")),
-            // The node was restarted before the others missed it.
+            // The node restarted before the others noticed its absence.
             (Some((true, before)), (true, now)) if now > before => lines.push(format!("{name} has started again")),
             _ => {}
         }

@@ -7,14 +7,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// Number of moments that are kept.
+/// Maximum number of samples that are kept.
 const KEPT: usize = 90;
 
 /// States of all nodes as this one saw them, every two seconds.
 #[derive(Default)]
 pub struct Timeline(Mutex<VecDeque<(Instant, Vec<Seen>)>>);
 
-/// One node at one moment. Fields that only the node itself knows are `null` if it did not answer.
+/// One node at one moment. Fields that only the node itself knows are `null` if it did not respond.
 #[derive(Clone, Serialize, JsonSchema)]
 pub struct Seen {
     pub name: String,
@@ -32,7 +32,7 @@ pub struct ClusterHistory {
 
 #[derive(Serialize, JsonSchema)]
 struct Moment {
-    /// Milliseconds before the answer.
+    /// Milliseconds before the response.
     ago: u64,
     nodes: Vec<Seen>,
 }

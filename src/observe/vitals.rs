@@ -1,4 +1,4 @@
-//! Numbers that an operator needs first during an incident: the time that the log takes, and the used part of the disk.
+//! Numbers that an operator needs first during an incident: the latency of the log, and the disk usage.
 
 use std::{
     path::Path,
@@ -8,10 +8,10 @@ use std::{
 use moim_raft::space;
 use parking_lot::Mutex;
 
-/// Length of a period. The slowest of the present and the last one is reported.
+/// Length of one window. The maximum of the current and the previous window is reported.
 const PERIOD: Duration = Duration::from_secs(15);
 
-/// Longest of the durations that were observed lately, 15 to 30 seconds back.
+/// Maximum of the durations that were observed in the last 15 to 30 seconds.
 pub struct Slowest(Mutex<Periods>);
 
 struct Periods {
@@ -52,7 +52,7 @@ impl Periods {
     }
 }
 
-/// Percentage of the file system of `folder` that is in use. `None` if the system does not say.
+/// Percentage of the file system of `folder` that is in use. `None` if the system does not report it.
 pub fn disk_used(folder: &Path) -> Option<u8> {
     space::used_percent(folder).ok()?.try_into().ok()
 }

@@ -36,7 +36,7 @@ impl Builder {
         self.with(|handlers| handlers.event(ns, event, handler))
     }
 
-    /// Asks `judge` about each event of a namespace before it is handled: see [`Handlers::middleware`].
+    /// Calls `judge` for each event of a namespace before it is handled: see [`Handlers::middleware`].
     pub fn middleware<F, Fut, E>(self, ns: &str, judge: F) -> Self
     where
         F: Fn(SocketRef, Event) -> Fut + Send + Sync + 'static,
@@ -46,7 +46,7 @@ impl Builder {
         self.with(|handlers| handlers.middleware(ns, judge))
     }
 
-    /// Asks `decide` about each client that connects to a namespace: see [`Handlers::admit`].
+    /// Calls `decide` for each client that connects to a namespace: see [`Handlers::admit`].
     pub fn admit<F, Fut>(self, ns: &str, decide: F) -> Self
     where
         F: Fn(Handshake) -> Fut + Send + Sync + 'static,
@@ -75,7 +75,7 @@ impl Builder {
         self.with(|handlers| handlers.keep_connections(ns))
     }
 
-    /// Tells `handler` of each session of a namespace that ends for good: see [`Handlers::on_session_end`].
+    /// Calls `handler` for each session of a namespace that ends permanently: see [`Handlers::on_session_end`].
     pub fn on_session_end<F, Fut>(self, ns: &str, handler: F) -> Self
     where
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
@@ -84,7 +84,7 @@ impl Builder {
         self.with(|handlers| handlers.on_session_end(ns, handler))
     }
 
-    /// Answers an event that any node asks all servers: see [`Handlers::on_server_side`].
+    /// Responds to an event that another node sends to all servers: see [`Handlers::on_server_side`].
     pub fn on_server_side<D, A, F, Fut>(self, event: &str, handler: F) -> Self
     where
         D: DeserializeOwned,
@@ -123,7 +123,7 @@ impl Builder {
         if let Some(client) = &client {
             config.client = client.local_addr()?;
         }
-        // The next process would get another port, at which nobody looks for it.
+        // A node on port 0 is not upgraded in place: the successor would get another port, which nobody knows.
         let program = upgrade.program.clone().filter(|_| config.admin.port() != 0 && config.peer.port() != 0);
         (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
         upgrade.legacy.iter().for_each(|legacy| legacy.close_listener());

@@ -1,4 +1,4 @@
-//! Work of a running node that never ends: plays the log, handles messages of other nodes, and runs periodic checks.
+//! Background tasks of a running node: they play the log, handle notices from other nodes, and run periodic checks.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,8 +22,8 @@ use crate::{
 
 /// Interval at which seats, settings and the drain token are checked.
 const TICK: Duration = Duration::from_millis(250);
-/// Longest wait for the [level](moim_raft::level) of a new cluster. Its leader cannot set one while a node is missing that
-/// has never started.
+/// Timeout for a new cluster to agree on its [level](moim_raft::level). Its leader cannot set one while a node is
+/// missing that has never started.
 const LEVEL_AGREED: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -36,8 +36,8 @@ impl Node {
         }
     }
 
-    /// Waits until the node has started in its cluster, then plays, until `stop` or an error. `carried` are the namespaces
-    /// of the clients that this process takes over.
+    /// Waits until the node has started in its cluster, then plays, until `stop` or an error. `inherited` are the
+    /// namespaces of the clients that this process takes over.
     pub(super) async fn serve(
         self: Arc<Self>,
         plays: mpsc::Receiver<Play>,
@@ -59,7 +59,7 @@ impl Node {
         if let Some(cluster) = self.store.cluster() {
             self.chat.encoder.name(&cluster);
         }
-        // The team's program finds the server through the hub for as long as this function runs.
+        // The application finds the server through the hub for as long as this function runs.
         let io = Arc::new(io);
         self.chat.hub.belongs_to(&io);
         for ns in self.chat.team.served(&self.config.namespaces) {
@@ -93,7 +93,7 @@ impl Node {
         Error::fatal("the store has closed its feed")
     }
 
-    /// Handles a message that another node sent on the bus.
+    /// Handles a notice that another node sent on the bus.
     fn hear(&self, bytes: &[u8]) {
         match peer::decode(bytes) {
             Some(PeerNotice::Broadcast { ns, to, volatile, event }) => {
@@ -140,10 +140,11 @@ impl Node {
         }
     }
 
-    /// The longer of two times: since this node last heard a leader, and since a leader last heard this node.
+    /// The longer of two times: since this node last received from a leader, and since a leader last received from this
+    /// node.
     fn alone_for(&self) -> Duration {
         let status = self.store.status();
-        // A node that has heard nobody yet is alone since its start.
+        // A node that has had no contact yet is isolated since its start.
         let silent = status.silent_for.unwrap_or_else(|| self.started_at.elapsed());
         silent.max(status.stuck_for.unwrap_or_default())
     }
@@ -155,14 +156,14 @@ impl Node {
         }
     }
 
-    /// Gives back this node's drain token, once the node is ready again after a restart.
+    /// Releases this node's drain token, once the node is ready again after a restart.
     fn end_own_drain(&self) {
         let me = self.store.node();
         let held = self.store.read(|state| state.drain()).filter(|held| held.node == me);
         let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
         // The next node must not be replaced while tunnels to it are parked.
         if self.health.reasons().is_empty() && !self.handover.is_arriving() {
-            // The command names the token that was read, because an operator may have asked for another drain
+            // Fencing: the command names the token that was read, because an operator may have requested another drain
             // meanwhile.
             self.store.propose(self.store.undrain(held.incarnation), moim_raft::Ticket::nobody());
         }

@@ -1,4 +1,4 @@
-//! The end of a node.
+//! The ways in which a node ends.
 
 use moim_raft::{Error, Result};
 
@@ -11,16 +11,16 @@ pub const REMOVED: &str = "this node was removed from its cluster, and its id is
 /// Reason why a node ended without an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExitReason {
-    /// The node was told to stop.
+    /// A shutdown was requested.
     Shutdown,
-    /// The node was removed from its cluster, for good.
+    /// The node was permanently removed from its cluster.
     Removed,
     /// The node cannot safely use its data folder: it is damaged, an old copy or in use. The text says what an
     /// operator has to do.
     Unsafe(String),
 }
 
-/// End of a node that can be [upgraded in place](crate::node::handover).
+/// End of a node that can be [upgraded in place](crate::node::upgrade).
 pub enum Ended {
     Exit(ExitReason),
     /// The node has left its clients' connections open. The process has to be replaced now.
@@ -28,7 +28,7 @@ pub enum Ended {
 }
 
 impl Ended {
-    /// Reason for an end that nobody has asked for.
+    /// Reason for an end that nobody requested.
     pub(crate) fn failure(outcome: &Result<Self>) -> Option<String> {
         match outcome {
             Ok(Self::Exit(ExitReason::Shutdown) | Self::Upgrade(_)) => None,
@@ -38,7 +38,7 @@ impl Ended {
         }
     }
 
-    /// Reason for the end of a process that cannot replace itself. There always is one, because it refuses every upgrade.
+    /// The exit reason of a process that cannot replace itself. There always is one, because it refuses every upgrade.
     pub(crate) fn exit(self) -> Result<ExitReason> {
         match self {
             Self::Exit(reason) => Ok(reason),
@@ -47,7 +47,7 @@ impl Ended {
     }
 }
 
-/// Maps an error of the store: what it refuses needs an operator's decision and is no failure.
+/// Maps an error of the store to the node's end. A refusal needs an operator's decision, and is not a failure.
 pub(super) fn ended(error: Error) -> Result<Ended> {
     match error {
         Error::Refused(why) => Ok(Ended::Exit(ExitReason::Unsafe(why))),

@@ -5,7 +5,7 @@ use std::{fmt, io};
 use super::{REMOVED, program::in_program};
 use crate::config::Problem;
 
-/// Reason why a server cannot start or go on. A program may return it from `main`, which then prints this reason and
+/// Reason why a server cannot start or continue. A program may return it from `main`, which then prints this reason and
 /// exits with 1.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -14,9 +14,9 @@ pub enum Error {
     Settings(String),
     /// The data folder cannot be used safely: it is damaged, an old copy or in use. The text says what to do.
     Unsafe(String),
-    /// The node was removed from its cluster, for good.
+    /// The node was permanently removed from its cluster.
     Removed,
-    /// The cluster cannot do this now. Trying again later can help.
+    /// The cluster cannot do this now. A later retry can succeed.
     Unavailable(String),
     /// Something else went wrong: a port, a disk, the operating system.
     Failed(String),

@@ -1,4 +1,4 @@
-//! A chat server with a team's own handlers, as a value that the team's program builds and runs.
+//! A chat server with application handlers, as a value that the application builds and runs.
 
 mod builder;
 mod duties;
@@ -66,8 +66,8 @@ pub struct Addresses {
 }
 
 impl Server {
-    /// Begins a server with these settings. [`Config::default`] is a node alone, [`Config::from_env`] reads the `MOIM_…`
-    /// variables. Both still have to say how users are known: [`Config::auth`].
+    /// Starts building a server with these settings. [`Config::default`] is a single node, [`Config::from_env`] reads
+    /// the `MOIM_…` variables. Both still need to set how users are authenticated: [`Config::auth`].
     pub fn builder(config: Config) -> Builder {
         Builder { config, handlers: Handlers::default() }
     }
@@ -83,30 +83,30 @@ impl Server {
         self.handlers.cluster()
     }
 
-    /// Ends the server when `shutdown` does: its clients move to other nodes, and then it stops. Ctrl-C and SIGTERM end it if
-    /// this function is not called.
+    /// Shuts the server down when `shutdown` completes: its clients move to other nodes, and then it stops. Without
+    /// this call, Ctrl-C and SIGTERM shut it down.
     #[must_use]
     pub fn with_graceful_shutdown(mut self, shutdown: impl Future<Output = ()> + Send + 'static) -> Self {
         self.shutdown = Some(Box::pin(shutdown));
         self
     }
 
-    /// Serves clients on the port of the setting `client`, until the server is told to end.
+    /// Serves clients on the port of the setting `client`, until the server is shut down.
     ///
     /// # Errors
-    /// If the server cannot start, or cannot go on.
+    /// If the server cannot start, or cannot continue.
     pub async fn run(mut self) -> Result<(), Error> {
         let client = self.client.take().map_or_else(|| port("client", self.config.client), Ok);
         self.run_on(client, None).await
     }
 
-    /// Serves clients and the routes of `app` on one port, until the server is told to end. Requests below `/socket.io/`,
+    /// Serves clients and the routes of `app` on one port, until the server is shut down. Requests below `/socket.io/`,
     /// `/livez` and `/readyz` are the server's, all others go to `app`.
     ///
-    /// Use this in place of `axum::serve`: moim has to see each connection itself.
+    /// Use this instead of `axum::serve`: moim has to see each connection itself.
     ///
     /// # Errors
-    /// If the server cannot start, or cannot go on.
+    /// If the server cannot start, or cannot continue.
     pub async fn serve(mut self, listener: tokio::net::TcpListener, app: Router) -> Result<(), Error> {
         let listener = listener.into_std()?;
         self.config.client = listener.local_addr()?;
@@ -116,12 +116,13 @@ impl Server {
     /// The same as [`Server::run`], for a program that has no runtime of its own.
     ///
     /// # Errors
-    /// If the server cannot start, or cannot go on.
+    /// If the server cannot start, or cannot continue.
     pub fn run_blocking(self) -> Result<(), Error> {
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(self.run())
     }
 
-    /// Runs the node, and tells everybody who waits for it if it fails.
+    /// Runs the node. If it fails, logs the error, rolls back an upgrade if possible, and notifies all that wait for
+    /// the node.
     async fn run_on(self, client: Result<std::net::TcpListener, Error>, app: Option<Router>) -> Result<(), Error> {
         let (handlers, upgrade) = (self.handlers.clone(), self.upgrade.clone());
         let ran = async {
@@ -163,7 +164,7 @@ impl Server {
     }
 }
 
-/// Opens the port of the setting `name`. Programs know each error of a port as one of the settings.
+/// Opens the port of the setting `name`. Applications get every port error as [`Error::Settings`].
 fn port(name: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
     ports::open(name, address).map_err(|error| Error::Settings(program::in_program(error.why())))
 }

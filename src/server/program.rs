@@ -1,4 +1,4 @@
-//! Settings of a program that builds its own [`Server`](crate::Server).
+//! Settings of an application that builds its own [`Server`](crate::Server).
 
 use std::{env, path::Path};
 
@@ -10,7 +10,7 @@ use crate::config::{
 };
 
 impl Config {
-    /// Reads the settings that the environment has: the `MOIM_…` variables, over the file that `MOIM_CONFIG` names.
+    /// Reads the settings from the environment: the `MOIM_…` variables override the file that `MOIM_CONFIG` names.
     ///
     /// # Errors
     /// Names the variable or the line that cannot be used, and the nearest known name.
@@ -21,7 +21,7 @@ impl Config {
         Ok(settings.environment_of(env::vars_os())?.gathered()?)
     }
 
-    /// Checks settings that a program has put together.
+    /// Checks settings that an application has put together.
     ///
     /// # Errors
     /// The error names the setting that is missing or does not fit, and says what to do about it.
@@ -33,14 +33,14 @@ impl Config {
             ));
         }
         if self.auth == Some(Auth::Hook) && self.origins == Self::default().origins && service::is_ambient(self) {
-            // Clients that are known by their cookies may only come from the server's own pages.
+            // Clients that authenticate with cookies may only come from the server's own origin.
             self.origins.clear();
         }
         self.check()
     }
 }
 
-/// Writes the names of settings in an error as a program has them: `jwt.keys` for `--jwt-keys`.
+/// Rewrites the flags in an error message as the fields that an application sets: `jwt.keys` for `--jwt-keys`.
 pub fn in_program(text: &str) -> String {
     let mut keys: Vec<&Key> = KEYS.iter().collect();
     // The longest first, because `--peer` also begins `--peer-tls-cert`.

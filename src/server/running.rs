@@ -1,4 +1,4 @@
-//! The life of a node: starts its parts in order, waits until something ends it, and stops the parts in the reverse
+//! The lifecycle of a node: starts its parts in order, waits until something ends it, and stops the parts in reverse
 //! order.
 //!
 //! ```text
@@ -51,7 +51,7 @@ use crate::{
     web,
 };
 
-/// Number of connections of the process before this one that may wait to be served.
+/// Maximum number of inherited connections that are queued to be served.
 const SERVING: usize = 64;
 
 /// Everything that a node is started with.
@@ -60,11 +60,11 @@ pub struct Start {
     pub handlers: Handlers,
     pub prepared: Prepared,
     pub ports: Ports,
-    /// The team's own routes on the client port, in place of the chat page.
+    /// The application's routes on the client port, instead of the chat page.
     pub app: Option<Router>,
     /// The program that may replace this process.
     pub program: Option<Program>,
-    /// Connections of the process before this one.
+    /// Connections inherited from the predecessor.
     pub arriving: Option<Legacy>,
 }
 
@@ -80,8 +80,8 @@ pub async fn run(
     run_in_place(config, handlers, shutdown, std::future::pending(), None).await?.exit()
 }
 
-/// The same as [`run`], for a process that can be [upgraded in place](crate::node::handover). The drain ends when `hurry` does:
-/// clients that are still connected then are cut off.
+/// The same as [`run`], for a process that can be [upgraded in place](crate::node::upgrade). The drain ends when
+/// `hurry` completes: clients that are still connected then are cut off.
 ///
 /// # Errors
 /// The same as for [`run`].
@@ -108,16 +108,16 @@ struct RunningNode {
     tasks: TaskTracker,
     /// Ends with an error only.
     serving: AbortOnDropHandle<Error>,
-    /// Receives the upgrades that operators ask for.
+    /// Receives the upgrade requests of operators.
     asked: mpsc::Receiver<UpgradeAnswer>,
     listener: Weak<TcpListener>,
     service: service::Service,
-    /// Connections of the process before this one, which may have to go on with them.
+    /// Connections inherited from the predecessor, which gets them back in a rollback.
     legacy: Option<Legacy>,
 }
 
 impl Start {
-    /// Runs the node until `shutdown`, then drains and stops it. The drain ends when `hurry` does.
+    /// Runs the node until `shutdown`, then drains and stops it. The drain ends when `hurry` completes.
     pub fn run(
         self,
         shutdown: BoxFuture<'static, ()>,
@@ -257,7 +257,7 @@ impl RunningNode {
         };
         drop(service);
         node.health.set_stopping();
-        // systemd ends a process that says this, also if another program goes on in it.
+        // systemd kills a process that reports `Stopping`, even if another program continues in it.
         let is_last = match &outcome {
             Ok(Ended::Upgrade(_)) => false,
             Ok(Ended::Exit(ExitReason::Shutdown)) => true,
@@ -286,7 +286,7 @@ impl RunningNode {
             return closed.map(|()| Ended::Exit(ExitReason::Removed));
         }
         match outcome.and_then(|ended| closed.map(|()| ended)) {
-            // The node was told to stop after its upgrade had begun.
+            // A shutdown was requested after the upgrade had begun.
             Ok(Ended::Upgrade(_)) if shutdown.now_or_never().is_some() => Ok(Ended::Exit(ExitReason::Shutdown)),
             ended => ended,
         }

@@ -7,15 +7,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Signals of the operating system, as futures.
 pub struct Signals {
-    /// Ends at the first SIGTERM or SIGINT (Ctrl-C).
+    /// Completes at the first SIGTERM or SIGINT (Ctrl-C).
     pub stop: BoxFuture<'static, ()>,
-    /// Ends at the second SIGINT, for somebody who does not want to wait for the clients to move.
+    /// Completes at the second SIGINT, for somebody who does not want to wait for the clients to move.
     pub hurry: BoxFuture<'static, ()>,
 }
 
 impl Signals {
-    /// Catches the signals from now on, so that one during the start is not lost. SIGHUP does not end the server, because a
-    /// closed terminal sends it. An operator may send it to have the cluster's secrets read again at once.
+    /// Catches the signals from now on, so that one during the start is not lost. SIGHUP does not end the server,
+    /// because a closed terminal sends it. An operator may send it to reload the cluster's secrets at once.
     ///
     /// # Errors
     /// If the operating system does not allow it.

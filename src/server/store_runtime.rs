@@ -1,8 +1,8 @@
 //! Threads for the store alone, so that Raft never waits behind clients.
 //!
-//! Reason: tokio runs tasks in the order in which they became ready. Thousands of clients that connect at once delayed heartbeats
-//! by seconds. The nodes then held elections, declared each other down, and disconnected their clients, which made the crowd
-//! larger. The operating system gives these threads their turn however many clients wait.
+//! Reason: tokio runs tasks in the order in which they became ready. Thousands of clients that connect at once delayed
+//! heartbeats by seconds. The nodes then held elections, declared each other down, and disconnected their clients,
+//! which caused still more connects. The operating system schedules these threads however many clients wait.
 
 use std::net::TcpListener;
 
@@ -12,14 +12,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::ports;
 
-/// Number of threads. One goes on with heartbeats while the other applies a large batch, or waits for a reader of the state.
+/// Number of threads. One keeps the heartbeats going while the other applies a large batch, or waits for a reader of
+/// the state.
 const THREADS: usize = 2;
 
 /// The runtime of a store. Keep it until the store is closed: dropping it ends the store's tasks.
 pub(super) struct StoreRuntime(Option<Runtime>);
 
 impl StoreRuntime {
-    /// Opens a store on threads of its own. It answers its peers on `listener`.
+    /// Opens a store on its own threads. The store serves its peers on `listener`.
     ///
     /// # Errors
     /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.

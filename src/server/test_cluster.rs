@@ -1,4 +1,4 @@
-//! Nodes for the tests of a team's program.
+//! Nodes for an application's tests.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -15,11 +15,11 @@ use crate::{
     observe::log,
 };
 
-/// Longest time until all nodes have started.
+/// Timeout for all nodes to start.
 const START: Duration = Duration::from_secs(60);
 
-/// Nodes in this process, on free ports and in a temporary folder, so that tests can run side by side. They believe every
-/// client unless `auth` is set, and their log is shown when a test fails. Dropping this value tells them to stop.
+/// Nodes in this process, on free ports and in a temporary folder, so that tests can run side by side. They trust every
+/// client unless `auth` is set, and their log is shown when a test fails. Dropping this value starts their shutdown.
 ///
 /// ```
 /// use moim::{SocketRef, TestCluster};
@@ -42,7 +42,7 @@ struct TestNode {
 }
 
 impl TestCluster {
-    /// Starts `count` nodes, and waits until they take clients. `register` adds the handlers of each.
+    /// Starts `count` nodes, and waits until they admit clients. `register` adds the handlers of each.
     ///
     /// # Errors
     /// The reason if a node cannot start.

@@ -1,4 +1,4 @@
-//! Fields of a certificate (X.509), and the order of those that signed one another.
+//! Fields of an X.509 certificate, and the order of a certificate chain.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,7 +8,7 @@ use pkcs8::der::{
 };
 use rustls::pki_types::CertificateDer;
 
-/// Fields of a certificate, as far as they are needed (RFC 5280, section 4.1).
+/// The fields of a certificate that moim needs (RFC 5280, section 4.1).
 pub struct Certificate<'a> {
     issuer: AnyRef<'a>,
     validity: AnyRef<'a>,
@@ -17,25 +17,25 @@ pub struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Returns `None` if `der` is no certificate.
+    /// Returns `None` if `der` is not a certificate.
     pub fn read(der: &'a [u8]) -> Option<Self> {
         let mut whole = SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?;
         let mut fields = SliceReader::new(AnyRef::decode(&mut whole).ok()?.value()).ok()?;
         let mut next = || AnyRef::decode(&mut fields).ok();
-        // The version may be missing. It stands before the serial number, and the algorithm after that.
+        // Skip the optional version, the serial number and the algorithm.
         for _ in 0..if next()?.tag() == Tag::Integer { 1 } else { 2 } {
             next()?;
         }
         Some(Self { issuer: next()?, validity: next()?, subject: next()?, key: next()? })
     }
 
-    /// Begin and end of its validity.
+    /// Start and end of the validity period.
     pub fn validity(&self) -> Option<(SystemTime, SystemTime)> {
         let mut both = SliceReader::new(self.validity.value()).ok()?;
         Some((moment(&mut both)?, moment(&mut both)?))
     }
 
-    /// Its public key, in the form of a PEM file's `PUBLIC KEY`.
+    /// The public key, in the form of a PEM file's `PUBLIC KEY`.
     pub fn public_key(&self) -> Option<Vec<u8>> {
         self.key.to_der().ok()
     }
@@ -50,8 +50,8 @@ fn moment(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
     Some(UNIX_EPOCH + since)
 }
 
-/// Puts the certificate at the index `own` first, then the one that signed it, and so on, as TLS demands. People put them into
-/// a file in any order. Certificates that signed none of the others keep their order, and come last.
+/// Orders a chain as TLS requires: first the certificate at index `leaf`, then its issuer, and so on. People put them
+/// into a file in any order. Certificates that signed none of the others keep their order, and come last.
 pub fn in_order(mut chain: Vec<CertificateDer<'static>>, own: usize) -> Vec<CertificateDer<'static>> {
     let signs = |by: &[u8], of: &[u8]| match (Certificate::read(by), Certificate::read(of)) {
         (Some(by), Some(of)) => by.subject == of.issuer,

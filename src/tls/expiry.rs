@@ -1,4 +1,4 @@
-//! The time for which a port's certificate is still valid, and the warnings before its end.
+//! The validity period of a port's certificate, and the warnings before it expires.
 
 use std::{
     path::Path,
@@ -11,7 +11,7 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate::Certificate;
 
-/// Begin and end of a certificate's validity.
+/// Start and end of a certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Validity {
     begin: SystemTime,
@@ -21,7 +21,7 @@ struct Validity {
 /// The validity of the certificate that a port uses now. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Expiry {
-    /// Programs that check the certificate, as warnings name them.
+    /// The programs that verify the certificate, as warnings name them.
     who: &'static str,
     current: Arc<Mutex<Option<Validity>>>,
 }
@@ -31,10 +31,10 @@ impl Expiry {
         Self { who, current: Arc::default() }
     }
 
-    /// Runs `install` for the port's next certificate, and notes its validity. Warnings name the file.
+    /// Runs `install` for the port's next certificate, and records its validity. Warnings name the file.
     ///
     /// # Errors
-    /// If `install` fails, or the next certificate has expired, and the present one has not.
+    /// If `install` fails, or the next certificate has expired and the current one has not.
     pub(super) fn renew(
         &self,
         file: &Path,
@@ -65,7 +65,7 @@ impl Expiry {
         Ok(())
     }
 
-    /// End of the validity. `None` if the certificate does not say it in a known form.
+    /// End of the validity period. `None` if the certificate does not state it in a known form.
     pub fn end(&self) -> Option<SystemTime> {
         self.current.lock().map(|current| current.end)
     }
@@ -77,8 +77,8 @@ impl Expiry {
         }
     }
 
-    /// Warns of a certificate that has expired, or has less than a tenth of its time left: programs that renew certificates do
-    /// it earlier.
+    /// The warning for a certificate that has expired, or has less than a tenth of its validity left. Automatic renewal
+    /// happens before that.
     pub fn warning(&self) -> Option<String> {
         self.warning_at(SystemTime::now())
     }

@@ -1,9 +1,9 @@
-//! TLS of a port that clients or operators use: its certificate and key, which are read again when the files change. The
-//! module [`peer`] has the certificates that nodes show each other.
+//! TLS of the client port and the admin port: a certificate and its key, which are reloaded when the files change. The
+//! module [`peer`] has the certificates that nodes present to each other.
 //!
 //! Invariants:
 //! - A new certificate applies only to new connections.
-//! - The old certificate stays in use if the new files cannot be used, or have one that has expired.
+//! - The old certificate stays in use if the new files are unusable, or their certificate has expired.
 
 pub mod certificate;
 pub mod expiry;
@@ -29,9 +29,9 @@ use rustls::{
 
 /// Interval at which the files are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Pause between two warnings of a certificate that has expired or is about to.
+/// Interval between two warnings about a certificate that has expired or is about to.
 const REMIND: Duration = Duration::from_secs(86_400);
-/// Programs that check the certificate of a port, as warnings name them.
+/// The verifiers of a port's certificate, as warnings name them.
 const BROWSERS: &str = "browsers";
 
 /// A port's certificate and key. Cheap to clone.
@@ -79,17 +79,17 @@ impl Tls {
         Ok(Self { cert: cert.to_owned(), key: key.to_owned(), watcher, current, expiry, config: Arc::new(config) })
     }
 
-    /// Certificates that new connections are shown, the port's own first.
+    /// The certificate chain that is presented to new connections, leaf first.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.current.0.read().cert.clone()
     }
 
-    /// The validity of the certificate that new connections are shown.
+    /// The validity of the certificate that is presented to new connections.
     pub fn expiry(&self) -> Expiry {
         self.expiry.clone()
     }
 
-    /// Takes a new certificate whenever the files change.
+    /// Reloads the certificate whenever the files change.
     pub async fn watch(&self) {
         watch_certificate(&self.watcher, &self.expiry, |contents| self.take(contents)).await;
     }
@@ -134,7 +134,7 @@ fn pem_texts(watcher: &FileWatcher, contents: &[Content]) -> Result<Vec<String>,
     files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", shown(file)))).collect()
 }
 
-/// Reads a certificate and its key, the first two of `contents`.
+/// Parses a certificate chain and its key, the first two of `contents`.
 fn read(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey>, String> {
     let [certificates, private, ..] = contents else { return Err("a certificate needs its key".to_owned()) };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates.as_bytes()).collect();

@@ -1,5 +1,5 @@
-//! Certificates that nodes show each other in addition to the cluster's secret. This node's files are read again when they
-//! change.
+//! Certificates that nodes present to each other in addition to the cluster's secret. This node's files are reloaded
+//! when they change.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,14 @@ use rustls::{
 
 use super::{POLL_INTERVAL, expiry::Expiry, pem_texts, read, watch_certificate};
 
-/// Programs that check this certificate, as warnings name them.
+/// The verifiers of this certificate, as warnings name them.
 const OTHERS: &str = "the other nodes";
 
-/// This node's certificate and key, and the authorities of which other nodes have to show a certificate.
+/// This node's certificate and key, and the certificate authorities that must have signed those of other nodes.
 pub struct PeerTls {
     cert: PathBuf,
     key: PathBuf,
-    /// `None` while this node takes others without a certificate.
+    /// `None` while this node accepts peers without a certificate.
     ca: Option<PathBuf>,
     watcher: FileWatcher,
     certificates: Certificates,
@@ -48,7 +48,7 @@ impl PeerTls {
         self.expiry.clone()
     }
 
-    /// Takes new certificates whenever the files change.
+    /// Reloads the certificates whenever the files change.
     pub async fn watch(&self) {
         watch_certificate(&self.watcher, &self.expiry, |contents| {
             self.take(contents)?;
@@ -73,7 +73,7 @@ impl PeerTls {
     }
 }
 
-/// Reads a name that certificates may have: of a host, or an IP address.
+/// Parses a name that certificates may have: a host name or an IP address.
 fn name(text: &String) -> Result<ServerName<'static>, String> {
     ServerName::try_from(text.clone()).map_err(|_| {
         format!(

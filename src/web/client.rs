@@ -15,10 +15,10 @@ use axum::{
 };
 use flate2::read::GzDecoder;
 
-/// Version of the client as validators (`ETag`): of a file's plain form, and of its compressed one.
+/// The `ETag`s of a file's plain form and of its compressed form. Both name the client's version.
 const TAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
 
-/// A file, and whether it is compressed.
+/// The bytes of a file, and whether they are compressed.
 type File = (&'static [u8], bool);
 
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
@@ -51,7 +51,7 @@ fn file(name: &str) -> Option<File> {
     })
 }
 
-/// Serves a file. Browsers ask each time whether their copy is still the right version.
+/// Serves a file of the client. Browsers revalidate their cached copy on each use.
 async fn answer(Path(name): Path<String>, request: Request) -> Response {
     let Some((bytes, is_compressed)) = file(&name) else { return StatusCode::NOT_FOUND.into_response() };
     let sends_gzip = is_compressed && takes_gzip(request.headers());
@@ -81,7 +81,7 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
     text
 }
 
-/// True if `If-None-Match` names this version. A weak validator counts too, because a proxy that compresses an answer
+/// True if `If-None-Match` names this version. A weak validator counts too, because a proxy that compresses a response
 /// makes its validator weak.
 fn is_known(headers: &HeaderMap) -> bool {
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());

@@ -11,7 +11,7 @@ use axum::{Router, routing::get};
 
 pub use ports::is_refused_by_browsers;
 
-/// Routes of the client port of a server that has pages of its own.
+/// Routes of the client port if the application has its own routes: the Socket.IO client, then `app`.
 pub fn beside(app: Router) -> Router {
     client::routes().fallback_service(app)
 }

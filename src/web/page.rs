@@ -1,4 +1,4 @@
-//! A web page that is sent as one answer, with all its scripts and styles inside.
+//! A web page that is sent as one response, with all its scripts and styles inlined.
 //!
 //! The parts of a page are files, and its HTML names them as any page would. They are sent together, because two
 //! requests may reach nodes of different versions during an upgrade.
@@ -9,13 +9,13 @@ use axum::{
 };
 use moim_raft::command::url_safe;
 
-/// Placeholder in a page for the nonce. Each answer has its own nonce.
+/// Placeholder for the nonce in a page. Each response has its own nonce.
 const NONCE: &str = "{nonce}";
 
 pub struct Page(String);
 
 impl Page {
-    /// Puts the parts into the HTML, in place of the tags that name them. A part is a file's name and its text.
+    /// Inlines the parts into the HTML, replacing the tags that name them. A part is a file's name and its text.
     pub fn new(html: &str, parts: &[(&str, &str)]) -> Self {
         Self(parts.iter().fold(html.to_owned(), |html, (name, text)| {
             let (tag, part) = match name.ends_with(".css") {
@@ -33,11 +33,12 @@ impl Page {
         }))
     }
 
-    /// The page with its security policy. `connect` has the addresses that its scripts may connect to, beside the
-    /// page's own. The answer is never cached, because a page of an old version must not outlive its server.
+    /// The page with its content security policy. `connect` lists the addresses that its scripts may connect to,
+    /// besides the page's origin. The response is never cached, because a page of an old version must not outlive its
+    /// server.
     pub fn answer(&self, connect: &str) -> Response {
         let mut random = [0; 24];
-        // Nobody may guess the nonce, because it keeps out scripts that users have written into their texts.
+        // The nonce must be unguessable, because it blocks scripts that users inject through their texts.
         getrandom::fill(&mut random).expect("the operating system has a random generator");
         let nonce = url_safe(&random);
         let policy = format!(
@@ -54,7 +55,7 @@ impl Page {
     }
 }
 
-/// Checks that a page has all of its parts, loads nothing, and that each answer has a nonce of its own.
+/// Asserts that a page contains all of its parts and loads nothing, and that each response has a new nonce.
 #[cfg(test)]
 pub async fn check(page: &Page, parts: &[(&str, &str)]) {
     use http_body_util::BodyExt;
@@ -73,5 +74,5 @@ pub async fn check(page: &Page, parts: &[(&str, &str)]) {
     let (_, rest) = text.split_once("<script nonce=\"").expect("a script");
     let (nonce, _) = rest.split_once('"').expect("its nonce");
     assert!(policy.contains(&format!("script-src 'nonce-{nonce}'")), "{policy}");
-    assert_ne!(page.answer("").headers()[header::CONTENT_SECURITY_POLICY], policy, "each answer has its own nonce");
+    assert_ne!(page.answer("").headers()[header::CONTENT_SECURITY_POLICY], policy, "each response has its own nonce");
 }

@@ -1,4 +1,4 @@
-//! Ports to which browsers do not connect, because other protocols have them.
+//! Ports that browsers block, because other protocols use them.
 
 /// The "bad ports" of the Fetch Standard.
 const REFUSED: [u16; 82] = [
@@ -8,7 +8,7 @@ const REFUSED: [u16; 82] = [
     6000, 6566, 6665, 6666, 6667, 6668, 6669, 6679, 6697, 10080,
 ];
 
-/// True if browsers open no page from this port.
+/// True if browsers refuse to connect to this port.
 pub fn is_refused_by_browsers(port: u16) -> bool {
     REFUSED.contains(&port)
 }

@@ -1,4 +1,5 @@
-//! Handlers that are registered on one socket. All handlers of one thing are called, in the order of their registration.
+//! Registration of handlers on one socket. All handlers of the same event are called, in the order of their
+//! registration.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -50,7 +51,7 @@ impl SocketRef {
         }
     }
 
-    /// Reports a [`State`](crate::State) that a handler takes and that does not exist.
+    /// Logs an error if a handler takes a [`State`](crate::State) that does not exist.
     fn check<H: EventHandler<T>, T>(&self) {
         let missing = self.own.as_ref().and_then(|own| missing(&own.chat.team.states, &H::takes()));
         if let Some(missing) = missing {

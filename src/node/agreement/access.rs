@@ -1,5 +1,5 @@
-//! Comparison of the settings that decide who gets in. Each node has its own. So the nodes tell each other theirs, and
-//! each node logs where another one differs.
+//! Compares the settings that decide which clients are admitted. Each node has its own, so the nodes broadcast theirs,
+//! and each node logs where another one differs.
 
 use std::{
     collections::HashMap,
@@ -32,19 +32,19 @@ const COMPARED: [&str; 13] = [
 ];
 /// Setting whose keys are compared by a fingerprint: the files may have different names.
 const KEYS: &str = "jwt.keys";
-/// Shortest time between two messages to the other nodes.
+/// Minimum interval between two broadcasts of the settings.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Compares the access settings of this node with those of the others.
 #[derive(Default)]
 pub struct Access {
     told: Mutex<Option<Instant>>,
-    /// Differences of each other node, by its name, and whether they were heard more than once.
+    /// Differences of each other node, by its name, and whether they were received more than once.
     differences: Mutex<HashMap<String, (Vec<String>, bool)>>,
 }
 
 impl Access {
-    /// Tells the other nodes this one's settings, if the last message was long enough ago. Call it regularly.
+    /// Broadcasts this node's settings, at most once per `BROADCAST_INTERVAL`. Call it periodically.
     pub fn tell(&self, config: &Config, auth: &Authenticator, hub: &Hub) {
         let mut told = self.told.lock();
         if told.is_none_or(|told| told.elapsed() >= INTERVAL) {
@@ -55,8 +55,8 @@ impl Access {
         }
     }
 
-    /// Compares the settings of another node with this one's. Logs a difference once, when it is heard for the second time:
-    /// keys are changed on one node after the other.
+    /// Compares the settings of another node with this one's. Logs a difference once, when it is received for the
+    /// second time, because keys are rotated on one node after the other.
     pub fn hear(&self, config: &Config, auth: &Authenticator, node: String, theirs: &[(String, String)]) {
         let differs = |(name, own): (String, String)| {
             let (_, there) = theirs.iter().find(|(known, there)| *known == name && *there != own)?;
@@ -70,7 +70,7 @@ impl Access {
         let before = differences.get(&node).filter(|(before, _)| *before == found);
         if !found.is_empty() && before.is_some_and(|(_, again)| !again) {
             tracing::warn!(
-                "{node} does not let in the same clients as this node: {}. Give all nodes the same",
+                "{node} does not admit the same clients as this node: {}. Give all nodes the same",
                 found.join(", ")
             );
         }

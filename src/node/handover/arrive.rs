@@ -1,4 +1,4 @@
-//! The successor: takes over the connections that the process before it has left open.
+//! The successor: takes over the connections that its predecessor has left open.
 
 use std::{
     collections::BTreeSet,
@@ -26,12 +26,12 @@ use super::{
 };
 use crate::{client::accept::listener::Serving, node::Node, socketio::service::Service};
 
-/// Longest time until this node is in its cluster. The clients are cut off if it takes longer, and recover on other nodes.
+/// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const STARTED: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(2);
 
-/// Everything that the process before this one has left. The node takes it when it can serve the clients. Until then, the
-/// process before this one can have it back. Clones share it.
+/// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
+/// Until then, a rollback can return it to the predecessor. Clones share it.
 #[derive(Clone)]
 pub struct Legacy(Arc<Mutex<Option<Left>>>);
 
@@ -41,17 +41,17 @@ struct Left {
     listener: Option<TcpListener>,
     /// Connections that waited at the client port when it was closed.
     accepted: Vec<std::net::TcpStream>,
-    /// The connections of clients, which are open and at rest, in the order of the record.
+    /// The open, paused connections of clients, in the order of the record.
     sockets: Vec<OwnedFd>,
     relayed: ArrivingRelayed,
     former: Option<FormerProcess>,
 }
 
 impl Legacy {
-    /// Takes over the record in this descriptor, and every descriptor in the record.
+    /// Takes ownership of the record in this descriptor, and of every descriptor in the record.
     ///
     /// # Errors
-    /// When this is no record, or one in another format.
+    /// If the descriptor is not a record, or the record has another format.
     pub fn open(fd: RawFd) -> io::Result<Self> {
         let record = HandoverRecord::read(fd)?;
         let listener = record.listener.map(take_socket).transpose()?.map(Into::into);
@@ -61,7 +61,8 @@ impl Legacy {
         Ok(Self(Arc::new(Mutex::new(Some(Left { record, listener, accepted: Vec::new(), sockets, relayed, former })))))
     }
 
-    /// The client port, if it is the one at this address. If not, it is closed, because the new one may have the same number.
+    /// The inherited client port, if it has this address. Otherwise it is closed, because the new one may have the same
+    /// number.
     pub(crate) fn listener(&self, address: SocketAddr) -> Option<TcpListener> {
         let mut left = self.0.lock();
         let listener = &mut left.as_mut()?.listener;
@@ -96,13 +97,13 @@ impl Legacy {
         websockets.chain(polling).map(|seat| seat.ns.clone()).collect()
     }
 
-    /// True if the process before this one can go on.
+    /// True if a rollback to the predecessor is possible.
     pub fn can_go_back(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|left| left.former.is_some())
     }
 
-    /// Replaces this process by the one before it, which goes on with the clients. `why` is what the operator is told. Returns only
-    /// if that fails.
+    /// Rolls back: replaces this process with its predecessor, which resumes the clients. `why` is reported to the
+    /// operator. Returns only if that fails.
     pub fn go_back(&self, why: &str) -> io::Error {
         Program::of_this_process().map_or_else(|error| error, |program| self.go_back_as(&program, why))
     }
@@ -110,7 +111,7 @@ impl Legacy {
     pub(super) fn go_back_as(&self, program: &Program, why: &str) -> io::Error {
         let Some(Left { mut record, listener, sockets, relayed, former: Some(former), .. }) = self.0.lock().take()
         else {
-            return io::Error::other("there is no process to go back to");
+            return io::Error::other("there is no predecessor to roll back to");
         };
         (record.former, record.failed) = (None, Some(why.to_owned()));
         record.listener = listener.as_ref().map(AsRawFd::as_raw_fd);
@@ -121,7 +122,7 @@ impl Legacy {
     }
 }
 
-/// Continues the connections as soon as this node is in its cluster, and lets new clients in.
+/// Resumes the inherited connections as soon as this node is in its cluster, and admits new clients.
 pub(crate) async fn arrive(node: &Node, legacy: Legacy, service: Service, serving: mpsc::Sender<Serving>) {
     let ready = async {
         while node.health.admit().is_err() {
@@ -129,7 +130,7 @@ pub(crate) async fn arrive(node: &Node, legacy: Legacy, service: Service, servin
         }
     };
     let ready = timeout(STARTED, ready).await;
-    // The process before this one was in its cluster, so the new settings are the reason.
+    // The predecessor was in its cluster, so the new settings are the reason.
     if let Some(why) = node.store.status().refused.filter(|_| ready.is_err() && legacy.can_go_back()) {
         node.handover.refused.send_replace(Some(why));
         return;
@@ -152,7 +153,7 @@ pub(crate) async fn arrive(node: &Node, legacy: Legacy, service: Service, servin
     }
     let own = async {
         let resuming = Resuming::new(played, service, &serving);
-        // The requests of clients that poll wait at the port, and have to find their sessions.
+        // The requests of polling clients wait at the port, and must find their sessions.
         resuming.polling(polling).await;
         node.handover.accepts.send_replace(true);
         resuming.websockets(sockets.into_iter().zip(clients)).await;

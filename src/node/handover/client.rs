@@ -1,4 +1,4 @@
-//! One client of the process that is replaced: brings it to rest, and takes its connection out of the process.
+//! One client of the predecessor: pauses it, and detaches its connection from the process.
 
 use std::{
     os::fd::{AsFd, AsRawFd},
@@ -27,7 +27,7 @@ use crate::{
     socketio::service::Service,
 };
 
-/// Longest time that clients which cannot be kept get to receive everything that is due to them.
+/// Timeout for clients that cannot be kept to receive everything that is due to them.
 pub(super) const MOVED_AWAY: Duration = Duration::from_secs(1);
 
 /// A client that may be kept.
@@ -35,12 +35,12 @@ pub(super) struct KeptClient {
     pub transport: Transport,
     /// The client's WebSocket. `None` if it polls.
     connection: Option<Connection>,
-    /// One for each namespace that the client is in. Known when it is at rest.
+    /// One seat for each namespace that the client is in. Set when the client is paused.
     seats: Vec<Arc<Seat>>,
-    /// Permits that keep further commands of the client from beginning.
+    /// Permits that block further commands of the client.
     quiet: Vec<OwnedSemaphorePermit>,
     pub is_at_rest: bool,
-    /// True if it did not come to rest in time. False for a client that has left.
+    /// True if pausing the client timed out. False for a client that has left.
     pub is_late: bool,
 }
 
@@ -57,8 +57,8 @@ impl KeptClient {
         is_kept.then(|| Self { transport, connection, seats, quiet: Vec::new(), is_at_rest: false, is_late: false })
     }
 
-    /// Stops reading from the client after its last packet, and waits until its CONNECTs are answered. It enters no further
-    /// namespace after that.
+    /// Stops reading from the client after its last packet, and waits until its CONNECTs have their replies. The client
+    /// enters no further namespace after that.
     pub async fn stop_reading(&mut self, within: Duration) {
         // A client that polled may have got its WebSocket since it was sorted.
         self.connection = self.transport.websocket();
@@ -75,7 +75,7 @@ impl KeptClient {
         self.is_late = timeout(within, has_stopped).await.is_err();
     }
 
-    /// Waits until everything that the client has sent is answered. `seats` are those that it has now.
+    /// Waits until everything that the client has sent is handled and acked. `seats` are its current seats.
     pub async fn rest(&mut self, team: &Team, mut seats: Vec<Arc<Seat>>, within: Duration) {
         let answered = async {
             self.transport.until(|| seats.iter().all(|seat| seat.is_idle())).await;
@@ -91,7 +91,7 @@ impl KeptClient {
         self.seats = seats;
     }
 
-    /// Reads from the client again, and carries out its commands.
+    /// Resumes reading from the client and running its commands.
     pub fn go_on(&self) {
         match &self.connection {
             Some(connection) => connection.go_on(),
@@ -99,7 +99,7 @@ impl KeptClient {
         }
     }
 
-    /// Takes the client out of this process. `None` if that takes too long.
+    /// Detaches the client from this process. `None` on a timeout.
     pub async fn move_out(&self, all: &Seats, service: &Service, within: Duration) -> Option<Moved> {
         let seats = self.seats.iter().map(|seat| {
             Some(CarriedSeat {
@@ -136,7 +136,7 @@ impl KeptClient {
         Some(moved)
     }
 
-    /// Waits until everything that was written has left this process, and takes the connection out of it.
+    /// Waits until everything that was written has left this process, and detaches the connection.
     async fn written(&self, connection: &Connection) -> Option<MovedConnection> {
         self.seats.first()?.written().await.ok()?;
         let mut moved = None;
@@ -149,20 +149,21 @@ impl KeptClient {
     }
 }
 
-/// A client that was taken out of this process.
+/// A client that was detached from this process.
 pub(super) enum Moved {
     WebSocket(MovedConnection, ClientRecord),
     Polling(PollingRecord),
 }
 
-/// True if a client with these seats can be kept. A team has to allow it, because everything that its handlers hold in memory
-/// ends with this process.
+/// True if a client with these seats can be kept. The application must opt in, because everything that its handlers
+/// hold in memory is lost with this process.
 fn can_be_kept(team: &Team, seats: &[Arc<Seat>]) -> bool {
     !seats.is_empty() && !seats.iter().any(|seat| team.of(seat.ns.as_str()).is_some_and(|of| !of.keeps_connections))
 }
 
-/// Closes the transport of a client that cannot be kept, after its handlers or at `until`. This does not wait for the next poll of a
-/// client that polls: it would only arrive when the next process runs, which answers that the client has to begin a new session.
+/// Closes the transport of a client that cannot be kept, after its handlers or at `deadline`. Does not wait for the
+/// next poll of a polling client: that would reach only the successor, which responds that the client must open a new
+/// session.
 pub(super) async fn move_away(transport: Transport, seats: Vec<Arc<Seat>>, step: Duration, until: Instant) {
     _ = timeout_at(until, graceful_close::finish_work(&transport)).await;
     let _quiet = match transport.is_websocket() {

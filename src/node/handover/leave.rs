@@ -1,4 +1,4 @@
-//! The process that is replaced: brings its clients to rest.
+//! The predecessor, which is the process that is replaced: pauses its clients.
 
 mod end;
 
@@ -32,22 +32,22 @@ use crate::{
     node::Node,
 };
 
-/// Longest time that clients which are connecting get to arrive.
+/// Timeout for clients that are connecting to enter their namespaces.
 const ARRIVED: Duration = Duration::from_secs(1);
-/// Longest time that the log may take for a command. If it takes longer, the clients would be silent for too long.
+/// Timeout for committing one command. With a slower log, the clients would be paused for too long.
 const LOG: Duration = Duration::from_secs(2);
-/// Time that each client gets for each step, beside the time that the log takes for two commands.
+/// Timeout of each step for each client. The time that the log takes for two commands is added to it.
 const STEP: Duration = Duration::from_millis(250);
-/// Longest time for the team's handlers and requests. The operator's request waits meanwhile, and so do new clients.
+/// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const WORK: Duration = Duration::from_secs(7);
-/// Longest wait for the machine's disks, while the clients are still served.
+/// Timeout for syncing the machine's disks, while the clients are still served.
 const SYNCED: Duration = Duration::from_secs(1);
-/// Longest time that the other nodes get to say whether they can keep relayed WebSockets.
+/// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const TOLD: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Waits until an operator asks for an upgrade, and every client is at rest for it. Refuses each if there is no program to go on
-/// with.
+/// Waits until an operator requests an upgrade and every client is paused for it. Refuses each request if there is no
+/// program to replace this process.
 pub async fn leave(node: &Node, mut asked: mpsc::Receiver<UpgradeAnswer>, listener: Weak<TcpListener>) -> Resting<'_> {
     loop {
         let (Some(answer), Some(listener)) = (asked.recv().await, listener.upgrade()) else {
@@ -71,27 +71,27 @@ pub async fn leave(node: &Node, mut asked: mpsc::Receiver<UpgradeAnswer>, listen
     }
 }
 
-/// A node whose clients are at rest. Dropping this value takes everything back.
+/// A node whose clients are paused. Dropping this value resumes them, and undoes the other preparations.
 pub struct Resting<'a> {
     node: &'a Node,
     program: Program,
     listener: Arc<TcpListener>,
     clients: Vec<KeptClient>,
-    /// Longest time that each client gets for each step.
+    /// Timeout of each step for each client.
     step: Duration,
     silent_since: SystemTime,
-    /// Number of clients that were moved away.
+    /// Number of clients that were closed because they cannot be kept.
     closed: usize,
-    /// True if the successor has named its settings.
+    /// True if the successor has reported its settings.
     names_settings: bool,
-    /// True if the successor and all other nodes can keep relayed WebSockets and sessions that poll.
+    /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
     keeps_all_kinds: bool,
     is_final: bool,
 }
 
 impl<'a> Resting<'a> {
     /// # Errors
-    /// When the node cannot be upgraded now. Its clients are served as before then.
+    /// If the node cannot be upgraded now. Its clients are then served as before.
     async fn begin(node: &'a Node, program: &Program, listener: Arc<TcpListener>) -> Result<Self, UpgradeRefused> {
         let until = Instant::now() + WORK;
         node.handover.has_arrived().await;
@@ -118,11 +118,11 @@ impl<'a> Resting<'a> {
             is_final: false,
         };
         node.store.hand_over().await;
-        // The token is taken once more, because that shows how long the log takes for a command now.
-        let asked = Instant::now();
+        // The token is taken once more, to measure the current commit latency.
+        let started = Instant::now();
         timeout(LOG, take_token(node)).await.unwrap_or_else(|_| Err(too_slow()))?;
-        resting.step += asked.elapsed() * 2;
-        // Clients that poll get their answers only while connections are accepted.
+        resting.step += started.elapsed() * 2;
+        // Polling clients get their acks only while connections are accepted.
         let mut working = node.chat.transports.all();
         working.retain(|transport| !transport.work().handlers.is_idle());
         finish(until, join_all(working.iter().map(graceful_close::finish_work))).await?;
@@ -138,8 +138,8 @@ impl<'a> Resting<'a> {
         );
         resting.rest().await;
         finish(until, node.drain.handlers_returned()).await?;
-        // The node may have lost its quorum meanwhile. Then no command is answered, and the next process would not get its clients
-        // back.
+        // The node may have lost its quorum meanwhile. Then no command completes, and the successor could not resume
+        // the clients.
         must_be_ready(node)?;
         let any = |is: fn(&KeptClient) -> bool| resting.clients.iter().any(is);
         if any(|client| client.is_late) && !any(|client| client.is_at_rest) {
@@ -151,12 +151,12 @@ impl<'a> Resting<'a> {
     /// Waits until the clients that were accepted last are in their namespaces.
     async fn all_arrived(&self) {
         let Node { chat, handover, .. } = self.node;
-        // Clients that poll cannot arrive, because each of their requests may need a new connection.
+        // Polling clients cannot finish connecting, because each of their requests may need a new connection.
         let arrives = |seated: &Seated, each: &Transport| each.is_websocket() && !seated.contains_key(&each.id());
         let is_seated = |seated: &Seated| !chat.transports.all().iter().any(|each| arrives(seated, each));
         let until = Instant::now() + ARRIVED;
         loop {
-            // The client port may just accept one more.
+            // The client port may still accept one more connection.
             sleep(LOOK).await;
             if Instant::now() > until || handover.arriving.is_empty() && is_seated(&seated(chat)) {
                 return;
@@ -190,7 +190,7 @@ impl<'a> Resting<'a> {
         _ = tokio::join!(join_all(closing), timeout(MOVED_AWAY, relayed));
     }
 
-    /// Brings the clients to rest.
+    /// Pauses the clients that are kept.
     async fn rest(&mut self) {
         let (chat, step) = (&self.node.chat, self.step);
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step))).await;
@@ -201,13 +201,14 @@ impl<'a> Resting<'a> {
             client.rest(&chat.team, seats, step)
         });
         join_all(resting).await;
-        // Marks that are not in the log by then are lost, as after a crash.
+        // Marks that are not in the log within the timeout are lost, as after a crash.
         _ = timeout(step, chat.marks.flush(&chat.store)).await;
-        // Clients whose end is not in the log by then stay online until `presence.grace` is over.
+        // Clients whose end is not in the log within the timeout stay online until `presence.grace` is over.
         _ = timeout(step, self.all_have_left()).await;
     }
 
-    /// Waits until the log has the end of every session whose client has left. The next process does not know them.
+    /// Waits until the log has the end of every session whose client has left. The successor does not know these
+    /// sessions.
     async fn all_have_left(&self) {
         while self.node.chat.seats.all().iter().any(|seat| seat.has_ended()) {
             sleep(LOOK).await;
@@ -230,8 +231,8 @@ impl Drop for Resting<'_> {
     }
 }
 
-/// Writes everything that the machine has not written yet, such as the new program. sled waits for that when the successor
-/// opens its checkpoint, and the clients are silent by then.
+/// Syncs all of the machine's pending writes, such as the new program. Otherwise sled would wait for them when the
+/// successor opens its checkpoint, while the clients are paused.
 async fn sync_disks() {
     // The successor waits for the rest if this takes longer.
     _ = timeout(SYNCED, tokio::task::spawn_blocking(rustix::fs::sync)).await;
@@ -244,7 +245,7 @@ fn seated(chat: &Chat) -> Seated {
     chat.seats.transports().into_iter().map(|(transport, seats)| (transport.id(), seats)).collect()
 }
 
-/// Waits for work of the team's program. Work that is done already never fails, however late it is.
+/// Waits for work of the application until `deadline`. Work that is already done succeeds even after the deadline.
 async fn finish(until: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
     let why = "handlers or requests of this program are still running; try again later, or restart the node, which waits for \
                them up to drain.deadline";
@@ -262,7 +263,7 @@ fn must_be_ready(node: &Node) -> Result<(), UpgradeRefused> {
     }
 }
 
-/// Takes the drain token. The next process gives it back when it is ready.
+/// Takes the drain token. The successor releases it when it is ready.
 async fn take_token(node: &Node) -> Result<(), UpgradeRefused> {
     node.drain.take_token(false).await.map_err(|refused| UpgradeRefused::NotNow(refused.0))
 }

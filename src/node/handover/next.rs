@@ -1,5 +1,5 @@
-//! The settings with which the new program of an upgrade in place would go on. Everything in them that could keep the node from
-//! serving is tried while the process before it still runs.
+//! The settings with which the successor of an upgrade in place would run. Everything in them that could keep the node
+//! from serving is validated while the predecessor still runs.
 
 use std::{
     fs::Metadata,
@@ -16,7 +16,7 @@ use crate::{
     node::{Node, ports, prepared},
 };
 
-/// Settings that the new program names when it is asked for its [check](super::program).
+/// Settings that the new program reports in its [check](super::program).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextSettings {
     pub data: PathBuf,
@@ -24,7 +24,7 @@ pub struct NextSettings {
     pub admin: SocketAddr,
     pub peer: SocketAddr,
     pub cluster_secret_file: Option<PathBuf>,
-    /// True if the program takes over relayed WebSockets and sessions that poll. Earlier versions do not.
+    /// True if the program takes over proxied WebSockets and polling sessions. Earlier versions do not.
     #[serde(default)]
     pub keeps_all_kinds: bool,
 }
@@ -35,13 +35,13 @@ impl NextSettings {
         Self { data, client, admin, peer, cluster_secret_file, keeps_all_kinds: true }
     }
 
-    /// Tries these settings on this node.
+    /// Validates these settings on this node.
     ///
     /// # Errors
-    /// If the node could not go on with them. The reason names the setting.
+    /// If the node could not run with them. The reason names the setting.
     pub async fn try_out(&self, node: &Node) -> Result<(), UpgradeRefused> {
         let refused =
-            |why: &str| UpgradeRefused::Settings(format!("with its new settings this node could not go on: {why}"));
+            |why: &str| UpgradeRefused::Settings(format!("with its new settings this node could not continue: {why}"));
         if !is_same_folder(&self.data, &node.config.data) {
             return Err(refused(&format!(
                 "--data is now {}, and this node's data is in {}. To move it, stop the node, move the folder and start it",
@@ -56,8 +56,8 @@ impl NextSettings {
         node.store.try_secret(secret).await.map_err(|error| refused(error.why()))
     }
 
-    /// Opens each port that these settings change, and closes it again. One whose number this node uses already stays taken until
-    /// the process is replaced, so only its address is tried.
+    /// Opens each port that these settings change, and closes it again. A port number that this node already uses stays
+    /// taken until the process is replaced, so only the IP address is probed then.
     fn open_new_ports(&self, now: &Self) -> moim_raft::Result<()> {
         let taken = [now.client, now.admin, now.peer];
         let changes =
@@ -73,9 +73,10 @@ impl NextSettings {
 /// Checks the settings with which a restart would start this node.
 ///
 /// # Errors
-/// If the node could not go on with them. A program that cannot be run is no error, because the restart may bring another one.
+/// If the node could not run with them. A program that cannot be run is not an error, because the restart may bring
+/// another one.
 pub async fn check_settings(node: &Node) -> Result<(), UpgradeRefused> {
-    // A team's program may do anything before it builds its server, so it is run only for an upgrade in place.
+    // An application may do anything before it builds its server, so it is run only for an upgrade in place.
     let Some(program) = node.handover.program.as_ref().filter(|program| !program.is_teams) else { return Ok(()) };
     match program.check(node, None).await {
         Ok(Some(next)) => next.try_out(node).await,

@@ -1,7 +1,7 @@
 //! Presence across an upgrade in place.
 //!
-//! The events `online` and `offline` are not replayed. A client that reconnects asks for the members of its rooms again.
-//! A client that was kept has no reason to ask, so it is told the changes.
+//! The events `online` and `offline` are not replayed. A client that reconnects requests the members of its rooms
+//! again. A client that was kept has no reason to do so, so the changes are emitted to it.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use moim_raft::{
 
 use crate::{chat::delivery::seats::Touched, node::Node};
 
-/// Users that were online when the process before this one stopped to play.
+/// Users that were online when the predecessor's player stopped.
 pub type Online = BTreeSet<(Namespace, User)>;
 
-/// Tells the clients of this node which users have come online or gone offline since then.
+/// Notifies this node's clients of the users that have come online or gone offline since `before`.
 pub fn tell(node: &Node, before: &Online) {
     let now = node.store.read(State::online);
     let mut changed: Vec<_> = before.symmetric_difference(&now).map(|who| (who, now.contains(who))).collect();
@@ -28,7 +28,7 @@ pub fn tell(node: &Node, before: &Online) {
             node.chat.seats.play(Position(0), Effect::Presence { ns, user, rooms, online, seen }, &mut touched);
         }
         touched.flush();
-        // The player may have told of a newer change before the older one was written here.
+        // The player may have emitted a newer change before the older one was written here.
         changed.retain_mut(|((ns, user), told)| {
             let online = node.store.read(|state| state.is_online(ns, user));
             std::mem::replace(told, online) != online

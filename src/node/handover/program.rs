@@ -1,4 +1,4 @@
-//! The program of this process: checks that its new version can take over, and replaces the process by it.
+//! The program of this process: checks that its new version can take over, and execs it.
 
 use std::{
     ffi::OsString,
@@ -30,13 +30,13 @@ use super::{
 };
 use crate::{config::Config, node::Node};
 
-/// Argument by which a program gets the record of the process before it.
+/// Flag that passes the predecessor's record to a program.
 pub(super) const TAKE_OVER: &str = "--take-over";
-/// Argument by which a program is asked to check the settings and to write what it [`Knows`].
+/// Flag that makes a program check the settings and print its [`Capabilities`].
 pub(super) const CHECK: &str = "--take-over-check";
-/// Argument by which a program gets the settings of the process before it, in place of those that are there now.
+/// Flag that passes the predecessor's settings to a program, which uses them instead of the current ones.
 pub(super) const FORMER_SETTINGS: &str = "--take-over-settings";
-/// Longest time that the new program gets for its check.
+/// Timeout of the new program's check.
 const CHECKED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The program that this process runs, and its arguments.
@@ -44,11 +44,11 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(5);
 pub struct Program {
     path: PathBuf,
     arguments: Vec<OsString>,
-    /// True for a [team's program](super::team).
+    /// True for an [application](super::app).
     pub(super) is_teams: bool,
 }
 
-/// Formats that a program knows. The program that runs compares them with its own before it is replaced.
+/// Formats and levels that a program supports. The predecessor compares them with its own before it is replaced.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Knows {
     /// Version of the [record].
@@ -56,19 +56,19 @@ pub struct Knows {
     /// Format of the data folder.
     format: u8,
     levels: Levels,
-    /// Settings with which it would go on. Earlier versions do not name them.
+    /// Settings with which the program would run. Earlier versions do not report them.
     #[serde(default)]
     settings: Option<NextSettings>,
 }
 
 impl Knows {
-    /// The formats of this program, with the settings that it was started with.
+    /// The capabilities of this program, with the settings that it was started with.
     pub fn with(config: &Config) -> Self {
         let settings = Some(NextSettings::of(config));
         Self { record: record::VERSION, format: codec::FORMAT, levels: KNOWN, settings }
     }
 
-    /// `level` is the one that the cluster is at.
+    /// Checks that the program can take over from this one. `level` is the cluster's current level.
     fn can_follow(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
         let Self { record, format, levels, .. } = self;
         if let Some(level) = level.filter(|level| !levels.contains(*level)) {
@@ -83,8 +83,8 @@ impl Knows {
 }
 
 impl Program {
-    /// The program as it was called, so that a link or a replaced file leads to the new version. Must be called before
-    /// the current folder changes.
+    /// The program as it was called, so that a symlink or a replaced file leads to the new version. Must be called
+    /// before the working directory changes.
     ///
     /// # Errors
     /// When the program cannot be found.
@@ -99,8 +99,8 @@ impl Program {
         Ok(Self { path, arguments: all.filter(|argument| !is_ours(argument)).collect(), is_teams: false })
     }
 
-    /// Checks that the program on the disk starts with the settings that are there now, and can continue the work of this
-    /// process. Returns these settings, if the program names them. `level` is the one that the cluster is at.
+    /// Checks that the program on disk starts with the current settings, and can continue the work of this process.
+    /// Returns these settings, if the program reports them. `level` is the cluster's current level.
     ///
     /// # Errors
     /// Returns the reason if it cannot.
@@ -118,7 +118,7 @@ impl Program {
             Ok(Ok(output)) if self.is_teams => team::understand(output, level, node),
             Ok(Ok(output)) => understand(&output, level),
             Ok(Err(error)) => Err(UpgradeRefused::NotNow(format!("cannot be run: {error}"))),
-            Err(_) => Err(UpgradeRefused::NotNow(format!("does not answer within {} s", CHECKED_WITHIN.as_secs()))),
+            Err(_) => Err(UpgradeRefused::NotNow(format!("does not respond within {} s", CHECKED_WITHIN.as_secs()))),
         };
         let named = |why| format!("{} {why}", self.path.display());
         answer.map_err(|refused| match refused {
@@ -137,12 +137,12 @@ impl Program {
         say_reloading();
         let run = |program: &Path| self.command(program, &[format!("{TAKE_OVER}={}", record.as_raw_fd())]).exec();
         let error = run(&self.path);
-        eprintln!("moim: {} cannot be run: {error}; the former program goes on", self.path.display());
+        eprintln!("moim: {} cannot be run: {error}; the former program resumes", self.path.display());
         run(Path::new("/proc/self/exe"))
     }
 
-    /// Replaces this process by the `former` program with its former settings. Both are descriptors, and are `kept` open with the
-    /// others. Returns only if that fails.
+    /// Rolls back: replaces this process with the `predecessor`'s program and settings. Both are descriptors, which
+    /// stay open like those in `kept`. Returns only if that fails.
     pub(super) fn go_back(&self, former: &FormerProcess, record: &File, kept: &[BorrowedFd<'_>]) -> io::Error {
         let FormerProcess { program, settings } = former;
         if let Err(error) = leave_open(kept.iter().copied().chain([record.as_fd(), settings.as_fd()])) {
@@ -154,7 +154,7 @@ impl Program {
         self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())), &orders).exec()
     }
 
-    /// The command that runs `program` as this one was called, with these further arguments.
+    /// The command that runs `program` as this one was called, with these additional flags.
     fn command(&self, program: &Path, orders: &[String]) -> Command {
         let mut command = Command::new(program);
         command.arg0(&self.path).args(&self.arguments);
@@ -166,7 +166,7 @@ impl Program {
     }
 }
 
-/// Leaves these descriptors open for the next program.
+/// Clears close-on-exec, so that the next program inherits these descriptors.
 fn leave_open<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<()> {
     for fd in kept {
         fcntl_setfd(fd, FdFlags::empty())?;
@@ -174,8 +174,8 @@ fn leave_open<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<()> 
     Ok(())
 }
 
-/// The current folder as the shell names it. A link in its name may lead to the folder of a new release by the time of an
-/// upgrade.
+/// The working directory as the shell names it. A symlink in that path may lead to the folder of a new release by the
+/// time of an upgrade.
 fn folder() -> io::Result<PathBuf> {
     let id = |folder: &Path| folder.metadata().map(|folder| (folder.dev(), folder.ino())).ok();
     let named = std::env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
@@ -185,13 +185,13 @@ fn folder() -> io::Result<PathBuf> {
     }
 }
 
-/// Reads what the new program has answered to [`CHECK`].
+/// Parses the new program's response to [`CHECK_FLAG`].
 pub(super) fn understand(output: &Output, level: Option<Level>) -> Result<Option<NextSettings>, UpgradeRefused> {
     let said = String::from_utf8_lossy(&output.stderr);
     match (output.status.success(), serde_json::from_slice::<Knows>(&output.stdout)) {
         (true, Ok(knows)) => knows.can_follow(level).map(|()| knows.settings),
         (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or not a whole one".to_owned())),
-        // Versions without the upgrade in place say this.
+        // Versions without the upgrade in place print this.
         (false, _) if said.contains(&format!("unexpected argument '{CHECK}'")) => Err(too_different()),
         (false, _) => {
             let said = said.trim().trim_start_matches("moim: ");
@@ -205,11 +205,11 @@ fn too_different() -> UpgradeRefused {
     UpgradeRefused::NeedsRestart("is a version that cannot take over from this one".to_owned())
 }
 
-/// Tells systemd that this process goes on as a new one, which will say when it is ready.
+/// Notifies systemd that this process is reloading. The successor reports when it is ready.
 fn say_reloading() {
     let told = NotifyState::monotonic_usec_now().and_then(|now| sd_notify::notify(&[NotifyState::Reloading, now]));
     if let Err(error) = told {
-        eprintln!("moim: systemd is not told that this process is replaced: {error}");
+        eprintln!("moim: systemd could not be notified that this process is replaced: {error}");
     }
 }
 

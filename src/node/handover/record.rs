@@ -1,7 +1,7 @@
 //! The record that a process leaves for its successor: the descriptors of its clients, and the data of each client.
 //!
-//! The record is a file in memory, whose descriptor the successor gets as an argument. Nobody else can read it: it holds the
-//! headers and the `auth` of the clients, and the Engine.IO ids of those that poll or are relayed.
+//! The record is a file in memory, whose descriptor the successor gets as an argument. Nobody else can read it: it
+//! holds the headers and the `auth` of the clients, and the Engine.IO ids of those that poll or are proxied.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use socketioxide::socket::Sid;
 use super::{presence::Online, relayed::RelayedRecord};
 use crate::{chat::connect::inherited::CarriedSeat, config::Config};
 
-/// Version of the format. A process only hands over to a program that knows the same one.
+/// Version of the format. A process upgrades only to a program with the same version.
 pub const VERSION: u32 = 1;
 /// Name of the file in memory. The system shows it as the target of the descriptor.
 const NAME: &str = "moim-handover";
@@ -32,7 +32,7 @@ pub struct HandoverRecord {
     pub played: Position,
     /// Users that were online at that position.
     pub online: Online,
-    /// Time at which the process stopped to read from its clients.
+    /// Time at which the predecessor stopped reading from its clients.
     pub silent_since: SystemTime,
     /// Number of clients that could not be kept.
     pub closed: usize,
@@ -43,10 +43,11 @@ pub struct HandoverRecord {
     pub polling: Vec<PollingRecord>,
     #[serde(default)]
     pub relayed: RelayedRecord,
-    /// The process that can go on if the successor cannot start.
+    /// The predecessor, for a rollback if the successor cannot start.
     #[serde(default)]
     pub former: Option<FormerRecord>,
-    /// Reason why the successor could not start. The program that reads it has served the clients before.
+    /// Reason why the successor could not start. Set in a rollback, where the reader is the program that served the
+    /// clients before.
     #[serde(default)]
     pub failed: Option<String>,
 }
@@ -73,16 +74,16 @@ pub struct ClientRecord {
     pub client: SocketAddr,
     /// Bytes that were read from the connection and not handled.
     pub unread: Vec<u8>,
-    /// Address and headers of the request that opened the client's session. They decide about later CONNECTs.
+    /// URI and headers of the request that opened the client's session. Later CONNECTs are checked against them.
     pub uri: String,
     pub headers: Vec<(String, String)>,
     pub seats: Vec<CarriedSeat>,
-    /// Id by which another node names the session, if the WebSocket comes through that node.
+    /// Id by which another node names the session, if that node proxies the WebSocket.
     #[serde(default)]
     pub relayed_as: Option<Sid>,
 }
 
-/// One session that polls.
+/// One polling session.
 #[derive(Serialize, Deserialize)]
 pub struct PollingRecord {
     /// Id by which the client's requests name the session.
@@ -107,7 +108,7 @@ impl HandoverRecord {
         Ok(file)
     }
 
-    /// Reads the record that the process before this one has left.
+    /// Reads the record that the predecessor has left.
     ///
     /// # Errors
     /// If the descriptor does not belong to a record, or the record has another format.
@@ -136,13 +137,13 @@ impl FormerProcess {
         FormerRecord { program: self.program.as_raw_fd(), settings: self.settings.as_raw_fd() }
     }
 
-    /// Takes over the descriptors in the record.
+    /// Takes ownership of the descriptors in the record.
     pub fn take(FormerRecord { program, settings }: FormerRecord) -> io::Result<Self> {
         Ok(Self { program: take(program, "/")?, settings: take(settings, NAME)? })
     }
 }
 
-/// Reads the settings that a process has left in this descriptor.
+/// Reads the settings that the predecessor has left in this descriptor.
 ///
 /// # Errors
 /// If they are not there, or this program does not know one of them.
@@ -163,12 +164,13 @@ fn memory_file() -> io::Result<File> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "an upgrade in place needs Linux"))
 }
 
-/// Takes a socket that the process before this one has left open.
+/// Takes ownership of an inherited socket.
 pub fn take_socket(fd: RawFd) -> io::Result<OwnedFd> {
     take(fd, "socket:")
 }
 
-/// Takes a descriptor that was left open, if it is of this kind. Programs that this process starts do not get it.
+/// Takes ownership of an inherited descriptor, if it is of this kind. Sets close-on-exec, so that child programs do not
+/// inherit it.
 fn take(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
     let target = std::fs::read_link(format!("/proc/self/fd/{fd}"))?;
     if !target.to_string_lossy().contains(kind) {

@@ -1,7 +1,7 @@
-//! WebSockets that pass through two nodes, in an upgrade in place of either node.
+//! Proxied WebSockets, in an upgrade in place of the proxying node or of the session's node.
 //!
-//! The session's node keeps the tunnel like any client's connection. The node in front keeps two connections, the client's
-//! and the tunnel. Both have the store park the tunnel if it is encrypted.
+//! The session's node keeps the tunnel like any client's connection. The proxying node keeps two connections, the
+//! client's and the tunnel. Both have the store park the tunnel if it is encrypted.
 
 use std::{
     io,
@@ -24,15 +24,15 @@ use crate::{
     node::Node,
 };
 
-/// Number of tunnels that are connected again at the same time. Each needs a TLS handshake.
+/// Maximum number of tunnels that are reconnected concurrently. Each needs a TLS handshake.
 const RESUMING_MAX: usize = 32;
 
-/// The part of the record about relayed WebSockets.
+/// The part of the record about proxied WebSockets.
 #[derive(Default, Serialize, Deserialize)]
 pub struct RelayedRecord {
-    /// WebSockets for which this node is in front.
+    /// WebSockets that this node proxies.
     passing: Vec<PassingRecord>,
-    /// Parked tunnels, of these and of this node's own sessions.
+    /// Parked tunnels, both of these WebSockets and of this node's own sessions.
     tunnels: Vec<TunnelRecord>,
 }
 
@@ -52,18 +52,18 @@ struct TunnelRecord {
     end: RawFd,
 }
 
-/// Relayed WebSockets that a process leaves to its successor.
+/// Proxied WebSockets and parked tunnels that a process leaves to its successor.
 #[derive(Default)]
 pub(super) struct LeavingRelayed {
     passing: Vec<RelayedWebSocket<MovedConnection>>,
     tunnels: Vec<ParkedTunnel>,
-    /// Number of passing WebSockets that could not be kept.
+    /// Number of proxied WebSockets that could not be kept.
     pub closed: usize,
 }
 
 impl LeavingRelayed {
-    /// Takes the passing WebSockets out of this process, and parks their tunnels and those of the node's `own` clients. Each
-    /// of the two steps gets the time `within`.
+    /// Detaches the proxied WebSockets from this process, and parks their tunnels and the `local` ones, which belong to
+    /// this node's own clients. `within` is the timeout of each of the two steps.
     pub async fn move_out(node: &Node, own: Vec<&TcpStream>, within: Duration) -> Self {
         let count = node.relay.websockets();
         let passing = node.relay.move_out(within).await;
@@ -90,7 +90,7 @@ impl LeavingRelayed {
     }
 }
 
-/// Relayed WebSockets that the process before this one has left open.
+/// Proxied WebSockets and parked tunnels that the predecessor has left open.
 #[derive(Default)]
 pub(super) struct ArrivingRelayed {
     /// Each WebSocket with the connection of its client, and its tunnel.
@@ -99,7 +99,7 @@ pub(super) struct ArrivingRelayed {
 }
 
 impl ArrivingRelayed {
-    /// Takes over the descriptors in the record.
+    /// Takes ownership of the descriptors in the record.
     pub fn take(record: &RelayedRecord) -> io::Result<Self> {
         let passing = |each: &PassingRecord| Ok((each.clone(), [take_socket(each.client)?, take_socket(each.tunnel)?]));
         let tunnel =
@@ -110,7 +110,7 @@ impl ArrivingRelayed {
         })
     }
 
-    /// Number of WebSockets for which this node is in front.
+    /// Number of WebSockets that this node proxies.
     pub fn passing(&self) -> usize {
         self.passing.len()
     }
@@ -121,7 +121,7 @@ impl ArrivingRelayed {
         passing.chain(self.tunnels.iter().map(|each| each.end.as_fd()))
     }
 
-    /// Carries the passing WebSockets again, and resumes all tunnels. Returns the number of WebSockets that were lost.
+    /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the number of WebSockets that were lost.
     pub async fn resume(self, node: &Node, serving: &mpsc::Sender<Serving>) -> usize {
         for (PassingRecord { peer, to, id, .. }, fds) in self.passing {
             let relay = node.relay.clone();

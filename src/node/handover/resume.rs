@@ -1,4 +1,4 @@
-//! The successor's own clients: each goes on from its record, with its share of the limits.
+//! Resumes the successor's own clients from their records. Each counts against the connection limits.
 
 use std::{io, net::SocketAddr, os::fd::OwnedFd};
 
@@ -21,7 +21,7 @@ use crate::{
     socketio::service::Service,
 };
 
-/// The clients that are being resumed.
+/// Resumes inherited clients, and counts those that are served again.
 pub(super) struct Resuming<'a> {
     /// Position up to which everything has been written to the clients.
     played: Position,
@@ -38,7 +38,7 @@ impl<'a> Resuming<'a> {
         Self { played, service, serving, tell, told }
     }
 
-    /// Begins to resume sessions that poll. Returns when their requests find them.
+    /// Starts resuming polling sessions. Returns when their requests can find them.
     pub async fn polling(&self, sessions: Vec<PollingRecord>) {
         // Nothing is sent on this channel. It ends when each session has dropped its sender.
         let (unnamed, mut all_named) = mpsc::channel::<()>(1);
@@ -56,7 +56,7 @@ impl<'a> Resuming<'a> {
         all_named.recv().await;
     }
 
-    /// Begins to resume WebSockets.
+    /// Starts resuming WebSockets.
     pub async fn websockets(&self, clients: impl Iterator<Item = (OwnedFd, ClientRecord)>) {
         for (fd, ClientRecord { peer, client, unread, uri, headers, seats, relayed_as, .. }) in clients {
             // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
@@ -85,7 +85,7 @@ impl<'a> Resuming<'a> {
     }
 }
 
-/// Has the client port run `serve` with a share of its limits for `client`.
+/// Runs `serve` on the client port, with a connection slot and a permit for the address of `client`.
 pub(super) async fn serve_with_share<F: Future<Output = io::Result<()>> + Send + 'static>(
     serving: &mpsc::Sender<Serving>,
     client: SocketAddr,
@@ -101,7 +101,7 @@ pub(super) fn not_kept(error: &dyn std::error::Error) {
     tracing::info!(%error, "the connection of a client could not be kept, and is closed. The client reconnects");
 }
 
-/// The request that opens a client's session again, and the namespaces that the client is in.
+/// Builds the request that reopens a client's session, and lists the namespaces that the client is in.
 fn opened(
     uri: &str,
     headers: &[(String, String)],

@@ -1,7 +1,7 @@
-//! The upgrade in place of a team's program.
+//! The upgrade in place of an application.
 //!
-//! Such a program has a command line of its own, so it gets the arguments of an upgrade in a variable. It reads them when it builds
-//! its server. It may also open the client port itself afterwards, so the inherited one is closed then.
+//! An application has its own command line, so it gets the upgrade's flags in an environment variable. It reads them
+//! when it builds its server. It may also open the client port itself afterwards, so the inherited one is closed then.
 
 use std::{
     env,
@@ -21,14 +21,14 @@ use super::{
 };
 use crate::{config::Config, node::Node};
 
-/// Variable with the id of the process that is upgraded, and the arguments. Its name is not like that of a setting. The id keeps
-/// other processes that inherit the variable from acting on it.
+/// Environment variable with the id of the process that is upgraded, and the flags. Its name differs in form from those
+/// of settings. The id keeps other processes that inherit the variable from acting on it.
 pub(super) const ORDERS: &str = "_MOIM_UPGRADE";
 
 /// Number of servers in this process.
 static SERVERS: AtomicUsize = AtomicUsize::new(0);
 
-/// The part that one server of a team's program has in upgrades.
+/// The upgrade state of one server of an application.
 pub struct TeamUpgrade {
     /// `None` if the program cannot be found.
     pub program: Option<Program>,
@@ -37,11 +37,11 @@ pub struct TeamUpgrade {
 }
 
 impl TeamUpgrade {
-    /// Takes over everything that the process before this one has left. `config` becomes that of the former process if its
-    /// successor could not start.
+    /// Takes ownership of everything that the predecessor has left. After a rollback, `config` is replaced with the
+    /// predecessor's settings.
     ///
     /// # Errors
-    /// If the descriptors are not those that such a process leaves.
+    /// If the descriptors are not those that a predecessor leaves.
     pub fn begin(config: &mut Config) -> io::Result<Self> {
         static IS_READ: AtomicBool = AtomicBool::new(false);
         let orders = env::var(ORDERS).ok().filter(|_| !IS_READ.swap(true, Relaxed)).unwrap_or_default();
@@ -59,7 +59,8 @@ impl TeamUpgrade {
         Ok(Self { program, legacy, is_check: orders == format!("{} {CHECK}", parent_id()) })
     }
 
-    /// Ends this process with its answer, if it was only started to be checked. The settings must have been found right.
+    /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
+    /// settings are validated.
     pub fn answer_check(&self, config: &Config) -> io::Result<()> {
         if self.is_check {
             let mut out = io::stdout().lock();
@@ -69,13 +70,13 @@ impl TeamUpgrade {
         Ok(())
     }
 
-    /// Replaces this process by the one before it. Returns if there is none, or if that fails.
+    /// Rolls back to the predecessor. Returns only if there is none, or if that fails.
     pub fn go_back(&self, why: &str) {
         if let (Some(program), Some(legacy)) =
             (&self.program, self.legacy.as_ref().filter(|legacy| legacy.can_go_back()))
         {
             let error = legacy.go_back_as(program, why);
-            tracing::error!("the former program could not go on: {error}");
+            tracing::error!("the former program could not resume: {error}");
         }
     }
 }
@@ -90,7 +91,7 @@ pub(super) fn has_several_servers() -> bool {
     SERVERS.load(Relaxed) > 1
 }
 
-/// Reads the answer of a team's program to the check. It is the last line, because the program may print others before.
+/// Parses an application's response to the check. It is the last line, because the application may print others first.
 pub(super) fn understand(
     mut output: Output,
     level: Option<Level>,
@@ -101,6 +102,6 @@ pub(super) fn understand(
         return Err(UpgradeRefused::NeedsRestart(why.to_owned()));
     }
     output.stdout = String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default().into();
-    // The setting `client` is not tried, because the program may serve a port of its own choice.
+    // The setting `client` is not probed, because the application may serve a port of its own choice.
     Ok(program::understand(&output, level)?.map(|next| NextSettings { client: node.config.client, ..next }))
 }

@@ -1,4 +1,4 @@
-//! The newest events, and the places of those who read them.
+//! Ring buffers of the newest events, and the cursors of their readers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,21 +16,21 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{ClusterEvent, Happening, NAMES};
 
-/// Number of readers at once. Each holds a connection of the admin port.
+/// Maximum number of concurrent readers. Each holds a connection of the admin port.
 const READERS_MAX: usize = 64;
-/// Largest number of kept events, and of the bytes of their texts.
+/// Maximum number of buffered events, and of the bytes of their texts.
 const KEPT: usize = 50_000;
 const KEPT_BYTES: usize = 16 << 20;
 
-/// The kept events.
+/// Buffer of the newest events.
 pub struct Events {
-    /// Places for readers.
+    /// One permit for each reader.
     pub readers: Arc<Semaphore>,
     kept: Mutex<KeptEvents>,
     news: watch::Sender<u64>,
 }
 
-/// Choice of a reader.
+/// Selects the events that a reader gets: all, or only node events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     All,
@@ -38,7 +38,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The scope that has all events of these types. No type stands for all.
+    /// The scope that has all events of these types. An empty list means all types.
     pub fn of(types: &[String]) -> Self {
         let is_of_node = |name: &String| NAMES[NAMES.len() - 5..].contains(&name.as_str());
         if !types.is_empty() && types.iter().all(is_of_node) { Self::Nodes } else { Self::All }
@@ -58,7 +58,7 @@ struct KeptEvents {
 struct Ring {
     events: VecDeque<Arc<ClusterEvent>>,
     bytes: usize,
-    /// Number of the next event since the node's start.
+    /// Sequence number of the next event, counted from the node's start.
     next: u64,
     /// All events of commands after this position are kept. `None` before the first one.
     since: Option<Position>,
@@ -70,21 +70,21 @@ impl Default for Events {
     }
 }
 
-/// Place of a reader.
+/// A reader's position in the buffer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cursor {
     scope: Scope,
-    /// Number of the next event to read.
+    /// Sequence number of the next event to read.
     next: u64,
     /// Everything up to here has been read.
     pub after: Position,
 }
 
-/// Events that were read.
+/// The events that one read returns.
 #[derive(Debug, Default)]
 pub struct ReadEvents {
     pub events: Vec<Arc<ClusterEvent>>,
-    /// True if events before these are not kept any more.
+    /// True if unread events before these were evicted.
     pub missed: bool,
 }
 
@@ -103,7 +103,7 @@ impl Events {
         self.add(position, [ClusterEvent { position, at, what: Happening::Leader { term, node } }]);
     }
 
-    /// Forgets everything, because the state has skipped commands.
+    /// Drops all events, because the state has skipped commands.
     pub fn forget(&self) {
         let mut kept = self.kept.lock();
         let KeptEvents { all, of_nodes, .. } = &mut *kept;
@@ -137,25 +137,25 @@ impl Events {
         self.kept.lock().all.since.is_some()
     }
 
-    /// Place behind everything that was played.
+    /// Cursor after everything that was played.
     pub fn now(&self, scope: Scope) -> Cursor {
         let kept = self.kept.lock();
         Cursor { scope, next: kept.ring(scope).next, after: kept.played }
     }
 
-    /// Place of the oldest kept event.
+    /// Cursor at the oldest buffered event.
     pub fn oldest(&self, scope: Scope) -> Cursor {
         let kept = self.kept.lock();
         let ring = kept.ring(scope);
         Cursor { scope, next: ring.first(), after: ring.since.unwrap_or_default() }
     }
 
-    /// Place behind the command at this position. The flag is true if events after it are not kept any more.
+    /// Cursor after the command at `position`. The flag is true if later events are not buffered any more.
     pub fn after(&self, scope: Scope, position: Position) -> (Cursor, bool) {
         let kept = self.kept.lock();
         let ring = kept.ring(scope);
         let mut found = ring.events.partition_point(|event| event.position <= position);
-        // A reader may not have seen a leader that came after the command, so it gets it again.
+        // The reader may have missed a leader change that followed the command, so that event is repeated.
         while found > 0 && ring.events[found - 1].is_leader_at(position) {
             found -= 1;
         }
@@ -163,7 +163,7 @@ impl Events {
         (Cursor { scope, next: ring.first() + found as u64, after: position }, missed)
     }
 
-    /// Reads some events from a place on, and moves the place. The events of one command are never divided.
+    /// Reads about `count` events from `cursor`, and advances it. The events of one command are never split.
     pub fn read(&self, place: &mut Cursor, count: usize) -> ReadEvents {
         let kept = self.kept.lock();
         let Ring { events, .. } = kept.ring(place.scope);
@@ -177,7 +177,7 @@ impl Events {
         let read: Vec<_> = events.range(begin.min(end)..end).cloned().collect();
         place.next = first + end as u64;
         let reached = if end == events.len() { Some(kept.played) } else { read.last().map(|event| event.position) };
-        // A node that is behind plays commands again that the reader has seen on another one.
+        // A lagging node plays commands that the reader has already seen on another node.
         let events = read.into_iter().filter(|event| event.position > place.after || event.is_leader_at(place.after));
         let read = ReadEvents { events: events.collect(), missed };
         place.after = place.after.max(reached.unwrap_or_default());
@@ -211,7 +211,7 @@ impl KeptEvents {
 }
 
 impl Ring {
-    /// Number of the oldest kept event.
+    /// Sequence number of the oldest buffered event.
     fn first(&self) -> u64 {
         self.next - self.events.len() as u64
     }
@@ -230,7 +230,7 @@ impl Ring {
         }
     }
 
-    /// Readers then find that their place is gone, and are told that they missed events.
+    /// Drops all events and skips one sequence number, so that every reader is notified that it missed events.
     fn forget(&mut self) {
         *self = Self { next: self.next + 1, ..Self::default() };
     }

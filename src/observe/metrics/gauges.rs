@@ -1,4 +1,4 @@
-//! Gauges, which are set when somebody asks for the metrics, and counters that are kept elsewhere.
+//! Gauges, which are set at each scrape, and counters whose values are kept elsewhere.
 
 use std::time::UNIX_EPOCH;
 
@@ -13,7 +13,7 @@ const TRANSPORTS: [&str; 2] = ["websocket", "polling"];
 /// Ports that may have a certificate.
 const PORTS: [&str; 3] = ["client", "admin", "peer"];
 
-/// Values that are read when somebody asks for the metrics.
+/// Values that are read at each scrape.
 pub struct CurrentValues {
     pub status: Status,
     pub sockets: usize,
@@ -84,8 +84,7 @@ impl Gauges {
             connections,
             certificates,
             client_queue: make.gauge("moim_client_queue_bytes", "Bytes that wait for clients to take them."),
-            log_queue: make
-                .gauge("moim_log_queue_commands", "Commands of this node that wait for their way into the log."),
+            log_queue: make.gauge("moim_log_queue_commands", "Commands of this node that are queued for the log."),
             snapshot_index: make
                 .gauge("moim_raft_snapshot_index", "Index up to which the newest snapshot has everything."),
             snapshot_bytes: make.gauge("moim_raft_snapshot_bytes", "Size of the newest snapshot."),
@@ -94,7 +93,7 @@ impl Gauges {
                 .gauge("moim_disk_free_bytes", "Bytes of this file system that the node may still use."),
             disk_files: make.gauge(
                 "moim_disk_files",
-                "Number of files (inodes) that this file system has room for; 0 if it sets no limit.",
+                "Number of files (inodes) that this file system can hold; 0 if it sets no limit.",
             ),
             disk_free_files: make
                 .gauge("moim_disk_free_files", "Number of files that the node may still make on this file system."),
@@ -108,7 +107,7 @@ impl Gauges {
             log_bytes: make.gauge("moim_raft_log_bytes", "Size of the log's files."),
             bus_dropped: make.counter(
                 "moim_bus_frames_dropped_total",
-                "Ephemeral frames to other nodes that found no room or no connection.",
+                "Ephemeral frames to other nodes that found a full queue or no connection.",
             ),
             starts: make.counter("moim_starts_total", "Starts of this node since its data folder was made."),
         }

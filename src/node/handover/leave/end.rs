@@ -1,4 +1,4 @@
-//! The last steps of the process that is replaced, which cannot be undone: it takes its clients out, and runs the successor.
+//! The predecessor's last steps, which cannot be undone: it detaches its clients, and execs the successor.
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use crate::{
     socketio::service::Service,
 };
 
-/// Longest time until everything that is applied is also played.
+/// Timeout for the player to play everything that is applied.
 const PLAYED: Duration = Duration::from_secs(1);
 
 /// A node that has ended, and the connections that it leaves open for its successor.
@@ -36,12 +36,12 @@ pub struct Leaving {
     listener: Arc<TcpListener>,
     clients: Vec<MovedConnection>,
     relayed: LeavingRelayed,
-    /// This process, for a successor that cannot start.
+    /// This process, for a rollback if the successor cannot start.
     former: Option<FormerProcess>,
 }
 
 impl Leaving {
-    /// Replaces this process by the successor. Returns only if no program can be run.
+    /// Replaces this process with the successor. Returns only if no program can be run.
     pub fn replace(mut self) -> io::Error {
         self.record.former = self.former.as_ref().map(FormerProcess::record);
         let former = self.former.iter().flat_map(|former| [former.program.as_fd(), former.settings.as_fd()]);
@@ -55,8 +55,8 @@ impl Leaving {
 }
 
 impl Resting<'_> {
-    /// Stops the player and takes all connections out of this process. This cannot be undone. Clients that are not at rest
-    /// are cut off.
+    /// Stops the player and detaches all connections from this process. This cannot be undone. Clients that are not
+    /// paused are cut off.
     pub async fn end(mut self, service: &Service) -> Leaving {
         self.is_final = true;
         let Node { store, chat, handover, .. } = self.node;
@@ -98,7 +98,7 @@ impl Resting<'_> {
             former: None,
             failed: None,
         });
-        // A successor of an earlier version does not name its settings, and cannot go back.
+        // A successor of an earlier version does not report its settings, and cannot roll back.
         let former = self.names_settings.then(|| FormerProcess::here(&self.node.config).ok()).flatten();
         Leaving {
             program: self.program.clone(),
