@@ -12,6 +12,7 @@ mod tests;
 
 use std::{
     collections::BTreeSet,
+    panic::AssertUnwindSafe,
     path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -535,8 +536,12 @@ impl Store {
             self.0.tasks.end().await;
             // Proposals are refused once more, because the node's tasks could still have queued some until now.
             self.0.proposals.close("this node is stopping");
-            if let Err(e) = self.0.consensus.raft.shutdown().await {
-                tracing::error!("Raft did not stop cleanly: {e}");
+            // openraft panics here if an earlier request was cancelled while it waited for a Raft that had failed. The log must still
+            // be closed, and the caller must still be able to exit.
+            match AssertUnwindSafe(self.0.consensus.raft.shutdown()).catch_unwind().await {
+                Ok(Ok(())) => {}
+                Ok(Err(e)) => tracing::error!("Raft did not stop cleanly: {e}"),
+                Err(_) => tracing::error!("Raft did not stop cleanly: its shutdown has panicked"),
             }
             // openraft drops the state machine in the background, and the last checkpoint is written then.
             let gone = self.0.machine_gone.lock().take();

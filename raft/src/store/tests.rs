@@ -18,6 +18,20 @@ async fn a_store_whose_raft_has_stopped_by_itself_says_so() {
     assert!(matches!(&why, Error::Fatal(why) if why.contains("stopped")), "{why:?}");
 }
 
+#[tokio::test]
+async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
+    use futures_util::FutureExt;
+
+    let c = Cluster::of(1, 1).await;
+    let store = c.store(0);
+    let raft = store.0.consensus.raft.clone();
+    // The first wait is cancelled, as when a peer closes its connection. The next request then panics inside openraft.
+    assert!(raft.shutdown().now_or_never().is_none());
+    store.fatal().await;
+    assert!(tokio::spawn(async move { raft.trigger().heartbeat().await }).await.is_err(), "openraft has mended this");
+    store.close().await.unwrap();
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_thread_of_checkpoints_gives_way_and_no_other() {
