@@ -14,6 +14,8 @@ import { rollingRestart } from "./harness/rolling_restart.mjs";
 import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
 
+/// The level from which clients can react to messages.
+const ABILITIES_LEVEL = 6;
 const WARNING = /no node can go back/;
 
 /// A TLS connection begins with 0x16.
@@ -77,8 +79,17 @@ for (const release of releases.length ? releases : ["a release"]) {
       const highest = ({ name }) => mixed.nodes.find((node) => node.name === name).max_level;
       assert.deepEqual(await read(first, user, room), written, "the released data folder opens whole");
       const early = await Client.ready(first.url, { user });
-      const { error } = await early.request("react", { room, id: written.messages[0].id, emoji: "👍" });
-      assert.deepEqual([early.last.can, error.code, error.retry], [undefined, "unavailable", true], "abilities wait for the last node");
+      if (highest(third) < ABILITIES_LEVEL) {
+        const { error } = await early.request("react", { room, id: written.messages[0].id, emoji: "👍" });
+        assert.deepEqual([early.last.can, error.code, error.retry], [undefined, "unavailable", true], "abilities wait for the last node");
+      } else assert.deepEqual(early.last.can, ["react", "read"]);
+      // A node's uptime is known only through a request to it, and the released node knows that request in another encoding.
+      for (const node of [first, third]) {
+        await eventually(`${node.name} gets a response from each node`, async () => {
+          const { nodes } = await cluster.admin(node, "/v1/cluster");
+          return nodes.every(({ uptime }) => Number.isInteger(uptime));
+        });
+      }
       early.close();
       for (const node of [first, second]) await restart(node, old);
       await cluster.stateHashes();
