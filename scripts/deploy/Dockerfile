@@ -13,12 +13,12 @@ WORKDIR /moim
 COPY Cargo.toml Cargo.lock ./
 COPY raft raft
 COPY src src
-# Stands behind the version, so that operators see which build each node runs.
+# Appended to the version, so that operators see which build each node runs.
 ARG MOIM_COMMIT=
 RUN cargo build --release --locked --bin moim && strip target/release/moim
 
 FROM debian:bookworm-slim
-# Certificates that are trusted when moim asks your backend or fetches keys.
+# Certificates that are trusted when moim calls your backend or fetches keys.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /moim/target/release/moim /usr/bin/moim
 RUN install --directory --owner=10001 --group=10001 --mode=0700 /var/lib/moim
@@ -27,7 +27,7 @@ VOLUME /var/lib/moim
 # The marker of the data folder lies beside it, so the folder is one level down.
 ENV MOIM_DATA=/var/lib/moim/node
 EXPOSE 3000 3200
-# This asks /livez, not /readyz: a node that waits for the others is healthy, and some orchestrators replace one that is not.
+# This checks /livez, not /readyz: a node that waits for the others is healthy, and some orchestrators replace one that is not.
 HEALTHCHECK --start-period=5m CMD ["bash", "-c", \
   "exec 3<>/dev/tcp/127.0.0.1/3000 && printf 'GET /livez HTTP/1.0\\r\\n\\r\\n' >&3 && grep --quiet '^live' <&3"]
 ENTRYPOINT ["moim"]
