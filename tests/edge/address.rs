@@ -25,7 +25,7 @@ async fn ask(node: &Node, before: &[u8], path: &str, headers: &str) -> (u16, Str
     answer(&mut tcp).await
 }
 
-/// Returns the addresses of all clients, as the node knows them.
+/// Returns the addresses of all clients, as the node has recorded them.
 fn clients(node: &Node) -> Vec<String> {
     node.transports.all().iter().map(|transport| transport.peer().to_string()).collect()
 }
@@ -49,7 +49,7 @@ async fn a_proxy_header_of_either_version_names_the_client() {
     for header in [v1, v2] {
         let node = node(true).await;
         assert_eq!(ask(&node, &header, HANDSHAKE, "x-forwarded-for: 6.6.6.6\r\n").await.0, 200);
-        assert_eq!(clients(&node), [CLIENT], "and its own word does not count");
+        assert_eq!(clients(&node), [CLIENT], "the client's own header is ignored");
     }
 }
 
@@ -62,7 +62,7 @@ async fn without_a_proxy_header_a_balancer_may_ask_for_health_alone() {
     }
     let (status, why) = ask(&node, b"", HANDSHAKE, "").await;
     assert!(status == 400 && why.contains("PROXY header"), "{status} {why}");
-    assert_eq!(ask(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await.0, 0, "closed without a word");
+    assert_eq!(ask(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await.0, 0, "closed without a response");
     assert!(node.transports.is_empty());
     // The header arrives slowly and in pieces.
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();

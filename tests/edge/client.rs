@@ -168,7 +168,7 @@ async fn past_the_cap_a_connection_is_turned_away_at_once_and_room_comes_back() 
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, again).await.expect("a closed WebSocket gives its place back");
+    timeout(PATIENCE, again).await.expect("a closed WebSocket frees its slot");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -314,10 +314,10 @@ async fn after_a_full_queue_nothing_more_arrives() {
     let mut ws = node.websocket().await;
     connect(&mut ws, "").await;
     send(&mut ws, r#"421["go"]"#).await;
-    // The client reads nothing until the server has given up.
+    // The client reads nothing until the server has stopped sending because the queue is full.
     let (sent, why, lost) = timeout(PATIENCE, result.recv()).await.unwrap().unwrap();
     assert_eq!((why, lost), (Lost::Full, Some(Lost::Full)));
-    timeout(PATIENCE, ended.recv()).await.expect("socketioxide lets go of it, though its writer was stuck").unwrap();
+    timeout(PATIENCE, ended.recv()).await.expect("socketioxide disconnects it, though its writer was stuck").unwrap();
     let mut next = 0;
     while let Some(packet) = text(&mut ws).await {
         assert!(packet.starts_with(&format!(r#"42["message",{{"n":{next},"#)), "{}", &packet[..packet.len().min(40)]);
@@ -326,8 +326,8 @@ async fn after_a_full_queue_nothing_more_arrives() {
     assert!(next > 0 && next <= sent, "{next} of {sent}");
 }
 
-/// Two CONNECTs may be the first to a namespace of a pattern at the same time. Then socketioxide keeps the one that
-/// was made last.
+/// Two concurrent CONNECTs may both create the same namespace from a pattern. socketioxide then keeps the namespace
+/// that was created last.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_in_a_namespace_that_is_made_once_more_is_not_left_there() {
     let node = Node::plain().await;

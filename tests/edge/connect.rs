@@ -12,7 +12,8 @@ use crate::harness::edge::*;
 
 type WebSocket = WebSocketStream<TcpStream>;
 
-/// A node with three namespaces: one answers at once, one when there is a permit, and number 1 never.
+/// Starts a node with three namespaces: `/` accepts a CONNECT at once, `/slow` when the semaphore has a permit, and
+/// `/never` refuses the auth `{"n":1}`.
 async fn node() -> (Node, Arc<Semaphore>) {
     let node = Node::plain().await;
     node.namespace("/");
@@ -32,7 +33,7 @@ async fn node() -> (Node, Arc<Semaphore>) {
     (node, gate)
 }
 
-/// Reads until a packet with each of these beginnings has come.
+/// Asserts that the next packets begin with these prefixes, in this order.
 async fn all(ws: &mut WebSocket, starts: &[&str]) {
     for start in starts {
         let packet = text(ws).await.unwrap_or_else(|| panic!("closed before {start}"));
@@ -61,7 +62,7 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
         says(&mut ws, &[second]).await;
         assert_eq!(text(&mut ws).await, None, "{first} {second}");
     }
-    // The first CONNECT is not answered yet, and the second has other credentials.
+    // The first CONNECT has no reply yet, and the second has other credentials.
     let mut ws = node.websocket().await;
     says(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
     assert_eq!(text(&mut ws).await, None);
@@ -78,12 +79,12 @@ async fn events_right_behind_a_connect_wait_for_its_answer() {
     gate.add_permits(1);
     let mut seen = Vec::new();
     for _ in 0..4 {
-        seen.push(text(&mut ws).await.expect("it goes on"));
+        seen.push(text(&mut ws).await.expect("it stays connected"));
     }
     assert!(seen[0].starts_with("40/slow,{"), "{seen:?}");
     // socketioxide runs the handlers concurrently.
     assert!((1..=2).all(|n| seen.contains(&format!("42/slow,[\"heard\",{n}]"))), "{seen:?}");
-    // The transport can end while events wait. Nobody waits for ever then.
+    // The transport can end while events are pending. That must not hang anything.
     let mut ws = node.websocket().await;
     says(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
     until("it is there", || node.transports.len() == 2).await;

@@ -20,7 +20,7 @@ use crate::harness::{binary::runs_apart, edge::*};
 /// Largest growth of the process during one group. Each group sends or announces more than this.
 const GROWTH_MAX: usize = 24 << 20;
 
-/// A server, and a client on it that takes no part in the attempts.
+/// A server, and a client on it that takes no part in the hostile input.
 struct Scene {
     node: Node,
     witness: WebSocketStream<TcpStream>,
@@ -53,7 +53,7 @@ impl Scene {
         attempts(&self.node).await;
         self.asked += 1;
         send(&mut self.witness, &format!("42{}[\"echo\"]", self.asked)).await;
-        // The first packet must be this answer. Any other one would mean that an attempt reached this client.
+        // The first packet must be this ack. Any other one would mean that the hostile input reached this client.
         let answer = text(&mut self.witness).await;
         let expected = format!("43{}[\"still here\"]", self.asked);
         assert_eq!(answer, Some(expected), "{group}: the other client");
@@ -90,8 +90,8 @@ async fn goes_on(node: &Node, packets: impl IntoIterator<Item = Message>) -> boo
     }
 }
 
-/// Sends a packet on a new connection. Returns true if the server closes the connection. The client sends nothing after the
-/// packet, because the server may answer what it reads before the close takes effect.
+/// Sends a packet on a new connection. Returns true if the server closes the connection. The client sends nothing after
+/// the packet, because the server may respond to later packets before the close takes effect.
 async fn ends(node: &Node, packet: &str) -> bool {
     let mut ws = node.websocket().await;
     connect(&mut ws, "").await;
@@ -105,13 +105,13 @@ fn frame(head: u8, payload: &[u8]) -> Vec<u8> {
     [&[head, 0x80 | length, 0, 0, 0, 0], payload].concat()
 }
 
-/// Sends bytes on a new connection. Reads until the server closes it, or has answered and waits for more.
+/// Sends bytes on a new connection. Reads until the server closes it, or has responded and waits for more.
 async fn raw(node: &Node, bytes: &[u8]) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     // The server may close the connection before it has read everything.
     tcp.write_all(bytes).await.ok();
     let mut answer = vec![0; 4096];
-    let read = timeout(PATIENCE, tcp.read(&mut answer)).await.expect("an answer or the end");
+    let read = timeout(PATIENCE, tcp.read(&mut answer)).await.expect("a response or a close");
     String::from_utf8_lossy(&answer[..read.unwrap_or(0)]).into_owned()
 }
 
@@ -235,7 +235,7 @@ async fn nobody_else_notices_what_one_client_sends() {
         .await;
 
     scene
-        .survives("requests that are none", async |node| {
+        .survives("malformed requests", async |node| {
             let open = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\n";
             let post = "POST /socket.io/?EIO=4&transport=polling&sid=x HTTP/1.1\r\nhost: x\r\n";
             for (bytes, status) in [
@@ -256,7 +256,7 @@ async fn nobody_else_notices_what_one_client_sends() {
         .await;
 
     scene
-        .survives("posts of rubbish", async |node| {
+        .survives("malformed posts", async |node| {
             let many = vec!["42[\"a\"]"; 50_000].join("\x1e");
             for body in ["", "\x1e", "\x1e\x1e\x1e", "b", "b!!!!", "bAAA", "x", "4", "42[", "45999999-[\"a\"]", &many] {
                 let path = node.polling().await;
@@ -304,7 +304,7 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
         })
         .await;
     scene
-        .survives("connections that say one byte at a time", async |node| {
+        .survives("connections that send one byte at a time", async |node| {
             let mut slow = Vec::new();
             for _ in 0..200 {
                 slow.push(TcpStream::connect(&node.address).await.unwrap());

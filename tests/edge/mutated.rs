@@ -1,5 +1,5 @@
-//! Tests with randomly damaged input, made from seeds: packets of clients, packets that are rewritten on their way to clients, and
-//! what balancers say about a client's address. `scripts/fuzz.sh` runs them for hours.
+//! Fuzz tests with randomly damaged input, made from seeds: packets of clients, packets that are rewritten on their way
+//! to clients, and headers in which balancers report a client's address. `scripts/fuzz.sh` runs them for hours.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::harness::edge::*;
 
-/// Number of cases of each test that only computes, unless `MOIM_TEST_SECONDS` sets a duration.
+/// Number of cases of each test that needs no server, unless `MOIM_TEST_SECONDS` sets a duration.
 const COMPUTED: u64 = 2000;
 /// The same for each test that sends its input to a server.
 const SENT: u64 = 50;
@@ -41,7 +41,7 @@ const PACKETS: [&str; 14] = [
     "0{\"sid\":\"0123456789abcdef\",\"upgrades\":[\"websocket\"],\"pingInterval\":25000,\"pingTimeout\":20000,\"maxPayload\":1000000}",
     "\x1e",
 ];
-/// Pieces of packets that have a meaning in the protocols.
+/// Fragments of packets that have a meaning in the protocols.
 const PIECES: [&str; 16] =
     ["\"", "\\", "\\u", "[", "]", "{", "}", ",", "-", "/", "0", "9999999999", "4", "5", "\x1e", "\u{10ffff}"];
 
@@ -60,7 +60,7 @@ impl Random {
         (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % end.max(1)
     }
 
-    /// Returns a packet with some characters missing and some pieces in the wrong place.
+    /// Returns a packet with some characters removed and some fragments inserted at random positions.
     fn packet(&mut self) -> String {
         let mut characters: Vec<char> = PACKETS[self.below(PACKETS.len())].chars().collect();
         for _ in 0..self.below(4) {
@@ -74,7 +74,7 @@ impl Random {
     }
 }
 
-/// Returns the seeds of a test: this many, or as many as there is time for.
+/// Returns the seeds of a test: `usual` many, or as many as fit into `MOIM_TEST_SECONDS`.
 fn seeds(usual: u64) -> impl Iterator<Item = u64> {
     let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let (time, begun) = (seconds.map(Duration::from_secs), Instant::now());
@@ -140,7 +140,7 @@ async fn a_server_lives_on_whatever_packets_come() {
     }
 }
 
-/// Pieces of headers that say where a request comes from.
+/// Fragments of the headers that report a request's source address.
 const SOURCES: [&str; 16] = [
     "6.6.6.6",
     "10.0.0.9",

@@ -13,7 +13,7 @@ use crate::harness::edge::*;
 
 const HANDSHAKE: &str = "/socket.io/?EIO=4&transport=polling";
 
-/// Status and headers of an answer, in lower case.
+/// Sends a request, and returns status line and headers of the response, in lower case.
 async fn asked(node: &Node, method: &str, path: &str, headers: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", node.address);
@@ -44,7 +44,7 @@ async fn a_page_of_another_port_may_connect_and_may_read_why_not() {
         format!("{page}access-control-request-method: GET\r\naccess-control-request-headers: authorization\r\n");
     let answer = asked(&node, "OPTIONS", HANDSHAKE, &question).await;
     assert!(answer.starts_with("http/1.1 204") && answer.contains("allow-headers: authorization"), "{answer}");
-    assert!(!asked(&node, "GET", HANDSHAKE, "").await.contains("access-control"), "no browser asks so");
+    assert!(!asked(&node, "GET", HANDSHAKE, "").await.contains("access-control"), "no CORS headers without an origin");
 }
 
 #[tokio::test(flavor = "multi_thread")]

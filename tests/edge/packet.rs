@@ -1,5 +1,5 @@
-//! Packets of a client as socketioxide gets them, over a WebSocket and over long-polling: events with any name, and
-//! packets of any length. Also the end of a session that socketioxide gives up.
+//! Packets of a client as socketioxide receives them, over a WebSocket and over long-polling: events with any name, and
+//! packets of any length. Also the end of a session that socketioxide aborts.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// A node that answers each event with the name of the handler that got it and the arguments that it read.
+/// Starts a node that acks each event with the name of the handler that got it and the arguments that it read.
 async fn answering() -> Node {
     let node = Node::plain().await;
     node.io.ns("/", async |socket: SocketRef| {
@@ -195,7 +195,7 @@ async fn too_many_attachments_end_the_connection() {
     }
 }
 
-/// python-socketio takes Engine.IO's close packet as the server's final word, and never reconnects.
+/// python-socketio treats Engine.IO's close packet as permanent, and never reconnects.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_is_given_up_ends_without_a_close_packet() {
     let settings = service::SocketIoSettings {

@@ -1,4 +1,4 @@
-//! Long-polling as a client sees it: polls that wait, ends of sessions, refusals, and the upgrade to a WebSocket.
+//! Long-polling as a client sees it: pending polls, ends of sessions, refusals, and the upgrade to a WebSocket.
 
 use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -39,9 +39,9 @@ async fn an_upgrade_ends_the_poll_and_goes_on_as_a_websocket() {
     assert!(node.upgrade(&upgrade).await.is_err(), "one at a time");
     send(&mut ws, "2probe").await;
     assert_eq!(text(&mut ws).await.unwrap(), "3probe");
-    assert_eq!(answer(&mut waiting).await, (200, "6".to_owned()), "the poll that waited was let go");
+    assert_eq!(answer(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
     send(&mut ws, "5").await;
-    // The reply to a CONNECT takes another way on a WebSocket. It is still ours.
+    // The CONNECT reply takes another code path on a WebSocket. It is still moim's.
     connect(&mut ws, "/group-chat,").await;
     let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
     assert_eq!(node.get(&path).await, bad, "a poll of a WebSocket session");
@@ -96,12 +96,12 @@ async fn a_poll_that_waits_when_an_accepted_upgrade_is_lost_says_so() {
     polled(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let lost = async {
-        // The session may end while the last poll's noop is being written. The next poll then says so.
+        // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
             let Ok(mut ws) = node.upgrade(&upgrade).await else { continue };
             send(&mut ws, "2probe").await;
             assert_eq!(text(&mut ws).await.unwrap(), "3probe");
-            // Each poll is let go, and the next one may wait longer.
+            // Each poll is released with a noop, and the next one may wait longer.
             for _ in 0..6 {
                 assert_eq!(node.get(&path).await, (200, "6".to_owned()));
             }
@@ -115,7 +115,7 @@ async fn a_poll_that_waits_when_an_accepted_upgrade_is_lost_says_so() {
                     answered.await
                 }
             };
-            // The node may let the poll go before it notices the loss. The client then tries another upgrade.
+            // The node may release the poll before it notices the loss. The client then retries the upgrade.
             if answer != (200, "6".to_owned()) {
                 return answer;
             }
@@ -157,7 +157,7 @@ async fn many_packets_that_wait_are_all_there_after_an_upgrade() {
     let mut seen: Vec<String> = node.poll(&path).await;
     let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
     send(&mut ws, "2probe").await;
-    // A client polls on until its poll is let go, which is after the answer to the probe.
+    // A client keeps polling until a noop releases its poll, which happens after the response to the probe.
     while !seen.iter().any(|packet| packet == "6") {
         seen.extend(node.poll(&path).await);
     }
@@ -207,7 +207,7 @@ async fn a_polling_transport_is_cut_from_inside() {
         unknown,
         "which makes every client come back: some take a close packet for the end"
     );
-    timeout(PATIENCE, ended.recv()).await.expect("socketioxide lets go of it").unwrap();
+    timeout(PATIENCE, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
     assert_eq!(node.get(&path).await, unknown);
     assert!(node.transports.is_empty());
 }
@@ -286,7 +286,7 @@ async fn every_end_of_a_polling_session_is_learnt() {
     let waiting = node.ask("GET", &path, "").await;
     poll_waits(&node).await;
     drop(waiting);
-    until("a poll that is given up", || node.transports.is_empty()).await;
+    until("an abandoned poll", || node.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -336,7 +336,7 @@ async fn while_draining_a_session_polls_on_and_may_be_upgraded() {
     assert_eq!(text(&mut ws).await.unwrap(), "3probe");
 }
 
-/// python-engineio throws a longer answer away completely.
+/// python-engineio discards a longer response completely.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_has_at_most_16_packets_and_the_others_come_with_the_next_polls() {
     let node = Node::plain().await;

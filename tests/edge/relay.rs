@@ -1,5 +1,5 @@
-//! Requests for sessions of another node, between two client ports in one process: which node gets them, how often,
-//! and what remains when one of the two is gone.
+//! Proxying of requests for sessions of another node, between two client ports in one process: which node gets them,
+//! how often, and what remains when one of the two is gone.
 
 use std::{
     collections::HashMap,
@@ -27,7 +27,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::harness::edge::*;
 
-/// End of the tunnels to each node, and the number of tunnels that were opened.
+/// For each node: the address at which it accepts tunnels, and the number of tunnels that were opened to it.
 type Peers = Arc<Mutex<HashMap<u64, (SocketAddr, usize)>>>;
 
 fn relay(me: u64, peers: &Peers) -> Relay {
@@ -77,7 +77,7 @@ fn unknown() -> (u16, String) {
     (400, UNKNOWN.to_owned())
 }
 
-/// Sends a request that comes out of a tunnel to node `to`.
+/// Sends a GET to node `to` through a tunnel, as another node would.
 async fn through_tunnel(peers: &Peers, to: u64, path: &str) -> (u16, String) {
     let address = peers.lock().unwrap()[&to].0;
     let mut tunnel = TcpStream::connect(address).await.unwrap();
@@ -113,7 +113,7 @@ async fn polls_posts_and_upgrades_go_to_the_node_of_the_tag() {
     assert_eq!(transport.peer(), ws.get_ref().local_addr().unwrap(), "the client's address came along");
     assert_eq!((relay.websockets(), b.transports.relayed()), (1, 1));
     drop(ws);
-    timeout(PATIENCE, transport.closed()).await.expect("its client's end is its own");
+    timeout(PATIENCE, transport.closed()).await.expect("it closes when its client does");
     until("no longer counted", || relay.is_empty()).await;
     relay.close().await;
 }
@@ -164,10 +164,10 @@ async fn what_was_passed_on_is_not_passed_on_again() {
     let (_a, _, b, peers) = pair().await;
     let path = session(&b).await;
     assert_eq!(through_tunnel(&peers, 1, &path).await, unknown(), "for a session of another node");
-    assert_eq!(peers.lock().unwrap()[&2].1, 0, "nobody was asked");
+    assert_eq!(peers.lock().unwrap()[&2].1, 0, "no tunnel was opened");
     let open = through_tunnel(&peers, 1, "/socket.io/?EIO=4&transport=polling").await;
     assert_eq!(open, (400, r#"{"code":3,"message":"Bad request"}"#.to_owned()), "no session is opened either");
-    assert_eq!(b.request("DELETE", &path, "").await.0, 400, "and only a node may let go of another's");
+    assert_eq!(b.request("DELETE", &path, "").await.0, 400, "only a node may release a proxied session");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,10 +192,10 @@ async fn a_client_that_goes_takes_its_relayed_poll_along() {
     let (a, relay, b, _) = pair().await;
     let path = session(&b).await;
     let waiting = a.ask("GET", &path, "").await;
-    until("passed on", || relay.len() == 1).await;
+    until("proxied", || relay.len() == 1).await;
     poll_waits(&b).await;
     drop(waiting);
-    until("the loss is learnt where the session is", || b.transports.is_empty()).await;
+    until("the session's node detects the loss", || b.transports.is_empty()).await;
     until("nothing is left", || relay.is_empty()).await;
 }
 
@@ -226,7 +226,7 @@ async fn a_node_that_leaves_lets_its_relayed_clients_go() {
 async fn a_node_that_is_gone_or_does_not_answer_is_an_unknown_session() {
     let (a, _, b, peers) = pair().await;
     let path = session(&b).await;
-    // This node accepts tunnels and never answers.
+    // This node accepts tunnels and never responds.
     let deaf = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let real = peers.lock().unwrap().insert(2, (deaf.local_addr().unwrap(), 0)).unwrap();
     let held = tokio::spawn(async move {
@@ -251,7 +251,8 @@ async fn a_node_that_is_gone_or_does_not_answer_is_an_unknown_session() {
     assert_eq!(answer(&mut waiting).await, unknown());
 }
 
-/// The node between is blocked, because the client does not read. So it does not notice the end on the other side.
+/// The proxying node is blocked by backpressure, because the client does not read. So it does not notice that the
+/// session's node has closed the connection.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_does_not_read_is_let_go_by_the_node_between_too() {
@@ -275,8 +276,8 @@ async fn a_client_that_does_not_read_is_let_go_by_the_node_between_too() {
     assert_eq!(text(&mut ws).await.unwrap(), "3probe");
     send(&mut ws, "5").await;
     send(&mut ws, "40/flood,").await;
-    until("its own node gives it up", || b.transports.is_empty()).await;
-    until("the node between too", || relay.is_empty()).await;
+    until("the session's node disconnects it", || b.transports.is_empty()).await;
+    until("the proxying node too", || relay.is_empty()).await;
     drop(ws);
 }
 
@@ -292,19 +293,19 @@ async fn tunnels_count_among_a_nodes_connections() {
             let mut tcp = TcpStream::connect(&b.address).await.unwrap();
             tcp.write_all(b"GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
             let mut status = [0; 12];
-            // A place becomes free a moment after the answer.
+            // A slot becomes free a moment after the response.
             if tcp.read_exact(&mut status).await.is_ok() && status.ends_with(b"200") {
                 others.push(tcp);
             }
         }
     };
-    timeout(PATIENCE, fill).await.expect("room for all of them");
-    // The node may answer "full", or "unknown" if that came before the request was written. Either makes the client
-    // start again.
+    timeout(PATIENCE, fill).await.expect("capacity for all of them");
+    // The response is "full", or "unknown" if the refusal came before the request was written. Either makes the client
+    // reconnect.
     assert!([400, 503].contains(&a.get(&path).await.0));
     drop(others);
     let again = async { while a.request("POST", &path, "3").await.0 != 200 {} };
-    timeout(PATIENCE, again).await.expect("room comes back");
+    timeout(PATIENCE, again).await.expect("slots become free");
 }
 
 #[tokio::test(flavor = "multi_thread")]

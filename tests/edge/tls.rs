@@ -1,4 +1,4 @@
-//! Client port with TLS: WebSockets and polls, the usual forms of certificate files, and a certificate that changes.
+//! Client port with TLS: WebSockets and polls, the usual forms of certificate files, and the reload of a certificate.
 
 use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
@@ -91,7 +91,7 @@ async fn websocket(node: &Node, files: &Files) -> Secure {
 
 /// Returns the next text message. `None` if the connection has ended.
 async fn said(ws: &mut Secure) -> Option<String> {
-    match timeout(PATIENCE, ws.next()).await.expect("an answer in time") {
+    match timeout(PATIENCE, ws.next()).await.expect("a message in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
         _ => None,
     }
@@ -124,14 +124,14 @@ async fn a_websocket_works_and_is_closed_gently() {
     }
 }
 
-/// Sends a GET, and returns status line and body.
+/// Sends a GET, and returns the whole response.
 async fn get(node: &Node, files: &Files, before: &str, path: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     tcp.write_all(before.as_bytes()).await.unwrap();
     let mut tls = files.connect(tcp).await.unwrap();
     tls.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes()).await.unwrap();
     let mut answer = String::new();
-    tls.read_to_string(&mut answer).await.expect("ended with a goodbye");
+    tls.read_to_string(&mut answer).await.expect("closed gracefully");
     answer
 }
 
@@ -169,7 +169,7 @@ async fn who_does_not_speak_tls_is_told_and_who_does_not_speak_is_closed() {
     assert!(status == 400 && why.contains("https://"), "{status} {why}");
     let full = async {
         loop {
-            // The connection before this one may still have the only place.
+            // The previous connection may still hold the only slot.
             let _silent = begin(&patient).await;
             if get(&patient, &files, "", "/readyz").await.ends_with("full") {
                 return;
@@ -199,7 +199,7 @@ async fn a_new_certificate_is_taken_and_connections_go_on() {
     watching.abort();
 }
 
-/// Runs a command to its end while the node keeps running. Returns its exit code and its error text.
+/// Runs a command until it exits, while the node keeps running. Returns its exit code and standard error.
 async fn moim(arguments: [&str; 5]) -> (Option<i32>, String) {
     let command = binary::moim(&arguments);
     tokio::task::spawn_blocking(|| binary::end(command)).await.unwrap()
@@ -219,7 +219,7 @@ async fn commands_ask_an_admin_port_with_tls() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, answered).await.expect("an answer");
+    timeout(PATIENCE, answered).await.expect("a response");
     let plain = admin.to_string();
     let (code, why) = moim(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("needs https://"), "{why}");

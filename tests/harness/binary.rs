@@ -1,4 +1,4 @@
-//! Runs of the built binary.
+//! Helpers that run the built `moim` binary, or a test in a subprocess.
 
 use std::{
     process::{Command, Output, Stdio},
@@ -14,14 +14,14 @@ pub fn moim(args: &[&str]) -> Command {
     command
 }
 
-/// Runs a command to its end and returns exit code and standard error.
+/// Runs a command until it exits, and returns its exit code and standard error.
 pub fn end(mut command: Command) -> (Option<i32>, String) {
     let Output { status, stderr, .. } = command.output().expect("the binary runs");
     (status.code(), String::from_utf8_lossy(&stderr).into_owned())
 }
 
-/// Runs a test again in a process of its own, because it measures or changes the process. Returns false in that process, where the
-/// test has to do its work.
+/// Reruns a test in a subprocess, for tests that measure or change their process. Returns true in the parent, and false
+/// in the subprocess, where the test has to do its work.
 pub fn runs_apart(test: &str) -> bool {
     const APART: &str = "MOIM_TEST_APART";
     if std::env::var_os(APART).is_some() {
@@ -34,7 +34,7 @@ pub fn runs_apart(test: &str) -> bool {
     true
 }
 
-/// True as soon as `holds` returns true, within `seconds`.
+/// Polls `holds`, and returns true as soon as it holds. Returns false after a timeout of `seconds`.
 pub fn within(seconds: u64, mut holds: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {

@@ -35,7 +35,7 @@ pub use super::PATIENCE;
 pub const UNKNOWN: &str = r#"{"code":1,"message":"Session ID unknown"}"#;
 pub const NODE: u64 = 0xab;
 
-/// Settings for clients that answer no pings, however long a test takes.
+/// Settings for clients that send no pongs: the ping timeout is longer than any test.
 pub fn patient() -> service::SocketIoSettings {
     service::SocketIoSettings { ping_timeout: Duration::from_secs(86_400), ..Default::default() }
 }
@@ -60,7 +60,7 @@ impl Node {
         Self::among(limits, settings, Relay::alone(NODE), mpsc::channel(1).1).await
     }
 
-    /// A node that passes requests on through `relay`, and gets those of other nodes from `tunnels`.
+    /// Starts a node that forwards requests through `proxy`, and receives those of other nodes from `tunnels`.
     pub async fn among(
         limits: PortLimits,
         settings: service::SocketIoSettings,
@@ -93,7 +93,7 @@ impl Node {
         Self::start(PortLimits::default()).await
     }
 
-    /// Tells every client of a drain and closes its transport gently.
+    /// Adds a handler that notifies every client of a drain and closes its transport gracefully.
     pub fn drain_all(&self) {
         let hub = self.hub.clone();
         self.io.ns("/", async move |socket: SocketRef| {
@@ -106,7 +106,7 @@ impl Node {
         });
     }
 
-    /// Adds a namespace whose middleware arms our reply to a CONNECT.
+    /// Adds a namespace whose middleware replaces socketioxide's CONNECT reply with moim's.
     pub fn namespace(&self, path: &'static str) {
         let middleware = async move |socket: SocketRef| {
             let transport = service::transport(&socket).expect("it came through the listener");
@@ -145,7 +145,7 @@ impl Node {
         answer(&mut tcp).await
     }
 
-    /// Sends a request. The caller reads the answer.
+    /// Sends a request. The caller reads the response.
     pub async fn ask(&self, method: &str, path: &str, body: &str) -> TcpStream {
         let mut tcp = TcpStream::connect(&self.address).await.unwrap();
         let length = body.len();
@@ -191,7 +191,7 @@ pub async fn answer(tcp: &mut TcpStream) -> (u16, String) {
 /// The next message, without Engine.IO's pings, which may come at any moment.
 pub async fn next(ws: &mut WebSocketStream<TcpStream>) -> Option<tungstenite::Result<Message>> {
     loop {
-        match timeout(PATIENCE, ws.next()).await.expect("an answer in time") {
+        match timeout(PATIENCE, ws.next()).await.expect("a message in time") {
             Some(Ok(Message::Text(ping))) if ping.as_str() == "2" => continue,
             message => return message,
         }
@@ -210,8 +210,8 @@ pub async fn send(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
     ws.send(Message::text(packet)).await.unwrap();
 }
 
-/// Sends a CONNECT and waits for `ready`. socketioxide answers before it runs the connect handler, and drops events
-/// until then.
+/// Sends a CONNECT and waits for `ready`. socketioxide sends the CONNECT reply before it runs the connect handler, and
+/// drops events until then.
 pub async fn connect(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
     send(ws, &format!("40{namespace}")).await;
     assert!(text(ws).await.unwrap().starts_with("40"));
@@ -241,7 +241,7 @@ pub async fn polled(node: &Node, path: &str, start: &str) -> String {
     }
 }
 
-/// Checks what a client gets that connects to the namespaces `/` and `/group-chat`.
+/// Checks the packets that a client receives when it connects to the namespaces `/` and `/group-chat`.
 pub fn assert_connected_to_both(mut packets: Vec<String>) {
     packets.sort();
     let wanted = [

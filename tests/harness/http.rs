@@ -12,7 +12,7 @@ use super::PATIENCE;
 
 pub const LOCAL: &str = "Host: localhost\r\n";
 
-/// Head and body of the answer. `headers` are whole lines; the length of the body is added to them.
+/// Returns head and body of the response. `headers` are whole lines; the length of the body is added to them.
 pub async fn request(
     address: SocketAddr,
     method: &str,
@@ -31,18 +31,18 @@ pub async fn request(
     Ok((head.to_owned(), body.to_owned()))
 }
 
-/// Head and body of the answer.
+/// Returns head and body of the response to a GET.
 pub async fn get(address: SocketAddr, path: &str) -> io::Result<(String, String)> {
     request(address, "GET", path, LOCAL, "").await
 }
 
-/// Status and body of the answer; `None` if there is none.
+/// Returns status and body of the response; `None` if there is none.
 pub async fn ask(address: SocketAddr, method: &str, path: &str, headers: &str, body: &str) -> Option<(u16, String)> {
     let (head, body) = request(address, method, path, headers, body).await.ok()?;
     Some((head.split(' ').nth(1)?.parse().ok()?, body))
 }
 
-/// Waits until a node is ready. Both its client port and its admin port can be asked.
+/// Waits until a node is ready. `address` may be its client port or its admin port.
 pub async fn ready(address: SocketAddr) {
     let mut last = None;
     let ready = async {
@@ -55,11 +55,11 @@ pub async fn ready(address: SocketAddr) {
         }
     };
     let is_ready = timeout(PATIENCE, ready).await.is_ok();
-    assert!(is_ready, "not ready; its last answer: {last:?}");
+    assert!(is_ready, "not ready; its last response: {last:?}");
 }
 
-/// Connects a client as stock clients do: a node that is busy or has no leader closes the connection before it serves the client,
-/// and the client tries again. `connect` returns `None` for such an attempt.
+/// Connects a client as stock clients do: a node that is busy or has no leader closes the connection before it serves
+/// the client, and the client retries. `connect` returns `None` for such an attempt.
 pub async fn let_in<T>(connect: impl AsyncFn() -> Option<T>) -> T {
     let connected = async {
         loop {
@@ -69,5 +69,5 @@ pub async fn let_in<T>(connect: impl AsyncFn() -> Option<T>) -> T {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, connected).await.expect("let in")
+    timeout(PATIENCE, connected).await.expect("admitted")
 }

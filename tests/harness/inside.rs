@@ -10,14 +10,14 @@ use moim::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// Settings of a cluster of one node that lets everybody in and drains at once.
+/// Settings of a cluster of one node that admits every client and drains at once.
 pub fn config(name: &str, data: PathBuf, [client, admin, peer]: [SocketAddr; 3]) -> Config {
     let auth = Some(Auth::Open);
     let mut config =
         Config { name: name.to_owned(), data, client, admin, peer, expect: Some(1), auth, ..Config::default() };
     config.drain.delay = Duration::from_millis(50);
     config.drain.window = Duration::from_millis(50);
-    // Most clients of these tests answer no pings, and a test may take long on a busy machine.
+    // Most clients of these tests send no pongs, and a test may take long on a busy machine.
     config.ping.interval = Duration::from_secs(86_400);
     config
 }
@@ -37,7 +37,8 @@ impl Running {
         let (stop, stopped) = oneshot::channel::<()>();
         let name = config.name.clone();
         let run = node::run(config, handlers, async move { _ = stopped.await });
-        // Printed here, because a test that waits for this node to answer would not look at how it ended.
+        // The error is printed here, because a test that waits for a response from this node would never check its
+        // result.
         let ended = tokio::spawn(run.inspect_err(move |error| eprintln!("{name} ended: {error}")));
         Self { stop: Some(stop), ended }
     }
@@ -49,7 +50,7 @@ impl Running {
         }
     }
 
-    /// Waits until the node has ended, by itself or because it was told to.
+    /// Waits until the node has exited, by itself or on request.
     pub async fn ended(self, within: Duration) -> moim_raft::Result<ExitReason> {
         timeout(within, self.ended).await.expect("it ends").expect("no panic")
     }

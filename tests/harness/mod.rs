@@ -1,4 +1,4 @@
-//! Help for the test programs in Rust. Each of them includes these modules.
+//! Helpers for the test programs in Rust. Each of them includes these modules.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
@@ -11,5 +11,5 @@ pub mod ports;
 
 use std::time::Duration;
 
-/// Time limit of each wait, which only ends a test that hangs. Nothing here takes that long, even on a busy machine.
+/// Timeout of each wait, which only ends a test that hangs. Nothing here takes that long, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);

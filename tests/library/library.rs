@@ -1,4 +1,4 @@
-//! Game tables: a server with everything that a team's own handlers can have. `tests/clients/library.test.mjs` runs three
+//! Game tables: a server that uses every feature of application handlers. `tests/clients/library.test.mjs` runs three
 //! of them, with stock clients.
 //!
 //! Each table is a namespace, such as `/table/red`. The chat is there too: players `join` rooms and send a `message`.
@@ -21,7 +21,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 const TABLE: &str = "/table/{name}";
-/// Room in which the players read who has left for good.
+/// Room in which the players read who has left permanently.
 const DOOR: &str = "door";
 
 /// Number of players on this node.
@@ -56,8 +56,8 @@ async fn main() -> Result<(), moim::Error> {
     Server::builder(Config::from_env()?).handlers(handlers).build()?.run().await
 }
 
-/// Accepts clients that have a ticket. Every third check fails as if the ticket office did not answer, and the client
-/// tries again by itself.
+/// Admits clients that have a ticket. Every third check fails as if the ticket office did not respond, and the client
+/// retries by itself.
 async fn check_ticket(client: Handshake, nth: usize) -> Result<(), Refusal> {
     if nth.is_multiple_of(3) {
         return Err(Refusal::ForNow);
@@ -70,13 +70,13 @@ async fn check_ticket(client: Handshake, nth: usize) -> Result<(), Refusal> {
 }
 
 async fn sit_down(socket: SocketRef, State(players): State<Players>) {
-    // Stands for a look-up. Events that the client sends meanwhile are handled afterwards.
+    // Simulates a lookup. Events that the client sends meanwhile are handled afterwards.
     sleep(Duration::from_millis(20)).await;
     players.fetch_add(1, Relaxed);
     socket.on_disconnect(async |State(players): State<Players>| _ = players.fetch_sub(1, Relaxed));
 }
 
-/// Sees every event before its handler.
+/// Middleware: checks every event before its handler runs.
 async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
     match event.name.as_str() {
         "move" if event.data::<u32>().is_err() => Err("a move is a number"),
@@ -84,7 +84,7 @@ async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
     }
 }
 
-/// Repeats a move, each time with other arguments.
+/// Echoes a move. The shape of the arguments depends on the move's number.
 async fn moved(socket: SocketRef, Data(n): Data<u32>) {
     let sent = match n % 4 {
         0 => socket.emit("moved", &(n, "north")),
@@ -114,8 +114,8 @@ async fn count(io: SocketIo, State(players): State<Players>, ack: AckSender) {
     ack.send(&answer).ok();
 }
 
-/// Tells a table that a player has left for good. If this node dies meanwhile, another one begins again. The message is
-/// there once all the same, because both use the session's id as its `mid`.
+/// Notifies a table that a player has left permanently. If this node dies meanwhile, another one runs the handler
+/// again. The publish is idempotent, because both use the session's id as its `mid`.
 async fn left(cluster: Cluster, end: SessionEnd) {
     println!("the session {} of {} has ended: {:?}", end.id, end.user, end.reason);
     if end.user == "slow" {

@@ -1,5 +1,5 @@
 //! socketioxide's adapter across three nodes: everything that socketioxide's own end-to-end tests check for its Redis
-//! adapter, with 10 clients on 3 nodes. Then one of the nodes is killed or stops answering.
+//! adapter, with 10 clients on 3 nodes. Then one of the nodes is killed or stops responding.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,7 +22,8 @@ fn texts(list: &Value) -> BTreeSet<String> {
     set
 }
 
-/// Names of the clients that got an event of this name, once all have received a later event on the same way.
+/// Returns the sids of the clients that got an event of this name. It first waits until all have received a later event
+/// that takes the same path.
 async fn hearers(by: &Client, clients: &[Client], name: &str) -> BTreeSet<String> {
     by.call("fence", json!(null)).await;
     let mut heard = BTreeSet::new();
@@ -31,7 +32,7 @@ async fn hearers(by: &Client, clients: &[Client], name: &str) -> BTreeSet<String
         match client.take(name).len() {
             0 => {}
             1 => _ = heard.insert(client.sid.clone()),
-            more => panic!("{} heard {name} {more} times", client.sid),
+            more => panic!("{} received {name} {more} times", client.sid),
         }
     }
     heard
@@ -117,7 +118,7 @@ async fn acks_come_back_from_all_nodes() {
     // Acks carry the sids that clients know.
     let all: BTreeSet<String> = sids(&clients);
     assert_eq!(texts(&clients[0].call("who_acks", json!(null)).await[0]), all);
-    // A client that does not answer becomes an error after the time-out. The others do not wait for it.
+    // A client that sends no ack becomes an error after the timeout. The others do not wait for it.
     clients[4].answers(false);
     let asked = Instant::now();
     let answers = clients[0].call("acks_within", json!(400)).await;
@@ -171,7 +172,7 @@ async fn one_remote_socket_is_acted_upon() {
         }
     }
     for client in &clients {
-        assert!(client.take("emit").is_empty(), "nobody else heard it");
+        assert!(client.take("emit").is_empty(), "no other client received it");
     }
     for (from, to) in [(0, 3), (0, 4), (0, 5)] {
         clients[from].call("disconnect_remote_sock", json!(clients[to].sid)).await;
@@ -241,7 +242,7 @@ async fn a_node_that_dies_holds_nobody_up() {
     for client in &there[1..] {
         client.answers(false);
     }
-    // Acks that a dying node owes become errors at once, without the time-out of 30 s.
+    // Acks that a dying node owes become errors at once, without the timeout of 30 s.
     let pending = here[0].ask("acks_within", json!(30_000)).await;
     until_acked(&here[0], &there[0]).await;
     cluster.kill(2).await;
@@ -277,12 +278,12 @@ async fn a_node_that_hangs_holds_nobody_up() {
     cluster.stop().await;
 }
 
-/// Waits until `asker` has received this client's ack. Then the client's node has reported which acks are due.
+/// Waits until `requester` has received the ack of `one`. By then, that client's node has reported which acks are due.
 async fn until_acked(asker: &Client, one: &Client) {
     while asker.expect("acked").await[0] != json!({ "by": one.sid }) {}
 }
 
-/// Checks that everything works for the other nodes' clients, while the last node gives no answers.
+/// Checks that everything works for the other nodes' clients, while the last node does not respond.
 async fn without_it(here: &[Client]) {
     let done = async |name: &str| here[0].call(name, json!(null)).await;
     assert_eq!(texts(&done("fetch_sockets").await[0]), sids(here));

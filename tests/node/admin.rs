@@ -27,7 +27,7 @@ async fn the_guard_stands_in_front_of_every_route_and_of_what_is_none() {
     ];
     for (method, path) in routes {
         for headers in foreign {
-            let (status, body) = node.ask(method, path, headers).await.expect("an answer");
+            let (status, body) = node.ask(method, path, headers).await.expect("a response");
             let body: Value = serde_json::from_str(&body).expect("JSON");
             assert_eq!((status, &body["error"]["code"]), (403, &json!("forbidden")), "{method} {path} {headers}");
         }
@@ -82,8 +82,8 @@ async fn every_error_has_one_shape() {
         let (_, body) = node.json(method, path).await;
         assert!(body["error"]["message"].as_str().is_some_and(|text| text.contains(hint)), "{method} {path}: {body}");
     }
-    assert_eq!(node.try_get("/readyz?unknown=1").await.expect("an answer").0, 200, "a probe may ask what it likes");
-    assert_eq!(node.try_get("/v1/rooms?ns=/group-chat").await.expect("an answer").0, 200, "nobody is there yet");
+    assert_eq!(node.try_get("/readyz?unknown=1").await.expect("a response").0, 200, "a probe accepts any query");
+    assert_eq!(node.try_get("/v1/rooms?ns=/group-chat").await.expect("a response").0, 200, "nobody is there yet");
     assert_eq!(node.try_get("/readyz").await, Some((200, "ready".to_owned())), "nothing was drained by that");
     node.stop().await;
 }
@@ -158,7 +158,7 @@ async fn an_event_from_outside_reaches_rooms_users_and_sids_once() {
     assert_eq!(next.as_str(), r#"42["bell",null]"#, "each socket once");
     heard(&mut bo, r#"42["dot",1]"#).await;
 
-    // A client that cannot recover gets what was said and nothing else.
+    // A client that cannot recover gets the emitted arguments and nothing else.
     let mut plain = node.client_with(json!({ "user": "plain", "csr": false }), &[]).await;
     assert_eq!(emit(json!({ "all": true, "event": "say", "args": ["text"] })).await.1["sockets"], json!(3));
     heard(&mut ann, r#"42["say","text",null]"#).await;
@@ -201,7 +201,7 @@ async fn an_event_from_outside_reaches_rooms_users_and_sids_once() {
 async fn a_client_that_does_not_read_is_cut_off_and_counted() {
     let node = Node::start().await;
     let slow = async || {
-        let (_, text) = node.try_get("/metrics").await.expect("an answer");
+        let (_, text) = node.try_get("/metrics").await.expect("a response");
         let line = text.lines().find_map(|line| line.strip_prefix("moim_slow_consumers_disconnected_total "));
         line.expect("it is there").to_owned()
     };
@@ -226,12 +226,12 @@ async fn a_caller_that_stalls_does_not_hold_the_node_up() {
     let node = Node::start().await;
     let mut half = TcpStream::connect(node.admin).await.expect("a connection");
     half.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
-    // A body has no time limit, so a node that waited for this one would never end.
+    // A body has no timeout, so a node that waited for this one would never exit.
     let mut bodiless = TcpStream::connect(node.admin).await.expect("a connection");
     let head = "POST /v1/emit HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
     bodiless.write_all(head.as_bytes()).await.expect("sent");
     let mut status = [0; 12];
-    bodiless.read_exact(&mut status).await.expect("an answer");
+    bodiless.read_exact(&mut status).await.expect("a response");
     assert_eq!(&status, b"HTTP/1.1 100");
     node.stop().await;
 }

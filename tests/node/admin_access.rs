@@ -38,7 +38,7 @@ async fn node_with(file: &Path) -> Node {
 async fn status(node: &Node, method: &str, path: &str, token: Option<&str>) -> u16 {
     let bearer = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     let headers = format!("Host: node1.example:3100\r\n{bearer}");
-    node.ask(method, path, &headers).await.unwrap_or_else(|| panic!("{method} {path}: no answer")).0
+    node.ask(method, path, &headers).await.unwrap_or_else(|| panic!("{method} {path}: no response")).0
 }
 
 /// Returns true if a role may use a route. These rules are written down a second time here, so that they test the
@@ -66,9 +66,9 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     for path in paths {
         let asked = path.replace("{name}", "nobody").replace("{room}", "nobody").replace("{sid}", "nobody");
         let asked = asked.replace("{user}", "nobody").replace("{id}", "00000000001");
-        // Its answer does not end by itself.
+        // The response of this route is an endless stream by default.
         let asked = if path == "/v1/events" { format!("{path}?follow=false") } else { asked };
-        assert!(!asked.contains('{'), "{path}: say what stands for its name");
+        assert!(!asked.contains('{'), "{path}: add a value for its parameter");
         let is_probe = ["/", "/livez", "/readyz"].contains(&path);
         for method in METHODS {
             let is_open = is_probe && method == "GET";
@@ -92,7 +92,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     let (_, counted) = node
         .ask("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
         .await
-        .expect("an answer");
+        .expect("a response");
     for cause in ["no_token", "unknown_token", "role"] {
         let name = format!("moim_admin_refused_total{{cause=\"{cause}\"}} ");
         let count = counted.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
@@ -100,7 +100,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     }
     let verbose = async |token| status(&node, "GET", "/readyz?verbose", token).await;
     assert_eq!((verbose(None).await, verbose(Some(metrics)).await, verbose(Some(read)).await), (401, 403, 200));
-    let (_, error) = node.ask("GET", "/v1/cluster", "Host: a\r\n").await.expect("an answer");
+    let (_, error) = node.ask("GET", "/v1/cluster", "Host: a\r\n").await.expect("a response");
     let error: Value = serde_json::from_str(&error).expect("JSON");
     assert_eq!(error["error"]["code"], json!("unauthorized"));
     node.stop().await;
@@ -119,13 +119,13 @@ async fn a_changed_file_counts() {
     let until_new = async |expected| {
         let until = Instant::now() + PATIENCE;
         while read(&new).await != expected {
-            assert!(Instant::now() < until, "the file is not read again");
+            assert!(Instant::now() < until, "the file is not reloaded");
             sleep(Duration::from_millis(50)).await;
         }
     };
     fs::write(&file, format!("{old_line}\n{new_line}\n")).expect("written");
     until_new(200).await;
-    assert_eq!(read(&old).await, 200, "both are valid while one takes the other's place");
+    assert_eq!(read(&old).await, 200, "both are valid during a rotation");
     let mut stream = TcpStream::connect(node.admin).await.expect("a connection");
     let request =
         format!("GET /v1/events HTTP/1.1\r\nhost: a\r\nconnection: close\r\nauthorization: Bearer {new}\r\n\r\n");
@@ -133,7 +133,7 @@ async fn a_changed_file_counts() {
     fs::write(&file, &old_line).expect("written");
     until_new(401).await;
     let ended = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
-    assert!(ended.is_ok(), "an answer without an end ends with its token");
+    assert!(ended.is_ok(), "a streaming response ends when its token is removed");
     assert_eq!(read(&old).await, 200);
     node.stop().await;
 }
@@ -156,7 +156,7 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
 
     let (code, error) = run(&["status", "--admin", &admin], &[]).await;
     assert!(code == Some(1) && error.contains("--admin-token-file"), "{error}");
-    // A server that closes every connection stands for a node that is down. The next address is then asked.
+    // A server that closes every connection simulates a node that is down. The command then tries the next address.
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let down_at = down.local_addr().expect("bound").to_string();
     let _down = AbortOnDropHandle::new(tokio::spawn(async move { while down.accept().await.is_ok() {} }));

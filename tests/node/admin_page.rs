@@ -1,5 +1,5 @@
-//! Test of the admin port's manual: each example is sent to a node, and the answer must have the shape that the manual
-//! shows.
+//! Test of the admin port's manual: each example is sent to a node, and the response must have the shape that the
+//! manual shows.
 
 use futures_util::SinkExt;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use crate::{
 
 const PAGE: &str = include_str!("../../src/admin/README.md");
 
-/// An example of the manual: a request with its body, and the answer to it.
+/// An example of the manual: a request with its body, and the response to it.
 struct Example<'a> {
     method: &'a str,
     path: &'a str,
@@ -26,8 +26,8 @@ fn examples() -> impl Iterator<Item = Example<'static>> {
         let (request, rest) = text.split_once("```").expect("the request ends");
         let (line, body) = request.split_once('\n').expect("a line");
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        let answer = rest.trim_start().strip_prefix("```json\n").expect("an answer follows");
-        Example { method, path, body, answer: answer.split_once("```").expect("the answer ends").0 }
+        let answer = rest.trim_start().strip_prefix("```json\n").expect("a response follows");
+        Example { method, path, body, answer: answer.split_once("```").expect("the response ends").0 }
     })
 }
 
@@ -61,7 +61,7 @@ async fn each_example_of_the_page_is_answered_as_it_says() {
     let mut count = 0;
     for Example { method, path, body, answer } in examples() {
         let path = path.replace("{sid}", sid).replace("{id}", id);
-        let (_, text) = http::ask(node.admin, method, &path, http::LOCAL, body).await.expect("an answer");
+        let (_, text) = http::ask(node.admin, method, &path, http::LOCAL, body).await.expect("a response");
         let seen: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path} is not JSON: {text}"));
         let shown: Value = serde_json::from_str(&answer.replace("{sid}", sid)).expect("the page shows JSON");
         assert_eq!(shape(&seen, &shown), shape(&shown, &seen), "{method} {path}");

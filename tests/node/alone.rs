@@ -1,5 +1,5 @@
-//! A cluster of one node, as its clients see it: a drain ends when the last client has gone, and a new client waits
-//! for a team's handler. `cluster` has the tests with three nodes.
+//! A cluster of one node, as its clients see it: a drain ends when the last client has gone, and a new client waits for
+//! an application handler. `cluster_api` has the tests with three nodes.
 
 mod cluster;
 mod face;
@@ -34,7 +34,7 @@ use crate::harness::{
 
 /// Window of a drain: far longer than any wait.
 const WINDOW: Duration = Duration::from_secs(3600);
-/// A time that is longer than a seat waits for its socket.
+/// Delay of a slow connect handler: longer than the timeout with which a seat waits for its socket.
 const LATE: Duration = Duration::from_secs(6);
 
 struct Node {
@@ -152,12 +152,12 @@ async fn a_client_gets_its_ready_however_long_the_handler_takes() {
     let node = Node::start(handlers).await;
     let mut ws = node.websocket().await;
     send(&mut ws, "40/slow,").await;
-    assert!(text(&mut ws).await.expect("answered").starts_with("40/slow,{"));
+    assert!(text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
     sleep(LATE).await;
     gate.add_permits(1);
     assert!(text(&mut ws).await.expect("it is still there").starts_with("42/slow,[\"ready\""));
     send(&mut ws, "42/slow,1[\"rooms\"]").await;
-    assert_eq!(text(&mut ws).await.expect("an answer"), r#"43/slow,1[{"ok":true,"rooms":[]}]"#);
+    assert_eq!(text(&mut ws).await.expect("an ack"), r#"43/slow,1[{"ok":true,"rooms":[]}]"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,7 +166,7 @@ async fn a_client_whose_user_is_disconnected_while_it_connects_stays_away() {
     let node = Node::start(handlers).await;
     let mut ws = node.websocket().await;
     send(&mut ws, r#"40/slow,{"user":"ada"}"#).await;
-    assert!(text(&mut ws).await.expect("answered").starts_with("40/slow,{"));
+    assert!(text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
     let done = http::ask(node.admin, "POST", "/v1/users/ada/disconnect", http::LOCAL, "").await;
     assert!(done.as_ref().is_some_and(|(status, body)| *status == 200 && body.contains("\"sessions\":1")), "{done:?}");
     gate.add_permits(1);
@@ -200,7 +200,7 @@ async fn a_client_recovers_messages_of_which_its_queue_holds_no_two() {
     .await;
     let mut away = node.websocket().await;
     send(&mut away, r#"40{"user":"away"}"#).await;
-    let reply: Value = serde_json::from_str(&text(&mut away).await.expect("answered")[2..]).expect("JSON");
+    let reply: Value = serde_json::from_str(&text(&mut away).await.expect("a CONNECT reply")[2..]).expect("JSON");
     send(&mut away, r#"421["join","r"]"#).await;
     heard(&mut away, "431").await;
     drop(away);
@@ -228,7 +228,7 @@ async fn who_comes_back_to_a_namespace_is_known_there_when_its_old_socket_ends()
     let kept = Arc::new(Mutex::new(None));
     let handlers = Handlers::default().on_connect("/kept", move |socket: SocketRef| {
         socket.on("who", async |io: SocketIo, ack: AckSender| {
-            let all = io.of("/kept").expect("it is served").fetch_sockets().await.expect("they answer");
+            let all = io.of("/kept").expect("it is served").fetch_sockets().await.expect("fetched");
             ack.send(&all.len()).ok();
         });
         drop(kept.lock().expect("no panic").replace(socket));
@@ -249,6 +249,6 @@ async fn a_client_whose_handler_panics_is_let_go() {
     let node = Node::start(handlers).await;
     let mut ws = node.websocket().await;
     send(&mut ws, "40/broken,").await;
-    assert!(text(&mut ws).await.expect("answered").starts_with("40/broken,{"));
+    assert!(text(&mut ws).await.expect("a CONNECT reply").starts_with("40/broken,{"));
     assert_eq!(text(&mut ws).await, None);
 }

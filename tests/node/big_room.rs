@@ -29,7 +29,7 @@ use crate::harness::{
 };
 
 const MEMBERS: usize = 20_000;
-/// Number of commands that wait for their answers at a time.
+/// Number of members whose commands are in flight at a time.
 const SLICE: usize = 100;
 
 fn user(n: usize) -> User {
@@ -142,7 +142,7 @@ impl Client {
         Some(packet.to_string())
     }
 
-    /// Answer to a request, and the size of its packet.
+    /// Sends a request, and returns its ack and the size of the ack's packet.
     async fn ask(&mut self, event: &str, payload: Value) -> (Value, usize) {
         self.asked += 1;
         let asked = self.asked;
@@ -191,7 +191,7 @@ async fn a_room_of_20_000_costs_a_join_what_its_limits_say() {
     assert_eq!((named[0], &named[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
     assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
 
-    // Nobody is told who comes, goes or is online.
+    // No client is notified of joins, leaves or presence.
     let mut member = Client::connect(client, "member-19999").await;
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;

@@ -1,4 +1,4 @@
-//! Limits on clients. Each is reached by one client that does too much, while the tests watch how its neighbour is
+//! Limits on clients. Each is reached by one client that does too much, while the tests check how other clients are
 //! affected.
 
 use std::{net::SocketAddr, time::Duration};
@@ -87,9 +87,9 @@ async fn flood(ws: &mut Client, count: usize) -> Vec<Value> {
     answers
 }
 
-/// Waits for a packet with this word.
+/// Waits for a packet that contains `word`.
 async fn hears(ws: &mut Client, word: &str) {
-    while !text(ws).await.expect("let in, in its turn").contains(word) {}
+    while !text(ws).await.expect("admitted after waiting").contains(word) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,7 +108,7 @@ async fn a_client_that_sends_too_many_events_is_slowed_and_then_told() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, calm).await.expect("it goes on when it has calmed down");
+    timeout(PATIENCE, calm).await.expect("it is served again once it has slowed down");
     let without_end = async {
         loop {
             flood(&mut loud, 100).await;
@@ -178,7 +178,7 @@ async fn a_user_has_a_share_of_the_history_and_a_full_room_costs_nothing() {
         }
         taken.push(count);
     }
-    assert_eq!(taken[..2], [30, 30], "older messages give way there");
+    assert_eq!(taken[..2], [30, 30], "older messages are evicted there");
     assert!(taken[3] < 20, "{taken:?}");
     assert!(say("a").await, "a full room");
     assert!(node.reached("history-per-user").await > 0);
@@ -193,7 +193,7 @@ async fn localhost_answers_on_both_of_its_addresses() {
     let (status, body) =
         http::ask(([0, 0, 0, 0, 0, 0, 0, 1], node.client.port()).into(), "GET", "/livez", http::LOCAL, "")
             .await
-            .expect("an answer");
+            .expect("a response");
     assert_eq!((status, body.as_str()), (200, "live"));
 }
 
@@ -228,15 +228,15 @@ async fn clients_wait_for_their_turn_and_those_that_return_go_first() {
     assert!(node.reached("handshakes").await >= 10);
 }
 
-/// Balancers and operators notice it, and a supervisor does not restart the node.
+/// Balancers and operators notice a full node, and a supervisor does not restart it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_node_says_so_and_lives() {
     let node = Node::start(|config| config.limits.connections = 2).await;
     let clients = [node.client().await, node.client().await];
-    let get = async |at: SocketAddr, path: &str| http::ask(at, "GET", path, http::LOCAL, "").await.expect("an answer");
+    let get = async |at: SocketAddr, path: &str| http::ask(at, "GET", path, http::LOCAL, "").await.expect("a response");
     let full = async |at| get(at, "/readyz").await == (503, "full".to_owned());
     let both = async { while !(full(node.client).await && full(node.admin).await) {} };
-    timeout(PATIENCE, both).await.expect("both ports say so");
+    timeout(PATIENCE, both).await.expect("both ports report it");
     assert_eq!(get(node.client, "/livez").await, (200, "live".to_owned()));
     let cluster: Value = serde_json::from_str(&get(node.admin, "/v1/cluster").await.1).expect("JSON");
     let [of, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
@@ -262,7 +262,7 @@ async fn ask(node: &edge::Node, before: &str, address: &str) -> TcpStream {
     tcp
 }
 
-/// Reads the status of an answer. The connection stays open.
+/// Reads the status of a response. The connection stays open.
 async fn status(tcp: &mut TcpStream) -> String {
     let mut start = [0; 12];
     tokio::io::AsyncReadExt::read_exact(tcp, &mut start).await.unwrap();
@@ -277,8 +277,8 @@ async fn an_address_behind_a_balancer_has_so_many_sessions() {
     {
         assert_eq!(status(&mut ask(&node, "", address).await).await, wanted, "{address}");
     }
-    // The server accepts the WebSocket and then closes it. A refused upgrade would make the client use long-polling for
-    // good.
+    // The server accepts the WebSocket and then closes it. A refused upgrade would make the client use long-polling
+    // permanently.
     let mut request =
         format!("ws://{}/socket.io/?EIO=4&transport=websocket", node.address).into_client_request().unwrap();
     request.headers_mut().insert("x-forwarded-for", "203.0.113.9".parse().unwrap());
@@ -286,7 +286,7 @@ async fn an_address_behind_a_balancer_has_so_many_sessions() {
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
     assert!(text(&mut ws).await.unwrap().starts_with("0{"));
     assert!(matches!(next(&mut ws).await, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012));
-    // A place becomes free when its session ends.
+    // A slot becomes free when its session ends.
     node.transports.all().iter().for_each(|transport| transport.cut());
     let again = async {
         while status(&mut ask(&node, "", "203.0.113.9").await).await != "200" {

@@ -9,7 +9,7 @@ use crate::{
     processes::{Cluster, client::Client},
 };
 
-/// Time that clients stay away.
+/// Time for which clients stay disconnected.
 const AWAY: Duration = Duration::from_millis(300);
 const NAMES: [(&str, &str); 30] = [
     ("moim_messages_accepted_total", "counter"),
@@ -79,7 +79,7 @@ async fn scrape(cluster: &Cluster) -> Vec<Scrape> {
     all
 }
 
-/// Reconnects the clients of a stopped node to other nodes, after a while.
+/// Reconnects the clients of a stopped node to other nodes, after `RECONNECT_DELAY`.
 async fn move_on(cluster: &Cluster, clients: Vec<Client>, to: [usize; 2]) -> Vec<Client> {
     for client in &clients {
         client.disconnected().await;
@@ -107,7 +107,7 @@ async fn every_name_is_there_from_the_start() {
         }
     }
     for node in &all {
-        assert_eq!(node.get("moim_sessions_resumed_total"), 0.0, "zero is said too");
+        assert_eq!(node.get("moim_sessions_resumed_total"), 0.0, "zero is reported too");
         assert_eq!(node.gaps("killed"), (0.0, 0.0));
         assert_eq!(node.get("moim_replays_refused_total{cause=\"trimmed\"}"), 0.0);
         for name in ["moim_batch_commands_count", "moim_commit_seconds_count", "moim_sync_seconds_count"] {
@@ -168,7 +168,7 @@ async fn clients_that_were_moved_are_counted_where_they_live_on() {
     assert!(gaps.iter().all(|(count, sum)| *sum >= count * AWAY.as_secs_f64()), "{gaps:?}");
     assert_eq!(all.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
 
-    // Nobody knows that this connection is dead, so its session is taken over.
+    // No node knows that this connection is dead, so its session is taken over.
     let auth = json!({ "pid": moved[0].pid });
     let back = Client::connect_as(cluster.clients[2], 2, &auth).await;
     assert_eq!(back.sid, moved[0].sid);

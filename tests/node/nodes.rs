@@ -1,4 +1,4 @@
-//! Changes of a cluster's nodes, over admin HTTP and the command line. Any node can be asked; the leader decides.
+//! Membership changes, over admin HTTP and the command line. Any node accepts the request; the leader decides.
 
 use std::{net::SocketAddr, process::Stdio, time::Duration};
 
@@ -60,7 +60,7 @@ impl Cluster {
 
     async fn json(&self, i: usize, method: &str, path: &str, body: Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (status, answer) = self.ask(i, method, path, &body).await.expect("an answer");
+        let (status, answer) = self.ask(i, method, path, &body).await.expect("a response");
         (status, serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{path} is not JSON: {answer}")))
     }
 
@@ -70,7 +70,7 @@ impl Cluster {
         body
     }
 
-    /// Waits until the row of node `i` satisfies `holds`.
+    /// Polls `/v1/nodes` of node `i` until the response satisfies `holds`.
     async fn until(&self, i: usize, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let seen = async {
             loop {
@@ -138,7 +138,7 @@ async fn a_fourth_node_joins_learns_votes_when_it_is_told_to_and_is_removed() {
 
     let why = "3 were expected; ";
     let nodes = c
-        .until(asked, "it says why it learns", |nodes| {
+        .until(asked, "the list shows why it is a learner", |nodes| {
             row(nodes, "name", &json!("node4")).is_some_and(|row| row["note"].as_str().is_some_and(|n| n.contains(why)))
         })
         .await;
@@ -147,16 +147,16 @@ async fn a_fourth_node_joins_learns_votes_when_it_is_told_to_and_is_removed() {
     assert_eq!(names(&nodes, "voter"), ["node1", "node2", "node3"]);
     let said = async {
         loop {
-            let (status, text) = c.ask(3, "GET", "/readyz?verbose", "").await.expect("an answer");
+            let (status, text) = c.ask(3, "GET", "/readyz?verbose", "").await.expect("a response");
             if status == 200 && text.contains("learner: ") && text.contains(why) {
                 return text;
             }
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let text = timeout(PATIENCE, said).await.expect("it says so itself");
+    let text = timeout(PATIENCE, said).await.expect("the node reports the reason itself");
     assert!(text.starts_with("ready\n"), "a learner may have clients: {text}");
-    assert_eq!(c.ask(3, "GET", "/readyz", "").await.expect("an answer"), (200, "ready".to_owned()));
+    assert_eq!(c.ask(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
     let (code, out, _) = c.moim(other, &["list"]).await;
     assert!(
         code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; 1 of them may fail"),
@@ -169,7 +169,7 @@ async fn a_fourth_node_joins_learns_votes_when_it_is_told_to_and_is_removed() {
     let (status, body) = c.json(asked, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
     assert_eq!((status, &body["role"]), (200, &json!("voter")), "a second request succeeds at once");
 
-    // Another node is asked to remove the leader, which hands over first.
+    // Another node gets the request to remove the leader, which transfers leadership first.
     let (code, out, error) = c.moim(other, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("is removed for good: 3 voters; 1 of them may fail"), "{out}");
@@ -181,7 +181,7 @@ async fn a_fourth_node_joins_learns_votes_when_it_is_told_to_and_is_removed() {
     let nodes = c.nodes(0).await;
     assert!(names(&nodes, "voter").len() == 3 && names(&nodes, "learner").is_empty(), "{nodes}");
 
-    // The leader itself is asked, which then does not know any more who votes.
+    // The leader itself gets the request. Once it is removed, it no longer knows the voters.
     let leader = c.leader().await;
     let (code, out, error) = c.moim(leader, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
@@ -219,7 +219,7 @@ async fn what_would_be_unsafe_is_refused_with_its_reason_and_exits_3() {
     }
     let (code, _, error) = c.moim(leader, &["replace", &alive_name]).await;
     assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data folder"), "{error}");
-    // Leadership moves to the wanted node and back, whichever node is asked.
+    // Leadership is transferred to the requested node and back, whichever node gets the request.
     let (status, body) = c.json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
     assert_eq!(status, 200, "{body}");
     c.until(dead, "it leads", |nodes| {
@@ -234,7 +234,7 @@ async fn what_would_be_unsafe_is_refused_with_its_reason_and_exits_3() {
     .await;
 
     c.nodes[dead].running.tell_to_stop();
-    c.until(alive, "it is missed", |nodes| {
+    c.until(alive, "it is shown as down", |nodes| {
         row(nodes, "name", &json!(dead_name)).is_some_and(|row| row["up"] == json!(false))
     })
     .await;
@@ -276,7 +276,7 @@ async fn a_node_that_waits_for_others_is_shown_under_its_name() {
             }
         }
     };
-    let cluster = timeout(PATIENCE, asked).await.expect("an answer");
+    let cluster = timeout(PATIENCE, asked).await.expect("a response");
     let row = row(&cluster, "role", &json!("joining")).expect("itself");
     assert_eq!((&row["name"], &row["peer"]), (&json!("first"), &json!(peers[0])), "{cluster}");
     c.stop().await;
@@ -291,7 +291,7 @@ async fn without_a_quorum_nobody_is_called_the_leader_and_nothing_else_is_blamed
     // The leader itself does not notice for a while.
     others.iter().for_each(|other| c.nodes[*other].running.tell_to_stop());
     c.until(leader, "it has no quorum", |nodes| row(nodes, "leader", &json!(true)).is_none()).await;
-    let (_, metrics) = c.ask(leader, "GET", "/metrics", "").await.expect("an answer");
+    let (_, metrics) = c.ask(leader, "GET", "/metrics", "").await.expect("a response");
     assert!(metrics.contains("\nmoim_raft_leader 0\n"), "{metrics}");
     assert!(c.nodes(leader).await["nodes"].as_array().expect("rows").iter().all(|row| row["up"].is_null()));
     let (code, out, _) = c.moim(leader, &["list"]).await;
@@ -326,7 +326,7 @@ async fn node_add_says_what_to_run_and_waits_until_it_votes() {
     let four = addresses(3);
     c.add("node4", &four, None);
     let added = c.moim(leader, &["add", "node4", "--voter"]).await;
-    // The node may have joined before the command looked. Then the command says so.
+    // The node may have joined before the command's first check. The command then reports that.
     if added.0 == Some(2) {
         assert!(added.2.contains("moim node promote node4"), "{}", added.2);
     } else {

@@ -1,5 +1,5 @@
-//! A node that the others reach, but that cannot reach them, as behind a firewall that passes one direction. It hears
-//! its leader, but cannot serve its clients.
+//! A one-way partition: a node that the others reach, but that cannot reach them, as behind a firewall that passes one
+//! direction. It receives its leader's messages, but cannot serve its clients.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     proxy::{Links, Mode},
 };
 
-/// Repeats a GET until the answer satisfies `holds`, and returns that answer.
+/// Repeats a GET until the response satisfies `holds`, and returns its body.
 async fn until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str) -> bool) -> String {
     let asked = async {
         loop {
@@ -33,7 +33,7 @@ async fn until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str) -> bool)
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("{path} does not come to that"))
+    timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("{path} never gave the expected response"))
 }
 
 #[tokio::test(flavor = "multi_thread")]

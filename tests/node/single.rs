@@ -40,7 +40,7 @@ impl Node {
         Self::with(|_| {}).await
     }
 
-    /// A node whose configuration `change` has changed.
+    /// Starts a node after `change` has edited its configuration.
     pub async fn with(change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::addresses(3).try_into().expect("three");
@@ -52,7 +52,7 @@ impl Node {
         node
     }
 
-    /// Status and body of one request. `headers` are whole header lines.
+    /// Sends one request to the admin port, and returns status and body. `headers` are whole header lines.
     pub async fn ask(&self, method: &str, path: &str, headers: &str) -> Option<(u16, String)> {
         http::ask(self.admin, method, path, headers, "").await
     }
@@ -62,12 +62,12 @@ impl Node {
     }
 
     pub async fn json(&self, method: &str, path: &str) -> (u16, Value) {
-        let (status, body) = self.ask(method, path, LOCAL).await.expect("an answer");
+        let (status, body) = self.ask(method, path, LOCAL).await.expect("a response");
         (status, serde_json::from_str(&body).unwrap_or_else(|_| panic!("{path} is not JSON: {body}")))
     }
 
     pub async fn post(&self, path: &str, body: &str) -> (u16, Value) {
-        let (status, body) = http::ask(self.admin, "POST", path, LOCAL, body).await.expect("an answer");
+        let (status, body) = http::ask(self.admin, "POST", path, LOCAL, body).await.expect("a response");
         (status, serde_json::from_str(&body).expect("JSON"))
     }
 
@@ -82,7 +82,7 @@ impl Node {
         self.client_with(json!({ "user": user }), rooms).await
     }
 
-    /// The same, with this handshake.
+    /// The same, with this `auth` in the handshake.
     pub async fn client_with(&self, auth: Value, rooms: &[&str]) -> Socket {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client);
         let (mut socket, _) = tokio_tungstenite::connect_async(url).await.expect("a connection");

@@ -1,5 +1,5 @@
-//! A team's program on three nodes: it changes rooms, hears from the other nodes and learns of sessions' ends, also
-//! while a node restarts.
+//! An application on three nodes: it changes rooms, gets responses from the other nodes and is notified when sessions
+//! end, also while a node restarts.
 
 use moim::handlers::{Cluster, EndReason, Namespace, SessionEnd};
 use serde_json::json;
@@ -8,19 +8,19 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-/// Time after which a lost session has ended, when all nodes have restarted.
+/// TTL of a lost session, after all nodes have restarted.
 const SHORT: Duration = Duration::from_millis(200);
 
 struct Team {
     configs: Vec<Config>,
     handlers: Vec<Handlers>,
     running: Vec<Option<Running>>,
-    /// Node and session of each call of the handler of sessions' ends.
+    /// Node and session of each call of the `on_session_end` handler.
     ends: mpsc::UnboundedReceiver<(usize, SessionEnd)>,
     _data: tempfile::TempDir,
 }
 
-/// The handlers of one node. The first end of a session of "slow" is never handled.
+/// The handlers of one node. The first `on_session_end` call for the user "slow" never returns.
 fn handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, slow: Arc<Mutex<bool>>) -> Handlers {
     Handlers::default()
         .on_connect("/game", async |socket: SocketRef| {
@@ -103,7 +103,7 @@ impl Team {
     }
 }
 
-/// The texts of all messages up to the last one.
+/// Returns the texts of all messages up to and including `last`.
 async fn texts(ws: &mut WebSocketStream<TcpStream>, last: &str) -> Vec<String> {
     let mut texts = Vec::new();
     while texts.last().is_none_or(|text| text != last) {
@@ -130,7 +130,7 @@ async fn a_program_reaches_all_nodes_and_hears_each_end_once_while_they_restart(
     }
     let early = early.await.expect("no panic");
     assert!(early.as_ref().is_ok_and(|count| *count == 1) || early.is_err_and(|why| why.retry));
-    assert_eq!(team.game(0).join("ada", "lobby").await, Ok(1), "a repeat does no harm");
+    assert_eq!(team.game(0).join("ada", "lobby").await, Ok(1), "it is idempotent");
 
     let (mut ada, _) = team.client(0, "ada").await;
     let (mut tab, _) = team.client(1, "ada").await;
@@ -158,7 +158,7 @@ async fn a_program_reaches_all_nodes_and_hears_each_end_once_while_they_restart(
     assert_eq!(heard(&mut bob, "43/game,1").await, r#"43/game,1[[1,[{"online":true,"user":"bob"}]]]"#);
     assert_eq!(team.game(2).rooms("bob"), ["lobby", "table"]);
     assert_eq!(team.game(2).leave("bob", "table").await, Ok(()));
-    assert_eq!(team.game(2).leave("bob", "table").await, Ok(()), "a repeat does no harm");
+    assert_eq!(team.game(2).leave("bob", "table").await, Ok(()), "it is idempotent");
     assert_eq!(team.game(1).send_to_user("ada", "hint", &(1, "left")).await, Ok(2));
     for client in [&mut ada, &mut tab] {
         assert!(heard(client, "42/game,[\"hint\"").await.starts_with(r#"42/game,["hint",1,"left""#));
@@ -176,16 +176,16 @@ async fn a_program_reaches_all_nodes_and_hears_each_end_once_while_they_restart(
     assert_eq!(team.game(0).publish("lobby", &json!({ "round": 1 })).await.expect_err("no text").code, "bad_request");
     assert_eq!(team.game(0).send_to_user("ada", "message", &1).await.expect_err("the chat's").code, "bad_request");
 
-    // The other nodes answer, each by itself.
-    let added = team.cluster(0).server_side_emit::<usize>("add", &10).await.expect("asked");
+    // Each of the other nodes sends its own response.
+    let added = team.cluster(0).server_side_emit::<usize>("add", &10).await.expect("sent");
     assert_eq!(added.answers, [("node1".to_owned(), 11), ("node2".to_owned(), 12)]);
     assert!(added.missing.is_empty());
-    let wrong = team.cluster(0).server_side_emit::<usize>("add", "ten").await.expect("asked");
+    let wrong = team.cluster(0).server_side_emit::<usize>("add", "ten").await.expect("sent");
     assert_eq!((wrong.answers, wrong.missing), (vec![], vec!["node1".to_owned(), "node2".to_owned()]));
-    let unknown = team.cluster(0).server_side_emit::<usize>("subtract", &1).await.expect("asked");
+    let unknown = team.cluster(0).server_side_emit::<usize>("subtract", &1).await.expect("sent");
     assert!(unknown.answers.is_empty() && unknown.missing.is_empty(), "nobody has a handler for it");
 
-    // An end is handled once, also if the node stops that has begun to handle it.
+    // A session's end is handled once, even if the node that has begun to handle it stops.
     let (mut slow, slow_id) = team.client(1, "slow").await;
     send(&mut slow, r#"42/game,1["sit","lobby"]"#).await;
     heard(&mut slow, "43/game,1").await;

@@ -1,4 +1,4 @@
-//! Features of a team's handlers: state, events of a namespace, middleware, rights, ids, and namespaces without the
+//! Features of application handlers: state, events of a namespace, middleware, rights, ids, and namespaces without the
 //! chat.
 
 use std::sync::{
@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::{handlers::sessions, *};
 
-/// Connects to a namespace, and returns the reply.
+/// Connects to a namespace, and returns the CONNECT reply.
 async fn enter(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
     send(ws, &format!("40{ns},{auth}")).await;
     let reply = heard(ws, &format!("40{ns},")).await;
@@ -76,7 +76,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     assert!(heard(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
     send(&mut ws, "41/game,").await;
     assert_eq!(timeout(PATIENCE, ends.recv()).await.expect("called"), Some(2));
-    // A client whose `auth` the handler cannot read is told so.
+    // A client whose `auth` the handler cannot parse gets an error event.
     enter(&mut ws, "/game", r#"{"user":"eve"}"#).await;
     assert!(heard(&mut ws, r#"42/game,["moim:error""#).await.contains("missing field `team`"));
     heard(&mut ws, "41/game,").await;
@@ -133,7 +133,7 @@ async fn a_namespace_may_be_without_the_chat() {
     let rights = json!([[true, true], [true, false], [false, false]]);
     let first = json!([{ "ns": ns, "recovered": false, "rights": rights }]);
     // The ack is the first packet: there is no `ready`.
-    assert_eq!(text(&mut ws).await.expect("an answer"), format!("43{ns},7{first}"));
+    assert_eq!(text(&mut ws).await.expect("an ack"), format!("43{ns},7{first}"));
     for event in [json!(["join", "r"]), json!(["message", { "room": "r", "text": 1 }]), json!(["rooms"])] {
         assert_eq!(ask(&mut ws, ns, event).await["error"]["code"], "unknown_event");
     }
@@ -142,7 +142,7 @@ async fn a_namespace_may_be_without_the_chat() {
     let again = enter(&mut ws, ns, &json!({ "user": "ada", "pid": reply["pid"] }).to_string()).await;
     assert_eq!(again, reply);
     assert_eq!(ask(&mut ws, ns, json!(["where"])).await["recovered"], true);
-    // The chat goes on elsewhere.
+    // The chat still works in other namespaces.
     connect(&mut ws, "").await;
 }
 
@@ -154,7 +154,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
         async |io: SocketIo, socket: SocketRef, ack: AckSender| {
             let game = || io.of("/game").expect("it is served");
             let ids = |sockets: Vec<SocketRef>| sockets.iter().map(|socket| socket.id).collect::<Vec<_>>();
-            let fetched = game().fetch_sockets().await.expect("they answer");
+            let fetched = game().fetch_sockets().await.expect("fetched");
             let own = game().get_socket(socket.id).expect("it is here");
             let found = json!({
                 "of": ids(game().sockets()),
@@ -164,7 +164,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
                 "fetched": fetched.iter().map(|socket| socket.data().id).collect::<Vec<_>>(),
                 "own": [own.id],
                 "rooms": socket.rooms(),
-                "all rooms": game().rooms().await.expect("they answer"),
+                "all rooms": game().rooms().await.expect("fetched"),
                 "debug": format!("{socket:?} {own:?} {:?} {:?}", game(), socket.volatile()),
             });
             ack.send(&(found, io.sockets().len())).expect("connected");
@@ -233,5 +233,5 @@ async fn handlers_for_any_adapter_run_and_leave_no_session_behind() {
     };
     timeout(PATIENCE, ended).await.expect("its session ends");
     send(&mut ws, r#"421["rooms"]"#).await;
-    assert!(heard(&mut ws, "431").await.contains(r#""ok":true"#), "the chat goes on");
+    assert!(heard(&mut ws, "431").await.contains(r#""ok":true"#), "the chat still works");
 }

@@ -1,5 +1,5 @@
-//! A team's own handlers keep what moim promises: sessions end, no event is lost or overtakes another, and clients
-//! recover.
+//! moim's guarantees also hold with application handlers: sessions end, no event is lost or overtakes another, and
+//! clients recover.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,13 +19,13 @@ use super::*;
 /// The sessions of a namespace, as the admin port shows them.
 pub async fn sessions(node: &Node, ns: &str) -> Vec<Value> {
     let path = format!("/v1/sids?ns={ns}&consistency=linearizable");
-    let (status, body) = http::ask(node.admin, "GET", &path, http::LOCAL, "").await.expect("an answer");
+    let (status, body) = http::ask(node.admin, "GET", &path, http::LOCAL, "").await.expect("a response");
     assert_eq!(status, 200, "{body}");
     let body: Value = serde_json::from_str(&body).expect("JSON");
     body["sids"].as_array().expect("a list").clone()
 }
 
-/// Connects to a namespace, and returns the reply.
+/// Connects to a namespace, waits for `ready`, and returns the CONNECT reply.
 async fn enter(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
     send(ws, &format!("40{ns},{auth}")).await;
     let reply = heard(ws, &format!("40{ns},")).await;
@@ -77,11 +77,11 @@ async fn a_disconnect_handler_is_called_beside_the_chats_own() {
         let end = timeout(PATIENCE, ends.recv()).await.expect("called").expect("open");
         assert_eq!(end, (reply["sid"].as_str().expect("text").to_owned(), reason, true, vec![1, 2]));
     }
-    // The chat goes on. This join is behind the end of the last session in the log.
+    // The chat still works. This join is behind the end of the last session in the log.
     send(&mut ws, r#"421["join","lobby"]"#).await;
     assert!(heard(&mut ws, "431").await.contains(r#""ok":true"#));
     assert_eq!(sessions(&node, "/game").await, Vec::<Value>::new());
-    // A client that leaves before the connect handler has registered a handler for it is reported too.
+    // A disconnect is also reported if it happens before the connect handler has registered a handler for it.
     send(&mut ws, "40/late,").await;
     let reply: Value = serde_json::from_str(&heard(&mut ws, "40/late,").await["40/late,".len()..]).expect("JSON");
     begun.acquire().await.expect("never closed").forget();
@@ -129,8 +129,8 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
     for n in 0..EVENTS {
         assert_eq!(heard(&mut ws, r#"42/game,["moved""#).await, format!(r#"42/game,["moved",{n}]"#));
     }
-    assert!(heard(&mut ws, "43/game,7").await.contains(r#""ok":true"#), "what has no handler is the chat's");
-    // Wrong arguments are answered.
+    assert!(heard(&mut ws, "43/game,7").await.contains(r#""ok":true"#), "an event without a handler goes to the chat");
+    // An event with wrong arguments gets an error as its ack.
     send(&mut ws, r#"42/game,8["move","north"]"#).await;
     assert!(heard(&mut ws, "43/game,8").await.contains(r#""code":"bad_request""#));
 }
@@ -214,7 +214,7 @@ impl Recovering {
         event
     }
 
-    /// Reads up to this event.
+    /// Reads events until one has this name, and returns it.
     async fn until(&mut self, name: &str) -> Value {
         loop {
             let event = self.event().await;
@@ -285,7 +285,7 @@ async fn a_client_gets_what_the_handler_gave_and_recovers_whatever_way_it_was_se
         socket.on("send", async |io: SocketIo, socket: SocketRef, Data::<String>(way)| {
             let soon = Duration::from_secs(5);
             let args = ("to you", "all");
-            // The others get the events that leave out the sender.
+            // `to` and `broadcast` leave out the sender, so the other client triggers them.
             let sent = match way.as_str() {
                 "volatile" => socket.volatile().emit("sent", &args).is_ok(),
                 "timeout" => socket.timeout(soon).emit("sent", &args).is_ok(),
@@ -297,7 +297,7 @@ async fn a_client_gets_what_the_handler_gave_and_recovers_whatever_way_it_was_se
                 "io.of" => io.of("/").expect("it is served").emit("sent", &args).await.is_ok(),
                 "volatile io.to" => io.to("table").volatile().emit("sent", &args).await.is_ok(),
                 "remote" => {
-                    let all = io.to(socket.id).fetch_sockets().await.expect("it answers");
+                    let all = io.to(socket.id).fetch_sockets().await.expect("fetched");
                     all[0].emit("sent", &args).await.is_ok()
                 }
                 _ => socket.emit("sent", &(Bytes::from_static(b"x"), "name")).is_ok(),
@@ -370,9 +370,9 @@ async fn a_team_decides_who_comes_in_and_knows_who_came() {
     let node = Node::start(handlers).await;
     let mut ws = node.websocket().await;
     send(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
-    assert_eq!(text(&mut ws).await.expect("an answer"), r#"44/t/a/game,{"message":"not invited"}"#);
+    assert_eq!(text(&mut ws).await.expect("a refusal"), r#"44/t/a/game,{"message":"not invited"}"#);
     send(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
-    assert_eq!(text(&mut ws).await, None, "its client tries again");
+    assert_eq!(text(&mut ws).await, None, "its client retries");
 
     let known = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
         let event = heard(ws, r#"42/t/a/game,["known""#).await;

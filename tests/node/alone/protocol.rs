@@ -1,6 +1,5 @@
-//! Checks that the test suites of the Engine.IO and the Socket.IO protocol make, against a server with a team's
-//! handlers. Those that `tests/edge` makes already are left out: refused requests of long-polling, its closes, and
-//! upgrades.
+//! The checks of the Engine.IO and Socket.IO protocol test suites, against a server with application handlers. Checks
+//! that `tests/edge` makes already are left out: refused requests of long-polling, its closes, and upgrades.
 
 use axum::body::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -14,7 +13,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::*;
 
-/// A node that sends back what it gets.
+/// Starts a node that echoes events.
 async fn echoing() -> Node {
     echoing_with(|_| {}).await
 }
@@ -37,7 +36,7 @@ async fn echoing_with(change: impl FnOnce(&mut Config)) -> Node {
         });
         socket.on("ask", async |socket: SocketRef, Data::<Value>(question)| {
             let answer = socket.emit_with_ack::<_, Value>("question", &question).expect("connected").await;
-            socket.emit("answered", &answer.expect("an answer")).expect("connected");
+            socket.emit("answered", &answer.expect("an ack")).expect("connected");
         });
     });
     Node::with(handlers, change).await
@@ -45,7 +44,7 @@ async fn echoing_with(change: impl FnOnce(&mut Config)) -> Node {
 
 const FILES: [&[u8]; 2] = [&[1, 2, 3], &[4, 5, 6]];
 
-/// A connection to `/echo`, where nothing is on its way.
+/// Returns a connection to `/echo` with no packets in flight.
 async fn connected(node: &Node) -> WebSocketStream<TcpStream> {
     let mut ws = node.websocket().await;
     send(&mut ws, "40/echo,").await;
@@ -53,13 +52,13 @@ async fn connected(node: &Node) -> WebSocketStream<TcpStream> {
     ws
 }
 
-/// Sends two files behind `head`, and returns the head of the answer, which has the same files.
+/// Sends two attachments after `head`, and returns the head of the response, which must have the same attachments.
 async fn exchange(ws: &mut WebSocketStream<TcpStream>, head: &str) -> String {
     send(ws, head).await;
     for file in FILES {
         ws.send(Message::binary(file)).await.expect("open");
     }
-    let head = text(ws).await.expect("an answer");
+    let head = text(ws).await.expect("a response");
     for file in FILES {
         let next = edge::next(ws).await.expect("a file").expect("open");
         assert_eq!(next, Message::binary(file));
@@ -76,7 +75,7 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
         tokio_tungstenite::client_async(format!("ws://{base}?{query}"), tcp).await.map(|(ws, _)| ws)
     };
     let polling = async |method: &str, query: &str| {
-        http::ask(node.client, method, &format!("/socket.io/?{query}"), http::LOCAL, "").await.expect("an answer")
+        http::ask(node.client, method, &format!("/socket.io/?{query}"), http::LOCAL, "").await.expect("a response")
     };
     let (status, open) = polling("GET", "EIO=4&transport=polling").await;
     assert_eq!(status, 200);
@@ -119,7 +118,7 @@ async fn a_client_stays_for_as_long_as_it_answers_pings() {
     }
     send(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
     assert_eq!(heard(&mut ws, "42/echo,[\"back\"").await, r#"42/echo,["back",1,"2",{}]"#);
-    // The client answers nothing from now on.
+    // The client sends no more pongs.
     closed(&mut ws).await;
 }
 
@@ -128,7 +127,7 @@ async fn events_and_acks_come_back_as_they_were_sent() {
     let node = echoing().await;
     let mut ws = node.websocket().await;
     send(&mut ws, "40/random").await;
-    assert_eq!(text(&mut ws).await.expect("an answer"), r#"44/random,{"message":"Invalid namespace"}"#);
+    assert_eq!(text(&mut ws).await.expect("a response"), r#"44/random,{"message":"Invalid namespace"}"#);
     for (auth, shown) in [("", "{}"), (r#"{"token":"abc"}"#, r#"{"token":"abc"}"#)] {
         let mut ws = node.websocket().await;
         send(&mut ws, &format!("40/echo,{auth}")).await;
@@ -143,7 +142,7 @@ async fn events_and_acks_come_back_as_they_were_sent() {
         (r#"43/echo,1[{"because":1}]"#, r#"42/echo,["answered",{"because":1}]"#),
     ] {
         send(&mut ws, sent).await;
-        assert_eq!(text(&mut ws).await.expect("an answer"), answer);
+        assert_eq!(text(&mut ws).await.expect("a response"), answer);
     }
     let files = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
     let back = exchange(&mut ws, &format!(r#"452-/echo,["files",{files}"#)).await;
@@ -174,7 +173,7 @@ async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
 async fn events_of_one_post_are_handled_in_their_order() {
     let node = echoing().await;
     let ask = async |method: &str, path: &str, body: &str| {
-        let (status, body) = http::ask(node.client, method, path, http::LOCAL, body).await.expect("an answer");
+        let (status, body) = http::ask(node.client, method, path, http::LOCAL, body).await.expect("a response");
         assert_eq!(status, 200, "{body}");
         body
     };

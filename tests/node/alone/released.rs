@@ -1,4 +1,4 @@
-//! Handlers as programs wrote them for the first release. The test is first of all that they compile.
+//! Handlers as applications wrote them for the first release. The main check is that they still compile.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ use super::*;
 
 type Kept = Arc<Mutex<HashMap<Sid, SocketRef>>>;
 
-/// Values of a program in which a handler keeps the server.
+/// Application state in which a handler stores the server's handle.
 #[derive(Clone, Debug)]
 struct App {
     io: SocketIo,

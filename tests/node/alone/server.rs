@@ -1,4 +1,4 @@
-//! A server that a team's own program builds, with its own routes on the same port.
+//! A server that an application builds, with the application's routes on the same port.
 
 use std::net::SocketAddr;
 
@@ -49,14 +49,14 @@ async fn a_team_serves_its_routes_and_its_handlers_on_one_port() {
     let address = listener.local_addr().expect("an address");
     let running = tokio::spawn(server.serve(listener, app));
 
-    // The team's routes are there from the beginning. The team decides which pages may read them.
+    // The application's routes are served from the start. The application decides which origins may read them.
     let page = "Host: localhost\r\nOrigin: https://other.example\r\n";
-    let (head, score) = http::request(address, "GET", "/score", page, "").await.expect("answered");
+    let (head, score) = http::request(address, "GET", "/score", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && score.starts_with("127.0.0.1:"), "{head}\n{score}");
     assert!(!head.contains("access-control"), "{head}");
-    let (head, _) = http::request(address, "GET", "/", page, "").await.expect("answered");
-    assert!(head.starts_with("HTTP/1.1 404"), "the team has no such page: {head}");
-    let (head, _) = http::request(address, "GET", "/socket.io/socket.io.js", page, "").await.expect("answered");
+    let (head, _) = http::request(address, "GET", "/", page, "").await.expect("a response");
+    assert!(head.starts_with("HTTP/1.1 404"), "the application has no such page: {head}");
+    let (head, _) = http::request(address, "GET", "/socket.io/socket.io.js", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("access-control-allow-origin: *"), "{head}");
 
     http::ready(address).await;
@@ -66,7 +66,7 @@ async fn a_team_serves_its_routes_and_its_handlers_on_one_port() {
     edge::send(&mut ws, "40/game,").await;
     edge::send(&mut ws, r#"42/game,["add",2,3]"#).await;
     assert_eq!(heard(&mut ws, r#"42/game,["sum""#).await, r#"42/game,["sum",5]"#);
-    let (head, _) = http::request(address, "GET", "/bell", page, "").await.expect("answered");
+    let (head, _) = http::request(address, "GET", "/bell", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
     assert_eq!(heard(&mut ws, r#"42/game,["bell""#).await, r#"42/game,["bell",1]"#);
 
@@ -87,7 +87,7 @@ async fn a_server_that_cannot_start_says_what_to_do() {
     let why = why(Config { admin: taken.admin, ..config(&data) }).expect("the port is taken");
     assert!(why.starts_with(&format!("`admin` {}: ", taken.admin)) && why.contains("choose another"), "{why}");
 
-    // A data folder belongs to one node. `main` ends with the reason, and not with 0.
+    // A data folder belongs to one node. `main` exits with the reason, and not with 0.
     let other = Server::builder(config(&data)).build().expect("it has ports of its own");
     let (stop, stopped) = oneshot::channel::<()>();
     let first = tokio::spawn(server.with_graceful_shutdown(async { _ = stopped.await }).run());

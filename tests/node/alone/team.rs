@@ -1,4 +1,5 @@
-//! Promises to a team's program that have no counterpart on Node.js, tested as a team would: with a [`TestCluster`].
+//! Guarantees to an application that have no counterpart on Node.js, tested as an application would: with a
+//! [`TestCluster`].
 
 use moim::{Auth, Data, Namespace, Server, State, TestCluster};
 use serde_json::json;
@@ -9,7 +10,7 @@ use super::*;
 
 type Ws = WebSocketStream<TcpStream>;
 
-/// Connects a client, and returns it with the `auth` with which it can return.
+/// Connects a client, and returns it with the `auth` that resumes its session.
 async fn enter(nodes: &TestCluster, node: usize, auth: &Value) -> (Ws, Value) {
     let mut ws = websocket(nodes.addresses(node).client).await;
     send(&mut ws, &format!("40{auth}")).await;
@@ -30,7 +31,7 @@ async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() 
     let connected = async |socket: SocketRef, State(calls): State<Calls>| {
         calls.lock().expect("no panic").push("connect");
         socket.on_disconnect(async move |socket: SocketRef, chat: Namespace| {
-            // Stands for a database.
+            // Simulates calls to a database.
             for _ in 0..3 {
                 chat.publish("door", socket.user()).await.ok();
             }

@@ -109,7 +109,7 @@ impl Client {
         self.shared.answers.store(answers, SeqCst);
     }
 
-    /// Stops reading, or continues.
+    /// Pauses or resumes reading.
     pub fn pause(&self, paused: bool) {
         self.shared.paused.send_replace(paused);
     }

@@ -1,4 +1,4 @@
-//! Handlers of a team, as they could be in its own program.
+//! Application handlers of the child processes, written as an application would write them.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Three nodes as child processes, which end with this process. Each is this very program, started with an environment that makes
-//! it a node.
+//! Three nodes as child processes, which exit with this process. Each is this test program, started with an environment
+//! that makes it a node.
 
 pub mod client;
 mod handlers;
@@ -62,7 +62,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node as a signal does, and waits until it has ended.
+    /// Stops a node as a signal does, and waits until it has exited.
     pub async fn end(&mut self, n: usize) {
         let mut node = self.nodes[n].take().unwrap();
         node.stdin.as_mut().unwrap().write_all(b"stop\n").await.unwrap();
@@ -70,13 +70,13 @@ impl Cluster {
         assert!(ended.unwrap().success());
     }
 
-    /// Starts a node again on its data and its ports.
+    /// Restarts a node on its data and its ports.
     pub async fn start_again(&mut self, n: usize) {
         self.spawn(n);
         self.ready().await;
     }
 
-    /// Connects clients, each to the next node in turn.
+    /// Connects clients to the nodes, round-robin.
     pub async fn clients(&self, count: usize) -> Vec<Client> {
         let mut clients = Vec::new();
         for n in 0..count {
@@ -91,7 +91,7 @@ impl Cluster {
         node.wait().await.unwrap();
     }
 
-    /// Pauses the process: its connections stay open, and nobody answers.
+    /// Pauses the process: its connections stay open, and it does not respond.
     pub fn hang(&self, n: usize) {
         let id = self.nodes[n].as_ref().unwrap().id().unwrap();
         let done = std::process::Command::new("kill").args(["-STOP", &id.to_string()]).status();
@@ -107,8 +107,8 @@ impl Cluster {
     }
 }
 
-/// Not a test: the process of a node. It runs the node that the environment describes, until it is told to stop or standard input
-/// ends.
+/// Not a test: the process of a node. It runs the node that the environment describes, until standard input has a line
+/// (the request to stop) or is closed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by the tests, as the process of a node"]
 async fn node() {
