@@ -1,4 +1,4 @@
-//! Bodies of long-polling: their packets are listed, joined, split and replaced.
+//! Bodies of long-polling: functions that list, join, split and replace their packets.
 //!
 //! All functions are pure and take whole bodies. A body is one packet, or several with a record separator between them
 //! (Engine.IO protocol 4, HTTP long-polling). No packet contains a separator, because JSON escapes it and binary data
@@ -16,7 +16,7 @@ pub const NOOP: &[u8] = b"6";
 /// The body that ends a session: one packet, close.
 pub const CLOSE: &[u8] = b"1";
 
-/// Changes the packets of `body` as `edit` says. `None` if nothing changes.
+/// Applies `edit` to each packet of `body`. `None` if nothing changes.
 pub fn edit(body: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option<Vec<u8>> {
     replace(body, |packet| {
         let read = if packet.starts_with(b"b") { Packet::Attachment } else { Packet::Text(packet) };
@@ -48,7 +48,7 @@ pub(crate) fn replace(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>
     replaced
 }
 
-/// Bytes that the packets of `body` would have as WebSocket frames. Packets are counted like that when they are queued.
+/// Size that the packets of `body` would have as WebSocket frames. Queued packets are counted in the same way.
 pub fn counted(body: &[u8]) -> usize {
     packets(body).map(|packet| frame_bytes(packet.len())).sum()
 }

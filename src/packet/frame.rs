@@ -6,7 +6,7 @@ use bytes::Bytes;
 /// A close frame with code 1012, "service restart" (RFC 6455's registry): the client should reconnect.
 pub const CLOSE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
-/// Reason that a client is given for a packet of more than `max` bytes.
+/// The reason with which a packet of more than `max` bytes is rejected.
 pub fn too_large(max: usize) -> String {
     format!("Payload too large: at most {max} bytes")
 }
@@ -60,7 +60,7 @@ pub(crate) fn begin_text(frames: &mut Vec<u8>, length: u16) {
 /// Builds the text frame for `payload`, as a client writes it. The mask is zero, so the payload is readable.
 ///
 /// # Panics
-/// The same as [`text`].
+/// The same as [`text_frame`].
 pub fn masked(payload: &[u8]) -> Vec<u8> {
     let mut frame = text(payload);
     let header = frame.len() - payload.len();
@@ -89,17 +89,17 @@ pub enum Packet<'a> {
     Attachment,
 }
 
-/// A change to a packet on its way out.
+/// A change to an outbound packet.
 pub enum Edit {
     /// Another packet is written instead. An empty one removes the packet, because no packet is empty.
     Instead(Vec<u8>),
     /// One more packet is written after it.
     After(Vec<u8>),
-    /// These frames are written instead. Only a WebSocket has any.
+    /// These frames are written instead. Applies only to a WebSocket.
     Frames(Bytes),
 }
 
-/// Changes the packets in `written` as `edit` says. Returns `None` if nothing changes.
+/// Applies `edit` to each packet in `written`. Returns `None` if nothing changes.
 ///
 /// `written` must begin at the start of a frame. This function walks from frame to frame, so that the same bytes inside
 /// a message are never taken for a frame.

@@ -30,12 +30,12 @@ pub struct PacketHead<'a> {
     pub rest: Option<&'a [u8]>,
 }
 
-/// Reason why a packet has no head.
+/// Reason why the head of a packet cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum NoHead {
-    /// The packet, or as much of it as there is, ends before its namespace.
+    /// The available bytes end before the packet's namespace.
     Short,
-    /// The packet is none of Socket.IO.
+    /// The packet is not a Socket.IO packet.
     Other,
 }
 
@@ -45,7 +45,7 @@ pub fn is_ack(packet: &[u8]) -> bool {
 }
 
 impl<'a> PacketHead<'a> {
-    /// Reads the head of a packet, from the packet or from as much of its start as there is.
+    /// Parses the head of a packet, from the whole packet or from a prefix of it.
     pub fn read(packet: &'a [u8]) -> Result<Self, NoHead> {
         let (kind, rest) = match packet {
             [] | [b'4'] => return Err(NoHead::Short),
@@ -74,7 +74,7 @@ impl<'a> PacketHead<'a> {
     }
 }
 
-/// Reads the number of attachments and the dash behind it.
+/// Parses the number of attachments and the dash after it.
 fn count(rest: &[u8]) -> Result<(usize, &[u8]), NoHead> {
     let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(NoHead::Short)?;
     let number = std::str::from_utf8(&rest[..digits]).ok().and_then(|digits| digits.parse().ok());

@@ -46,7 +46,7 @@ pub fn has_json_form(request: &PeerRequest) -> bool {
     matches!(request, About | Transport(_) | Drain { .. } | Undrain | HandOver { .. } | Emit(_) | Upgrade | Check)
 }
 
-/// True unless the first byte is a version, which is a control character that JSON does not allow.
+/// True unless the first byte is a version byte. That is a control character, which JSON does not allow.
 pub fn is_json(bytes: &[u8]) -> bool {
     bytes.first().is_none_or(|first| !(1..b' ').contains(first) || b"\t\n\r".contains(first))
 }

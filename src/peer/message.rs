@@ -26,7 +26,7 @@ pub enum PeerNotice {
     Broadcast { ns: String, to: Selection, volatile: bool, event: PeerEvent },
     /// An event for the receivers in a room of the chat.
     Volatile(RoomEvent),
-    /// Settings of a node that decide which clients are let in, by name.
+    /// A node's settings that decide which clients are admitted, by name.
     Access { node: String, settings: Vec<(String, String)> },
 }
 
@@ -56,27 +56,27 @@ pub enum PeerRequest {
         ns: String,
         to: Selection,
     },
-    /// Emit this event, and gather the acks for this long.
+    /// Emit this event, and collect the acks until the timeout.
     Gather {
         ns: String,
         to: Selection,
         event: PeerEvent,
         timeout_ms: u64,
     },
-    /// Return the acks that have come since the last question.
+    /// Return the acks that have arrived since the last such request.
     Acks {
         id: u64,
     },
-    /// Say whether clients can connect to this namespace.
+    /// Report whether clients can connect to this namespace.
     Serves {
         ns: String,
     },
-    /// An event for the team's program on this node. The data is JSON.
+    /// An event for the application on this node. The data is JSON.
     ServerSide {
         event: String,
         data: String,
     },
-    /// Answer when the disconnect handlers of this session's earlier sockets have returned.
+    /// Respond when the disconnect handlers of this session's earlier sockets have returned.
     EndedBefore(Holder),
     /// Describe the sockets that have these public sids.
     Describe {
@@ -85,7 +85,7 @@ pub enum PeerRequest {
     },
     /// Describe this node.
     About,
-    /// Name the kind of transport that this session has.
+    /// Report the kind of transport that this session has.
     Transport(Holder),
     Drain {
         force: bool,
@@ -99,30 +99,30 @@ pub enum PeerRequest {
     Emit(Json),
     /// Upgrade this node in place.
     Upgrade,
-    /// Check the settings with which this node would start again.
+    /// Check the settings with which this node would restart.
     Check,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerResponse {
-    /// This version does not know the question, or has no room for it.
+    /// This version does not know the request, or the node has no capacity for it.
     Unknown,
     Done,
     Rooms(Vec<String>),
     Sockets(Vec<String>),
-    /// The sockets whose acks are due.
+    /// The sockets whose acks are pending.
     Gathering {
         id: u64,
         sids: Vec<String>,
     },
-    /// Acks that have come. `more` are still due.
+    /// Acks that have arrived. `more` is true if others are still pending.
     Acks {
         acks: Vec<(String, AckOutcome)>,
         more: bool,
     },
     Serves(bool),
-    /// The handler's answer, in JSON. `None` if it could not take the event.
+    /// The handler's result, in JSON. `None` if the handler did not accept the event.
     ServerSide(Option<String>),
     Described(Vec<SocketDescription>),
     About(Json),
@@ -187,7 +187,7 @@ pub enum AckOutcome {
 
 impl PeerEvent {
     /// # Errors
-    /// If the packet is not in Socket.IO's common encoding. None here is in another one.
+    /// If the packet is not an event in Socket.IO's common encoding, the only encoding that moim uses.
     pub fn of(packet: &Packet) -> Result<Self, Unsendable> {
         match &packet.inner {
             PacketData::Event(value, _) | PacketData::BinaryEvent(value, _) => Self::of_value(value),

@@ -48,7 +48,7 @@ where
     F: Future<Output = Option<Bytes>>,
 {
     let response = decode(&send(encode(request).ok()?).await?)?;
-    // The node has not carried out a request that it does not know, so the request may be sent again.
+    // The node has not executed a request that it does not know, so a retry is safe.
     match response == PeerResponse::Unknown && legacy::has_json_form(request) {
         true => legacy::decode(&send(legacy::encode(request)).await?),
         false => Some(response),
@@ -87,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends a request to a node that responds with `node`. Returns the response, and everything that was sent.
+    /// Sends a request to a mock node, the function `node`. Returns the response, and everything that was sent.
     async fn exchanged(request: PeerRequest, node: impl AsyncFn(&[u8]) -> Bytes) -> (Option<PeerResponse>, Vec<Bytes>) {
         let sent = Mutex::new(Vec::new());
         let send = async |bytes: Bytes| {

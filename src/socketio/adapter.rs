@@ -1,21 +1,21 @@
 //! socketioxide's adapter over the peer links: calls of handlers on `io` and `socket.to(…)` reach all nodes.
 //!
-//! | call of a handler | way to other nodes | |
+//! | call of a handler | sent to other nodes | |
 //! |---|---|---|
 //! | `emit` | on the bus, or through the log | see `broadcast` |
-//! | `join`, `leave`, `disconnect` | as a question | returns when all nodes that answer have done it |
-//! | `fetch_sockets`, `rooms` | as a question | nodes that do not answer in [`ANSWER`] are left out, without an error |
-//! | `emit_with_ack` | as a question, then pulled | see `acks` |
+//! | `join`, `leave`, `disconnect` | as a request | returns when all nodes that respond have done it |
+//! | `fetch_sockets`, `rooms` | as a request | nodes that do not respond within [`PEER_TIMEOUT`] are left out, without an error |
+//! | `emit_with_ack` | as a request; the acks are then polled | see `acks` |
 //!
 //! Invariants:
-//! - No caller waits for a node that does not answer for longer than [`ANSWER`].
-//! - `fetch_sockets` and acks name sockets by their public sids, because socketioxide's own id of a socket changes with each connection
-//!   and means nothing on another node. The node that holds a socket translates its sid (`workarounds::public_ids`). Each socket is in a
-//!   room named after its public sid. A remote socket is looked up in the replicated state, so its sid stays valid when its client moves
-//!   to another node.
+//! - No caller waits longer than [`PEER_TIMEOUT`] for a node that does not respond.
+//! - `fetch_sockets` and acks identify sockets by their public sids, because socketioxide's id of a socket changes with
+//!   each connection and means nothing on another node. The node that holds a socket translates its sid
+//!   (`workarounds::public_ids`). Each socket is in a room named after its public sid. A remote socket is looked up in
+//!   the replicated state, so its sid stays valid when its client moves to another node.
 //!
-//! These rooms are socketioxide's. Each is known to the nodes of its sockets, and is saved with their sessions (`saved`). The
-//! rooms of the chat are in the log, and their messages are played from it.
+//! The rooms in this module are socketioxide's. Each is known to the nodes of its sockets, and is saved with their
+//! sessions (`socket_state`). The rooms of the chat are in the log, and their messages are played from it.
 
 mod acks;
 mod broadcast;
@@ -47,9 +47,9 @@ use crate::{
     workarounds::public_ids::PublicIds,
 };
 
-/// Longest time that a caller waits for another node. A node that takes longer is left out, so its sockets are missing from the
-/// result. A busy node must not be taken for a dead one: a node that was killed fails at once, and one that hangs is declared down after
-/// about the same time.
+/// Timeout of a request to another node. A node that takes longer is left out, so its sockets are missing from the
+/// result. The timeout is long so that a busy node is not mistaken for a dead one: a request to a killed node fails at
+/// once, and a node that hangs is declared down after about the same time.
 pub const ANSWER: Duration = Duration::from_secs(5);
 
 /// socketioxide's types with this adapter.
@@ -71,7 +71,7 @@ pub struct PeerAdapter {
     hub: Hub,
     local: CoreLocalAdapter<Emitter>,
     ids: Arc<SocketIds>,
-    /// Time for which broadcasts are kept for clients that are away, if they are.
+    /// Retention of broadcasts for disconnected clients. `None` if the namespace does not keep them.
     keeps_events: Option<Duration>,
 }
 
@@ -111,7 +111,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         self.broadcast_everywhere(packet, opts).await
     }
 
-    /// Returns the acks of local sockets as they come, and those of other nodes as they send them.
+    /// Returns the acks of local sockets as they arrive, and those of other nodes as these nodes report them.
     async fn broadcast_with_ack(
         &self,
         packet: Packet,
@@ -161,7 +161,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         Ok(())
     }
 
-    /// Disconnects clients for good: they are told, and do not reconnect by themselves.
+    /// Disconnects clients permanently: they are notified, and do not reconnect by themselves.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
         let reach = self.reach(&opts);
         let question = PeerRequest::Disconnect { ns: self.ns(), to: self.select(&opts) };
@@ -216,7 +216,7 @@ impl PeerAdapter {
         gone()
     }
 
-    /// Sends an event that may be lost. A socket has one place for such events.
+    /// Sends a volatile event, which may be lost. A socket has one slot for such events.
     pub(crate) fn send_volatile(&self, socket: &SocketRef, json: Str) {
         let mut opts = BroadcastOptions::new(socket.id);
         opts.add_flag(BroadcastFlags::Volatile);
@@ -237,12 +237,12 @@ impl PeerAdapter {
         self.ids.select(sockets, |(transport, _)| Some(transport.clone()))
     }
 
-    /// The sessions behind these sockets.
+    /// The saved state of these sockets.
     fn saved(&self, sockets: Vec<Sid>) -> Vec<Arc<SavedSocket>> {
         self.ids.select(sockets, |(_, saved)| saved.clone())
     }
 
-    /// Puts sockets of this node into rooms, or takes them out.
+    /// Adds sockets of this node to rooms, or removes them from the rooms.
     fn move_here(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
         let opts = self.here(opts);
         let moved = self.saved(self.local.sockets(opts.clone()));
@@ -286,7 +286,7 @@ impl PeerAdapter {
         Ok(self.local.broadcast(packet, opts)?)
     }
 
-    /// Counts a packet among the bytes that wait for its sockets.
+    /// Counts a packet against the queue limit of each of its sockets.
     fn count(&self, packet: &Packet, opts: &BroadcastOptions) {
         if let Some(bound) = self.hub.bound() {
             bound.count(packet, &self.transports(self.local.sockets(opts.clone())));

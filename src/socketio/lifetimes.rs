@@ -1,8 +1,9 @@
-//! The end of a socket: its reason, and the sockets of this node whose disconnect handlers have not returned yet.
+//! The end of a socket: its disconnect reason, and the sockets of this node whose disconnect handlers have not returned
+//! yet.
 //!
-//! A client that changes its network is back before its old connection is found dead, and both sockets have the same id. The connect
-//! handlers of the new one wait for the end of the old one, on whichever node that is. So a list of ids that a program fills on connect
-//! and empties on disconnect stays right.
+//! A client that changes its network reconnects before its old connection is found dead, and both sockets have the same
+//! id. The connect handlers of the new socket wait for the end of the old one, on whichever node that is. So a list of
+//! ids that an application fills on connect and empties on disconnect stays correct.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,14 +21,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::socket_state::SavedSocket;
 use crate::client::Transport;
 
-/// Disconnects a socket for good. Use this function instead of socketioxide's own, so that [`end_reason`] is right.
+/// Disconnects a socket permanently. Use this function instead of socketioxide's, so that [`end_reason`] is correct.
 pub fn disconnect<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
     SavedSocket::of(&socket).inspect(|saved| saved.mark_disconnected());
     socket.disconnect()
 }
 
-/// The reason of a socket's end. socketioxide sends the DISCONNECT packet before it ends the socket. A quick client closes its
-/// connection in between, and socketioxide then reports that as the reason.
+/// Corrects a socket's disconnect reason. socketioxide sends the DISCONNECT packet before it ends the socket. A quick
+/// client closes its connection in between, and socketioxide then reports that as the reason.
 pub fn end_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
     match SavedSocket::of(socket).is_some_and(|saved| saved.is_disconnected()) {
         true if reported != DisconnectReason::ClientNSDisconnect => DisconnectReason::ServerNSDisconnect,
@@ -35,11 +36,11 @@ pub fn end_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) ->
     }
 }
 
-/// Each socket's transport, and the sign of its end. Cheap to clone.
+/// Each socket's transport, and a token that is cancelled when the socket ends. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Lifetimes(Arc<Mutex<BTreeMap<Holder, (Transport, CancellationToken)>>>);
 
-/// The life of one socket, which ends when this value is dropped.
+/// Guard for the lifetime of one socket, which ends when the guard is dropped.
 pub struct Lifetime {
     all: Lifetimes,
     holder: Holder,
@@ -53,7 +54,7 @@ impl Lifetimes {
         Lifetime { all: self.clone(), holder, _ended: ended.drop_guard() }
     }
 
-    /// Waits for the end of the earlier sockets of this session, for at most `within`.
+    /// Waits for the end of the earlier sockets of this session, for at most `wait_timeout`.
     pub(super) async fn ended_before(&self, holder: &Holder, within: Duration) {
         let first = Holder { generation: 0, ..holder.clone() };
         let earlier = self.0.lock().range(&first..holder).map(|(_, (_, ended))| ended.clone()).collect();

@@ -15,7 +15,7 @@ pub struct ServedNamespaces {
 
 impl ServedNamespaces {
     /// # Errors
-    /// If one of them is no name and no pattern, or two patterns match the same namespaces.
+    /// If an entry is neither a valid name nor a valid pattern, or two patterns match the same namespaces.
     pub fn new<'a>(all: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let mut served = Self::default();
         for name in all {
@@ -37,19 +37,19 @@ impl ServedNamespaces {
         self.names.contains(ns) || self.patterns.at(ns).is_ok()
     }
 
-    /// The pattern that makes this namespace. `None` if it is served under its own name, or not at all.
+    /// The pattern that matches this namespace. `None` if it is served under its own name, or not at all.
     pub fn pattern_of(&self, ns: &str) -> Option<&str> {
         let found = self.patterns.at(ns).ok().filter(|_| !self.names.contains(ns))?;
         Some(found.value)
     }
 }
 
-/// True if a pattern stands for this namespace.
+/// True if the pattern matches this namespace.
 pub fn matches(pattern: &str, ns: &str) -> bool {
     ServedNamespaces::new([pattern]).is_ok_and(|of| of.contains(ns))
 }
 
-/// True if a name stands for many namespaces.
+/// True if a name is a pattern, which matches many namespaces.
 pub fn is_pattern(name: &str) -> bool {
     name.contains('{')
 }

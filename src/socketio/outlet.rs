@@ -4,8 +4,8 @@
 //! Its transport is cut at once, with all of its namespaces, unless the client itself has left. The client recovers
 //! from its last offset. A later packet would have moved that offset past the gap.
 //!
-//! Each socket is written to separately, so that an error belongs to a socket. socketioxide's broadcast returns
-//! errors without naming the socket, and no error at all for a socket that it does not have.
+//! Each socket is written to separately, so that every error can be attributed to a socket. socketioxide's broadcast
+//! returns errors without naming the socket, and no error at all for a socket that it does not have.
 
 use std::{collections::VecDeque, convert::Infallible, fmt, sync::Arc};
 
@@ -53,7 +53,7 @@ impl Encoded {
         Self(json.into(), None)
     }
 
-    /// An event with one argument, then the offset that the client has with it.
+    /// An event with one argument, followed by the client's new offset.
     pub fn with_offset(name: &str, body: &RawValue, offset: &str) -> Self {
         Self(offsets::append_offset(format_args!("[\"{name}\",{body}"), offset).into(), None)
     }
@@ -86,8 +86,8 @@ impl Encoded {
     }
 }
 
-/// The ack that a client may ask for with an event. Handlers use this extractor instead of `AckSender`, which does
-/// not tell whether the client wants an ack and how long its id is.
+/// The ack that a client may request with an event. Handlers use this extractor instead of `AckSender`, which does not
+/// expose whether the client wants an ack and how long its id is.
 pub struct Ack {
     sender: AckSender,
     id: Option<i64>,
@@ -106,7 +106,7 @@ impl FromMessageParts<PeerAdapter> for Ack {
 }
 
 impl Ack {
-    /// True if the client waits for an answer.
+    /// True if the client waits for an ack.
     pub fn is_wanted(&self) -> bool {
         self.id.is_some()
     }
@@ -132,7 +132,7 @@ impl fmt::Display for Lost {
 
 impl std::error::Error for Lost {}
 
-/// Writer of one socket. It writes every packet that must keep its order, and must be neither lost nor doubled.
+/// Writer of one socket. It writes every packet that must keep its order, and must be neither lost nor duplicated.
 pub struct Outlet {
     socket: SocketRef,
     /// Adapter of the socket's namespace. It accepts packets that are text already.
@@ -151,7 +151,7 @@ impl Outlet {
         Some(Self { socket, adapter, transport, limit: QUEUE_BYTES, lost: Mutex::new(None) })
     }
 
-    /// Sets another limit.
+    /// Sets the limit of the queue, in bytes.
     pub fn with_limit(mut self, bytes: usize) -> Self {
         self.limit = bytes;
         self
@@ -175,7 +175,7 @@ impl Outlet {
     /// Queues events in their order, as one [burst](crate::workarounds::burst) if that is possible.
     ///
     /// # Errors
-    /// The same as for [`Outlet::event`].
+    /// The same as for [`Outlet::send_event`].
     pub fn events(&self, events: &[Encoded], last: &mut LastBurst) -> Result<(), Lost> {
         if events.len() > 1
             && let Some(bursts) = self.transport.bursts()
@@ -189,17 +189,17 @@ impl Outlet {
         events.iter().try_for_each(|event| self.event(event))
     }
 
-    /// Queues the answer `data` to an event. Does nothing if the client did not ask for one.
+    /// Queues the ack of an event, with `data`. Does nothing if the client did not request one.
     ///
     /// # Errors
-    /// The same as for [`Outlet::event`].
+    /// The same as for [`Outlet::send_event`].
     pub fn ack(&self, ack: Ack, data: &RawValue) -> Result<(), Lost> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.queue(bytes, 0, || send(ack, data))
     }
 
-    /// The same as [`Outlet::ack`], for an answer of any size. It gets extra room until the queue is empty.
-    /// So a client is not cut for the size of an answer that it asked for.
+    /// The same as [`Outlet::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
+    /// So a client is not cut for the size of a response that it requested.
     pub fn page(&self, ack: Ack, data: &RawValue) -> Result<(), Lost> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.queue(bytes, bytes, || send(ack, data))
@@ -210,8 +210,8 @@ impl Outlet {
         Some(packet_bytes(self.socket.ns(), id.len(), 2 + data.get().len()))
     }
 
-    /// Sends an event that may be lost and may overtake others. There is one place for such an event beside the
-    /// queue; the next one replaces it. Errors are ignored, and its bytes are not counted.
+    /// Sends an event that may be lost and may overtake others. There is one slot for such an event outside the queue;
+    /// the next one replaces it. Errors are ignored, and its bytes are not counted.
     pub fn volatile(&self, event: &Encoded) {
         let lost = self.lost.lock();
         if lost.is_none() {
@@ -273,7 +273,7 @@ impl Outlet {
         // The bytes are counted first, because the packet may be written and subtracted before this task continues.
         self.transport.queued(bytes);
         emit().map_err(|error| match error {
-            // The client may have left only this namespace, and its transport goes on for the others. If it left at
+            // The client may have left only this namespace, and its transport stays open for the others. If it left at
             // this very moment, the packet may have been queued nevertheless. Then the count is too small until the
             // queue is next empty.
             SocketError::Closed => {

@@ -12,17 +12,18 @@ use crate::{client::Transport, workarounds::packet_size::event_bytes};
 
 /// Size above which a broadcast counts as large.
 const LARGE_BYTES: usize = 64 << 10;
-/// Number of large broadcasts that may wait beside the limit. Otherwise two pictures in a row would cut a client that reads.
+/// Number of large broadcasts that may be queued on top of the limit. Otherwise two pictures in a row would cut a
+/// client that keeps up.
 const LARGE_MAX: usize = 8;
 
-/// Bytes by which a broadcast of this size raises the limit of a queue, until that is empty again.
+/// Bytes by which a broadcast of this size raises the limit of a queue, until the queue is empty again.
 pub(super) fn extra_room(bytes: usize) -> usize {
     if bytes > LARGE_BYTES { bytes * LARGE_MAX } else { 0 }
 }
 
-/// Limit for one transport.
+/// Limit for the queue of each transport.
 pub struct Bound {
-    /// Largest number of bytes that may wait for it.
+    /// Largest number of queued bytes.
     pub queue_bytes_max: usize,
     /// Counts the transports that were cut.
     pub slow: IntCounter,

@@ -1,4 +1,4 @@
-//! The team's handlers of events that other nodes send with `server_side_emit`.
+//! The application's handlers of events that other nodes send with `server_side_emit`.
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::peer::PeerResponse;
 
-/// Takes and returns JSON. `None` if the data cannot be read.
+/// A handler that takes and returns JSON. It returns `None` if the data cannot be parsed.
 type OnServerEvent = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// The handlers of events from other nodes, by name.
@@ -43,10 +43,10 @@ impl ServerSide {
         }
     }
 
-    /// Calls all handlers of another node's event. The first one that can take it gives the answer.
+    /// Calls all handlers of another node's event. The first one that accepts the event provides the response.
     pub async fn answer(&self, event: &str, data: String) -> PeerResponse {
         let Some(handlers) = self.0.get(event) else { return PeerResponse::Unknown };
-        // The panic hook has reported a panic. The other node hears at once that there is no answer.
+        // The panic hook logs a panic. Catching it lets the other node learn at once that there is no result.
         let calls =
             handlers.iter().map(|handler| AssertUnwindSafe(async { handler(data.clone()).await }).catch_unwind());
         PeerResponse::ServerSide(join_all(calls).await.into_iter().find_map(|answered| answered.ok()?))

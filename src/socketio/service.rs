@@ -22,15 +22,15 @@ const READ_BYTES: usize = 1024;
 
 /// Largest number of binary attachments of one incoming packet. The connection is closed if there are more.
 pub const ATTACHMENTS: usize = 16;
-/// Longest time from a packet to the last of its attachments. The connection is closed if they take longer.
+/// Timeout from a packet to the last of its attachments. The connection is closed if they take longer.
 const ATTACHMENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Limit for the answer to one poll, which is never reached. If it were, socketioxide would keep a packet for the next
-/// poll, and lose it if the client upgrades first. [`SocketIoSettings::max_payload`] limits the posts of clients, in the request
-/// layer.
+/// Limit for the response to one poll, which is never reached. If it were, socketioxide would keep a packet for the
+/// next poll, and lose it if the client upgrades first. [`SocketIoSettings::max_payload`] limits the posts of clients,
+/// in the request layer.
 const POLL_BYTES: u64 = 1 << 30;
 
-/// Longest wait for the ack of a client, unless a handler names another time.
+/// Timeout of a client's ack, unless a handler sets another.
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Settings that differ between deployments. All others are fixed here.
@@ -41,7 +41,7 @@ pub struct SocketIoSettings {
     /// Largest packet of a client with its attachments, and largest post, in bytes. The transport is closed if one is
     /// larger, and the log names the client.
     pub max_payload: usize,
-    /// Longest time from the transport's opening to the first successful CONNECT. The transport is closed after it.
+    /// Timeout from the transport's opening to the first successful CONNECT. The transport is closed after it.
     pub connect_timeout: Duration,
 }
 

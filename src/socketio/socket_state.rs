@@ -1,7 +1,8 @@
 //! Rooms and data that handlers give a socket, saved with its session.
 //!
-//! A change takes effect on this node at once, and goes to the log in the background. Nothing more is written to the client until
-//! the log has it. So a client that has seen the ack of a join is in that room after any recovery, also if this node is killed.
+//! A change takes effect on this node at once, and is proposed in the background. Nothing more is written to the client
+//! until the change is committed. So a client that has seen the ack of a join is in that room after any recovery, even
+//! if this node is killed.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -31,7 +32,8 @@ pub struct SocketData(pub BTreeMap<String, Value>);
 
 impl SocketData {
     pub fn parse(json: &str) -> Self {
-        // The values are read one by one, so that one which is nested too deep does not take the others with it.
+        // The values are parsed one by one, so that one that is nested too deeply does not cause the loss of the
+        // others.
         let members: BTreeMap<String, &serde_json::value::RawValue> = serde_json::from_str(json).unwrap_or_default();
         Self(members.into_iter().filter_map(|(name, json)| Some((name, json.get().parse().ok()?))).collect())
     }
@@ -54,7 +56,7 @@ impl SocketData {
     }
 }
 
-/// The session behind a socket, which keeps this value in its extensions.
+/// A socket's session and its saved state. The socket keeps this value in its extensions.
 pub struct SavedSocket {
     store: Store,
     holder: Holder,
@@ -112,8 +114,9 @@ impl SavedSocket {
         self.save_rooms(&mut self.state.lock(), rooms.iter().map(|room| &**room), has_joined);
     }
 
-    /// Saves everything that is not saved yet. Code that has socketioxide's own socket changes its rooms unnoticed, and a cluster
-    /// with nodes of an earlier version saves nothing. `rooms` returns those of the socket, unless it has ended.
+    /// Saves all changes that are not saved yet. There can be some because code that has socketioxide's own socket
+    /// changes its rooms unnoticed, and because a cluster with nodes of an earlier version saves nothing. `rooms`
+    /// returns the socket's rooms, or `None` if it has ended.
     pub fn catch_up(&self, rooms: impl FnOnce() -> Option<Vec<Room>>) {
         let mut state = self.state.lock();
         let Some(rooms) = rooms() else { return };
@@ -124,10 +127,10 @@ impl SavedSocket {
         self.save_data(&mut state);
     }
 
-    /// Calls [`catch_up`](Self::catch_up) for a socket that is connected.
+    /// Calls [`save_changes`](Self::save_changes) for a socket that is connected.
     pub fn catch_up_with<A: Adapter>(socket: &Socket<A>) {
         if let Some(saved) = Self::of(socket) {
-            // The rooms are read first, because socketioxide marks a socket as ended before it takes them away.
+            // The rooms are read first, because socketioxide marks a socket as ended before it removes its rooms.
             saved.catch_up(|| Some(socket.rooms()).filter(|_| socket.connected()));
         }
     }
@@ -150,7 +153,7 @@ impl SavedSocket {
         self.save_data(&mut state);
     }
 
-    /// Saves no further change. Disconnect handlers often clean up, which must not concern a client that returns.
+    /// Stops saving changes. Disconnect handlers often clean up, which must not affect a client that reconnects.
     pub fn freeze(&self) {
         self.state.lock().is_frozen = true;
     }

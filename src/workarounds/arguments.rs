@@ -1,5 +1,5 @@
-//! Reads the arguments of an event as JavaScript passes them to a function: further ones are ignored, and missing ones are `null`.
-//! Clients of two versions are normal in a deploy.
+//! Reads the arguments of an event as JavaScript passes them to a function: extra ones are ignored, and missing ones
+//! are `null`. This matters in a deploy, when clients of two versions are connected.
 
 use std::fmt;
 
@@ -37,7 +37,7 @@ fn arity<T: DeserializeOwned>() -> usize {
     T::deserialize(ArityProbe).err().map_or(1, |Arity(count)| count)
 }
 
-/// A deserializer that fails at once, with the length of the tuple that it was asked for.
+/// A deserializer that fails at once, with the length of the requested tuple as its error.
 struct ArityProbe;
 
 #[derive(Debug)]

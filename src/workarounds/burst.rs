@@ -1,8 +1,8 @@
-//! Bursts: several events that are framed once, and written to many WebSockets as they are.
+//! Bursts: batches of events that are framed once, and written unchanged to many WebSockets.
 //!
-//! socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy room. A burst
-//! passes through socketioxide's queue as one short placeholder, so it keeps its place among all other packets. The
-//! placeholder is replaced by the burst's frames when it is written.
+//! socketioxide copies, queues and frames each packet for each socket, which is most of the cost of a busy room. A
+//! burst passes through socketioxide's queue as one short placeholder, so it keeps its position among all other
+//! packets. The placeholder is replaced by the burst's frames when it is written.
 //!
 //! Invariants:
 //! - A placeholder never reaches a client.
@@ -28,7 +28,7 @@ const END: &str = " ]";
 #[derive(Clone)]
 pub struct Burst {
     pub frames: Bytes,
-    /// Place of the last packet that gives its client a new offset.
+    /// Byte range of the last packet that gives its client a new offset.
     last_offset: Option<Range<usize>>,
 }
 
@@ -59,7 +59,7 @@ impl Burst {
     }
 }
 
-/// The burst that was framed last. The sockets of a room mostly get the same events, and then share it.
+/// Caches the burst that was framed last. The sockets of a room mostly get the same events, and then share it.
 #[derive(Default)]
 pub struct LastBurst {
     ns: String,
@@ -97,7 +97,7 @@ struct WaitingBursts {
 }
 
 impl Bursts {
-    /// Keeps a burst, and has its placeholder queued by `send`.
+    /// Stores a burst, and calls `send` to queue its placeholder.
     ///
     /// # Errors
     /// The error of `send`. The burst is not written then.
@@ -112,7 +112,7 @@ impl Bursts {
         send(format!("[{number}{END}")).inspect_err(|_| drop(self.take(number)))
     }
 
-    /// Takes the burst with this number out. `None` if its placeholder was reported as not queued.
+    /// Removes and returns the burst with this number. `None` if its placeholder was reported as not queued.
     pub fn take(&self, number: u64) -> Option<Burst> {
         let waiting = &mut self.0.lock().waiting;
         let nth = waiting.iter().position(|(known, _)| *known == number)?;

@@ -14,8 +14,8 @@ pub fn replace_reply(ns: &str, socket: Sid, reply: Vec<u8>) -> Substitution {
     Substitution::Exact { from: self::reply(ns, socket.as_str(), None), to: reply }
 }
 
-/// Builds a CONNECT reply. A stock client takes `sid` as its id, and tries to recover only if it has got a `pid`. Neither needs
-/// escaping in JSON, because both are base-64 text that this server has made.
+/// Builds a CONNECT reply. A stock client takes `sid` as its id, and tries to recover only if it has received a `pid`.
+/// Neither needs escaping in JSON, because both are base-64 text that this server has generated.
 pub fn reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
     let pid = pid.map(|pid| format!(",\"pid\":\"{pid}\"")).unwrap_or_default();
     format!("40{}{{\"sid\":\"{sid}\"{pid}}}", Prefix(ns)).into_bytes()

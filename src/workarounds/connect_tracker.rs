@@ -1,20 +1,18 @@
-//! Namespaces that a client has asked for on one transport. This record detects a CONNECT that socketioxide would
-//! ignore.
+//! Tracks the CONNECTs that a client has sent on one transport, to detect one that socketioxide would ignore.
 //!
-//! Reason: an application may withdraw a CONNECT before its answer. A stock client sends nothing then, so its session
+//! A client application may withdraw a CONNECT before its reply. A stock client sends nothing then, so its session
 //! stays, and socketioxide ignores the next CONNECT for a namespace that is connected or connecting. The application
-//! would wait for ever, or go on under its former identity. Socket.IO's own server closes the transport in this case,
-//! and so does this one: the client reconnects and asks for each of its namespaces once.
+//! would wait forever, or continue under its former identity. Socket.IO's own server closes the transport in this case,
+//! and so does moim: the client reconnects and sends one CONNECT for each of its namespaces.
 //!
 //! Some clients (rust_socketio, used as its guide shows) send an event directly after their CONNECT. socketioxide does
-//! not know the socket yet, because a CONNECT takes a commit here, and would close the connection. Such an event
-//! therefore waits for the answer to the CONNECT if it comes on a WebSocket. An event in a post does not wait: the
-//! answer is only known to be delivered when the client polls, which may be later.
+//! not know the socket yet, because a CONNECT takes a commit in moim, and would close the connection. On a WebSocket,
+//! such an event is therefore held until the CONNECT reply. An event in a post is not held: the reply is only known to
+//! be delivered when the client polls, which may be later.
 //!
 //! Invariants:
-//! * A CONNECT that equals an unanswered one may be ignored, because the answer to the first is also the answer to the
-//!   second.
-//! * A namespace may be asked for again after the server refused it, the client left it, or the server ended the stay.
+//! * A CONNECT that equals a pending one may be ignored, because the reply to the first also serves the second.
+//! * A client may connect to a namespace again after it was refused, has left, or was disconnected by the server.
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -30,22 +28,23 @@ pub const HEAD_BYTES: usize = 2048;
 const CONNECT: &[u8] = b"40";
 const DISCONNECT: &[u8] = b"41";
 
-/// Record of the namespaces that a client has asked for; see the module.
+/// The namespaces to which a client has sent a CONNECT; see the module.
 #[derive(Default)]
 pub struct Asked(Mutex<Vec<AskedNamespace>>);
 
 struct AskedNamespace {
     name: Box<[u8]>,
-    /// First bytes of the namespace's CONNECT, until it is answered.
+    /// First bytes of the namespace's CONNECT, until it gets its reply.
     connect: Option<Box<[u8]>>,
 }
 
-/// True if this packet of a client must be [heard](Asked::hear). The first two bytes of the packet are enough to tell.
+/// True if this packet of a client must be [recorded](ConnectTracker::record_inbound). Its first two bytes are enough
+/// to decide.
 pub fn matters(head: &[u8]) -> bool {
     head.starts_with(CONNECT) || head.starts_with(DISCONNECT)
 }
 
-/// Start of a packet, as long as `hear` needs it.
+/// The start of a packet that `record_inbound` needs.
 pub fn head(packet: &[u8]) -> &[u8] {
     &packet[..packet.len().min(HEAD_BYTES)]
 }
@@ -75,7 +74,7 @@ impl Asked {
         }
     }
 
-    /// Records a packet to the client, which may be the answer to a CONNECT.
+    /// Records a packet to the client, which may be the reply to a CONNECT.
     pub fn tell(&self, packet: &[u8]) {
         let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Refusal), ns, .. }) =
             PacketHead::read(packet)
@@ -90,12 +89,12 @@ impl Asked {
         }
     }
 
-    /// Removes a namespace in which the server has ended the client's stay.
+    /// Removes a namespace from which the server has disconnected the client.
     pub fn ended(&self, name: &str) {
         self.lock().retain(|each| *each.name != *name.as_bytes());
     }
 
-    /// True if a packet that begins with `head` is an event or ack for a namespace whose CONNECT is not answered yet.
+    /// True if a packet that begins with `head` is an event or ack for a namespace whose CONNECT is pending.
     pub fn is_early(&self, head: &[u8]) -> bool {
         match PacketHead::read(head) {
             Ok(PacketHead { kind: PacketKind::Event | PacketKind::Ack, ns, .. }) => {
@@ -105,17 +104,17 @@ impl Asked {
         }
     }
 
-    /// True if the client is in no namespace and has asked for none.
+    /// True if the client is in no namespace and has no pending CONNECT.
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }
 
-    /// True if the client is in a namespace: one of its CONNECTs was answered.
+    /// True if the client is in a namespace: one of its CONNECTs was accepted.
     pub fn has_connected(&self) -> bool {
         self.lock().iter().any(|each| each.connect.is_none())
     }
 
-    /// True if a CONNECT is not answered yet. `tell` needs to be called only then.
+    /// True if a CONNECT has no reply yet. `record_outbound` needs to be called only then.
     pub fn awaits(&self) -> bool {
         self.lock().iter().any(|each| each.connect.is_some())
     }
@@ -129,7 +128,7 @@ impl Asked {
 mod tests {
     use super::*;
 
-    /// Passes the client's packets to `hear`, and checks its result for each.
+    /// Passes the client's packets to `record_inbound`, and checks its result for each.
     fn talk(asked: &Asked, heard: &[(&str, bool)]) {
         for (packet, goes_on) in heard {
             assert_eq!(asked.hear(packet.as_bytes()), *goes_on, "{packet}");
@@ -171,14 +170,14 @@ mod tests {
         let early =
             [&b"42[\"join\",\"r\"]"[..], b"4217[\"join\"]", b"431[]", b"451-[{}]", b"42/g,1[\"a\"]", b"452-/g,[]"];
         let is_early = |packet: &&&[u8]| asked.is_early(packet);
-        assert_eq!(early.iter().filter(is_early).count(), 0, "nothing was asked for: socketioxide has the word");
+        assert_eq!(early.iter().filter(is_early).count(), 0, "without a CONNECT, socketioxide decides");
         talk(&asked, &[("40", true), ("40/g,{}", true)]);
         assert_eq!(early.iter().filter(is_early).count(), 6);
         assert!(
             [&b"3"[..], b"40", b"41", b"42/other,[]", b"2probe", b"b4A"].iter().all(|packet| !asked.is_early(packet))
         );
         asked.tell(b"40{\"sid\":1}");
-        assert_eq!(early.iter().filter(is_early).count(), 2, "/g has not answered");
+        assert_eq!(early.iter().filter(is_early).count(), 2, "/g has no reply yet");
         asked.tell(b"44/g,{}");
         assert_eq!(early.iter().filter(is_early).count(), 0);
     }

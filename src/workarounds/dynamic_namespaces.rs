@@ -1,8 +1,8 @@
-//! Namespaces of a pattern such as `/t/{tenant}/chat`. Each one is made when a client asks for it.
+//! Namespaces of a pattern such as `/t/{tenant}/chat`. Each one is created when a client connects to it.
 //!
 //! Anybody may name a namespace, and socketioxide keeps each one forever. So a pattern has at most [`NAMESPACES_MAX`]
-//! on a node. A namespace counts once an authorised client has asked for it. If the client is not authorised, the namespace is
-//! removed again before the client gets its refusal. If the limit is reached, one that nobody uses makes room.
+//! on a node. A namespace counts once an authorised client has sent a CONNECT for it. If the client is not authorised,
+//! the namespace is removed again before the client gets its refusal. At the limit, unused namespaces are evicted.
 
 use std::{
     collections::HashMap,
@@ -16,13 +16,14 @@ use crate::limits::seldom::Seldom;
 
 /// Largest number of namespaces of one pattern on a node.
 const NAMESPACES_MAX: usize = 1000;
-/// Time for which a namespace is kept after a CONNECT. socketioxide adds the socket only then.
+/// Time after a CONNECT in which a namespace is not evicted, because socketioxide adds the socket only after the
+/// middleware.
 const KEPT: Duration = Duration::from_secs(5);
 
-/// Log lines about patterns without room.
+/// Throttles the log line about a pattern that has reached its limit.
 static FULL: Seldom = Seldom::new(Duration::from_secs(60));
 
-/// A pattern, and those of its namespaces that count.
+/// A pattern, and those of its namespaces that count against its limit.
 pub struct Pattern<A: Adapter> {
     io: SocketIo<A>,
     pattern: String,
@@ -31,12 +32,12 @@ pub struct Pattern<A: Adapter> {
 
 /// The CONNECTs to a namespace.
 struct Connects {
-    /// Number of those in progress.
+    /// Number of CONNECTs in progress.
     open: usize,
     last: Instant,
 }
 
-/// Keeps a namespace while a client connects to it.
+/// Protects a namespace from eviction while a client connects to it.
 pub struct Connecting<'a, A: Adapter> {
     pattern: &'a Pattern<A>,
     ns: &'a str,
@@ -47,7 +48,7 @@ impl<A: Adapter> Pattern<A> {
         Self { io: io.clone(), pattern: pattern.to_owned(), names: Mutex::default() }
     }
 
-    /// Counts the namespace of an authorised client. Returns false if the client has to try again, perhaps on another node.
+    /// Counts the namespace of an authorised client. Returns false if the client has to retry, perhaps on another node.
     pub fn admit(&self, ns: &str) -> bool {
         let mut names = self.names.lock();
         if names.contains_key(ns) {
@@ -60,8 +61,8 @@ impl<A: Adapter> Pattern<A> {
         if names.len() >= NAMESPACES_MAX && !self.make_room(&mut names) {
             if FULL.is_due(&self.pattern) {
                 tracing::warn!(
-                    "{ns} is turned away: {} has clients in {NAMESPACES_MAX} namespaces on this node, which is the most. The \
-                     client tries again",
+                    "{ns} is turned away: {} has clients in {NAMESPACES_MAX} namespaces on this node, which is the limit. The \
+                     client will retry",
                     self.pattern
                 );
             }
@@ -81,7 +82,7 @@ impl<A: Adapter> Pattern<A> {
         }
     }
 
-    /// Keeps the namespace until the result is dropped.
+    /// Protects the namespace from eviction until the guard is dropped.
     pub fn keep<'a>(&'a self, ns: &'a str) -> Connecting<'a, A> {
         if let Some(connects) = self.names.lock().get_mut(ns) {
             connects.open += 1;
@@ -89,7 +90,7 @@ impl<A: Adapter> Pattern<A> {
         Connecting { pattern: self, ns }
     }
 
-    /// Removes the namespaces that nobody uses. Returns false if there is none.
+    /// Evicts all unused namespaces. Returns false if there is none.
     fn make_room(&self, names: &mut HashMap<String, Connects>) -> bool {
         let before = names.len();
         names.retain(|ns, connects| {

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `["\ubc18\uc751",1]` | `["반응",1]` | the handler of `반응` |
 //! | `[7,1]` | `["7",1]` | the handler of `7` |
-//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`unmarked`] restores the text |
+//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`strip_mark`] restores the text |
 //!
 //! DEL stands for the character U+007F. A client cannot forge this mark, because a name that begins with it is marked
 //! as well.
@@ -32,18 +32,18 @@ pub const GROWTH: usize = MARKED.len();
 /// marked, whatever the name is.
 pub const HEAD_BYTES: usize = 2048;
 
-/// Way in which a client's packet has to be passed on to socketioxide.
+/// The rewrite that a client's packet needs before socketioxide gets it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Head {
-    /// The packet is passed on unchanged.
+    /// The packet is forwarded unchanged.
     Same,
-    /// The first `bytes` bytes are replaced by `instead`.
+    /// The first `bytes` bytes are replaced by `replacement`.
     Rewritten { bytes: usize, instead: Vec<u8> },
-    /// More of the packet is needed to decide. If there is no more, the packet is passed on unchanged.
+    /// More of the packet is needed to decide. If there is no more, the packet is forwarded unchanged.
     Short,
 }
 
-/// Decides how an Engine.IO packet is passed on, from the packet or from as much of its start as there is.
+/// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
 pub fn head(packet: &[u8]) -> Head {
     let is_enough = packet.len() >= HEAD_BYTES;
     let (open, name) = match arguments(packet) {
@@ -98,7 +98,7 @@ fn arguments(packet: &[u8]) -> Result<(usize, usize), Head> {
     Ok((packet.len() - list.len(), packet.len() - name.len()))
 }
 
-/// Skips the bytes at the start of `rest` that match `these`. Fails with `Short` if no other byte follows.
+/// Skips the bytes at the start of `rest` that match `predicate`. Fails with `Incomplete` if no other byte follows.
 fn skip(rest: &[u8], these: impl Fn(&u8) -> bool) -> Result<&[u8], Head> {
     let length = rest.iter().position(|byte| !these(byte)).ok_or(Head::Short)?;
     Ok(&rest[length..])

@@ -1,5 +1,5 @@
-//! An event that marks the end of socketioxide's queue for one socket. It is removed before it reaches the client, and
-//! everything before it has been written then.
+//! An event that marks the end of socketioxide's queue for one socket. It is removed before it reaches the client. At
+//! that point, everything before it has been written.
 
 use serde_json::json;
 

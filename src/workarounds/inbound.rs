@@ -1,15 +1,15 @@
-//! Bytes that a client sends on its WebSocket, on their way to tungstenite.
+//! Filters the bytes that a client sends on its WebSocket, before tungstenite reads them.
 //!
 //! The bytes pass unchanged, except for two things:
 //! * An event whose name socketioxide could not read is rewritten ([`event_name`]).
-//! * A long frame is passed on in pieces. tungstenite's buffer grows to the longest frame that it reads and never
+//! * A long frame is split into fragments. tungstenite's buffer grows to the longest frame that it reads and never
 //!   shrinks, so one large message would cost its size in memory for as long as the client is connected.
 //!
 //! Invariants:
 //! * A message that needs neither change is not copied.
-//! * Only the head of a message waits here, until it is clear how to pass the message on. A packet that comes too early
-//!   waits with everything that was read after it.
-//! * Packets that ask for a namespace or leave it are reported to the caller.
+//! * Only the head of a message is held here, until it is clear how to forward the message. A packet that arrives too
+//!   early is held with everything that was read after it.
+//! * CONNECT and DISCONNECT packets are reported to the caller.
 
 mod frame;
 
@@ -28,30 +28,30 @@ use super::{
 };
 use crate::packet::head::{PacketHead, is_ack};
 
-/// Largest payload of a frame that is passed on. A multiple of four, so that all pieces of a frame have the same mask.
+/// Largest payload of a forwarded frame. A multiple of four, so that all fragments of a frame have the same mask.
 pub const FRAME_BYTES: usize = 16 << 10;
-/// Largest number of bytes that wait for the head of one message. Only a client that puts nearly nothing into each frame
-/// sends more, and it counts as one that does not speak WebSocket.
+/// Largest number of bytes that are held for the head of one message. Only a client that puts nearly nothing into each
+/// frame sends more, and its stream counts as malformed.
 const HELD_BYTES: usize = 4 * HEAD_BYTES;
 
-/// Way in which the bytes that were read have to be passed on.
+/// The bytes that tungstenite gets for those that were read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Forwarding {
-    /// The bytes are passed on unchanged.
+    /// The bytes are forwarded unchanged.
     Same,
-    /// These bytes are passed on instead. They may be empty for now.
+    /// These bytes are forwarded instead. They may be empty for now.
     Instead(Vec<u8>),
-    /// Nothing is passed on, because a packet is longer than allowed. The number is its length in bytes, with
+    /// Nothing is forwarded, because a packet is longer than allowed. The number is its length in bytes, with
     /// attachments.
     TooLong(u64),
 }
 
-/// State of the frames of a client's WebSocket, which come in pieces of any size.
+/// Parser state for the frames of a client's WebSocket, which arrive in chunks of any size.
 #[derive(Default)]
 pub struct IncomingFrames {
-    /// Frames that are held until more of their message's head has come, or until an early packet may pass.
+    /// Frames that are held until more of their message's head has arrived, or until an early packet may pass.
     held: Vec<u8>,
-    /// Frame whose payload is being passed on.
+    /// Frame whose payload is being forwarded.
     frame: Option<ClientFrame>,
     /// Length of the latest packet so far, with its attachments.
     packet_bytes: u64,
@@ -62,13 +62,13 @@ pub struct IncomingFrames {
     /// True if the client does not speak WebSocket. All bytes then pass unchanged, and tungstenite closes the
     /// connection.
     is_rubbish: bool,
-    /// True if the held bytes begin with a packet that came too early.
+    /// True if the held bytes begin with a packet that arrived too early.
     is_early: bool,
-    /// True if the latest message goes on in another frame.
+    /// True if the latest message continues in another frame.
     is_unfinished: bool,
     /// Number of attachments of the latest packet that have not begun yet.
     attachments: usize,
-    /// True if a binary message has come that is no attachment.
+    /// True if a binary message has arrived that is not an attachment.
     has_stray: bool,
 }
 
@@ -76,7 +76,7 @@ pub struct IncomingFrames {
 enum StopReading {
     /// More bytes are needed.
     Wait,
-    /// The next packet came too early, and has to wait until `is_early` is false for it.
+    /// The next packet arrived too early, and has to wait until `is_early` is false for it.
     Early,
     TooLong,
     Rubbish,
@@ -93,16 +93,16 @@ impl StopReading {
 type Begun = (usize, Option<Vec<u8>>);
 
 impl IncomingFrames {
-    /// State of a WebSocket that another process has read up to the end of a packet. `held` are the bytes that it has
-    /// read after that.
+    /// State of an inherited WebSocket, which the predecessor has read up to the end of a packet. `held` are the bytes
+    /// that it has read after that.
     pub fn after(held: Vec<u8>) -> Self {
         Self { is_early: !held.is_empty(), held, ..Self::default() }
     }
 
-    /// Reads the next bytes and decides how to pass them on. A packet with its attachments may have `packet_max` bytes.
-    /// `tell` gets the head of each packet that [`matters`], before the packet is passed on. A packet for which
-    /// `is_early` is true is held, with everything after it. The caller must then call `read` again when that may have
-    /// changed, even if no new bytes have come.
+    /// Reads the next bytes and decides how to forward them. A packet with its attachments may have `packet_max` bytes.
+    /// `on_tracked` gets the head of each packet for which [`is_tracked`] is true, before the packet is forwarded. A
+    /// packet for which `is_early` is true is held, with everything after it. The caller must then call `read` again
+    /// when that may have changed, even if no new bytes have arrived.
     pub fn read(
         &mut self,
         new: &[u8],
@@ -158,22 +158,22 @@ impl IncomingFrames {
         if self.is_between_packets() { std::mem::take(&mut self.acks) } else { 0 }
     }
 
-    /// True if the next packet is held because it came too early: see [`read`](Self::read).
+    /// True if the next packet is held because it arrived too early: see [`read`](Self::read).
     pub fn is_early(&self) -> bool {
         self.is_early
     }
 
-    /// True if every packet that was passed on is whole, with its attachments.
+    /// True if every forwarded packet is complete, with its attachments.
     pub fn is_between_packets(&self) -> bool {
         self.frame.is_none() && !self.is_unfinished && self.attachments == 0 && !self.is_rubbish
     }
 
-    /// True if a binary message has come that is no attachment, as from a client with another parser.
+    /// True if a binary message has arrived that is not an attachment, as from a client with another parser.
     pub fn has_stray(&self) -> bool {
         self.has_stray
     }
 
-    /// The bytes that were read and not passed on yet.
+    /// The bytes that were read and not forwarded yet.
     pub fn held(&self) -> &[u8] {
         &self.held
     }
@@ -214,8 +214,8 @@ impl IncomingFrames {
         Ok((header, instead))
     }
 
-    /// Reads the head of a message before any of it is passed on. The head is passed on as one frame, even if it came
-    /// in several.
+    /// Reads the head of a message before any of it is forwarded. The head is forwarded as one frame, even if it
+    /// arrived in several.
     fn begin_with_head(
         &mut self,
         bytes: &[u8],
@@ -226,7 +226,7 @@ impl IncomingFrames {
         let (mut frame, is_whole) = loop {
             let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
-                // A control frame between the frames of this message is passed on before them.
+                // A control frame between the frames of this message is forwarded before them.
                 let end = usize::try_from(frame.left).ok().and_then(|left| left.checked_add(at + header));
                 out.extend(bytes.get(at..end.ok_or(StopReading::Rubbish)?).ok_or(StopReading::Wait)?);
                 at = end.unwrap_or(at);
@@ -276,17 +276,17 @@ impl IncomingFrames {
     }
 }
 
-/// Number of attachments that follow a packet, as its start says.
+/// Number of attachments that follow a packet, according to its head.
 fn attachments(head: &[u8]) -> usize {
     PacketHead::read(head).map_or(0, |head| head.attachments)
 }
 
-/// True if the start of a packet is enough to decide how the packet is passed on.
+/// True if the start of a packet is enough to decide how the packet is forwarded.
 fn is_known(head: &[u8]) -> bool {
     !matters(head) && event_name::head(head) != Head::Short
 }
 
-/// Bytes of which some may be replaced. They are copied only if any are.
+/// A copy-on-write buffer: the bytes are copied only if a range of them is replaced.
 struct Edited<'a> {
     bytes: &'a [u8],
     copied: usize,

@@ -1,14 +1,14 @@
-//! Keeps a client's offset right when an event ends in a string.
+//! Keeps a client's offset correct when an event ends in a string.
 //!
 //! A stock client takes the last argument of any event for its offset if it is a string, and then cannot recover with it.
 //! [`ends_in_string`] is the one test for such an event. There are two remedies:
 //!
-//! - [`Offsets`] sees every packet that leaves. It adds a `moim:offset` event after such an event, which gives the client back the
-//!   offset that it had. The client gets exactly the arguments that the handler gave.
+//! - [`OffsetTracker`] sees every outbound packet. It adds a `moim:offset` event after such an event, which restores
+//!   the client's offset. The client gets exactly the arguments that the handler gave.
 //! - [`append_null`] adds a last argument. Operators' events promise that, and nodes of an earlier version need it.
 //!
-//! An event whose last argument really is the offset ends in [`END`]. No handler can emit such an event, because the serializer
-//! of socketioxide writes no spaces.
+//! An event whose last argument really is the offset ends in [`OFFSET_SUFFIX`]. No handler can emit such an event,
+//! because the serializer of socketioxide writes no spaces.
 
 use std::fmt::Display;
 
@@ -40,7 +40,7 @@ pub fn append_offset(start: impl Display, offset: &str) -> String {
     format!("{start},\"{offset}{END}")
 }
 
-/// Offsets of one client; see the module.
+/// Tracks one client's offset in each of its namespaces; see the module.
 #[derive(Default)]
 pub struct Offsets(Mutex<OffsetsState>);
 
@@ -59,14 +59,14 @@ struct OffsetNamespace {
 }
 
 impl Offsets {
-    /// Notes the offset with which a client begins in a namespace.
+    /// Sets the offset with which a client begins in a namespace.
     pub fn begin(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
         state.namespaces.retain(|known| *known.name != *ns.as_bytes());
         state.namespaces.push(OffsetNamespace { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
     }
 
-    /// Notes a packet that is written to the client. Returns the packet that has to follow it.
+    /// Records a packet that is written to the client. Returns the packet that has to follow it.
     pub fn after(&self, packet: &[u8]) -> Option<Vec<u8>> {
         let is_offset = ends_in_offset(packet);
         if !is_offset && !ends_in_string(packet) {
@@ -100,7 +100,7 @@ impl Offsets {
         None
     }
 
-    /// Notes an attachment that is written to the client. Returns the packet that has to follow it.
+    /// Records an attachment that is written to the client. Returns the packet that has to follow it.
     pub fn after_attachment(&self) -> Option<Vec<u8>> {
         let mut state = self.0.lock();
         state.after_attachments.as_mut()?.0 -= 1;

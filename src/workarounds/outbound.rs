@@ -1,10 +1,11 @@
-//! Edits the packets that socketioxide has written for one client, before they leave.
+//! Edits the packets that socketioxide has written for one client, before they are sent.
 //!
 //! The edits belong to the Engine.IO session and not to a connection: a client that begins with long-polling and upgrades has
 //! many HTTP connections first, and then one WebSocket.
 //!
-//! Close packets are removed. socketioxide writes one whenever a session ends: no pong in time, no CONNECT, a packet that cannot
-//! be read. python-socketio would then stay away permanently. When only the connection ends, every client reconnects.
+//! Close packets are removed. socketioxide writes one when it ends a session itself: after a ping timeout, a connect
+//! timeout, or a packet that it cannot parse. python-socketio would then never reconnect. When only the connection
+//! ends, every client reconnects.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -114,7 +115,7 @@ impl OutboundEditor {
     }
 }
 
-/// Removes the close packet that socketioxide puts into the answer to a poll. `None` if nothing else is in it.
+/// Removes the close packet that socketioxide puts into the response to a poll. `None` if the body has no other packet.
 pub fn without_close(body: Bytes) -> Option<Bytes> {
     if body::packets(&body).all(|packet| packet != CLOSE) {
         return Some(body);

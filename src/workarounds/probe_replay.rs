@@ -10,11 +10,11 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A WebSocket after the probe, for socketioxide, which handles the probe again: frames that were read are read once
-/// more, and the answer that was sent is not sent twice.
+/// more, and the probe's response is not sent twice.
 pub struct ProbedWebSocket<I> {
     io: I,
     received: Bytes,
-    /// Number of bytes that are still swallowed instead of sent.
+    /// Number of written bytes that are still to be discarded, because they were sent already.
     sent: usize,
 }
 

@@ -31,8 +31,8 @@ impl<T> Default for PublicIds<T> {
 }
 
 impl<T: Send + 'static> PublicIds<T> {
-    /// Gives a socket its public sid, and puts it into the room of that name. Two sockets have the same sid if a client returned
-    /// before its old connection was found dead. Then the newer one gets it.
+    /// Gives a socket its public sid, and puts it into the room of that name. Two sockets have the same sid if a client
+    /// reconnected before its old connection was found dead. The sid then maps to the newer socket.
     pub fn register<A: Adapter>(self: &Arc<Self>, socket: &Socket<A>, public: Sid, value: T) {
         let mut maps = self.0.lock();
         maps.by_socket.insert(socket.id, (public, value));

@@ -1,10 +1,10 @@
-//! Frees hyper's read buffer from the request that opens a session.
+//! Copies the request that opens a session, so that hyper's read buffer can be freed.
 
 use http::{HeaderValue, Uri, request::Parts};
 
-/// Copies the headers and the URI of a request into memory of their own. hyper hands them over as slices of the
+/// Copies the headers and the URI of a request into separate allocations. hyper provides them as slices of the
 /// connection's read buffer of 8 KiB, and socketioxide keeps the request that opened a session for as long as the
-/// session.
+/// session lasts.
 pub fn copy_out_of_buffer(parts: &mut Parts) {
     for value in parts.headers.values_mut() {
         // The copy cannot fail, because the bytes come from a valid header value.

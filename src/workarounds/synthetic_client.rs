@@ -1,7 +1,7 @@
-//! Requests and packets that moim sends to socketioxide in the name of a client.
+//! Requests and packets that moim sends to socketioxide on behalf of a client.
 //!
-//! socketioxide has no function that ends an Engine.IO session, takes its queued packets, or puts a socket into a namespace. So moim
-//! does what the client would do: it posts a close packet, polls, and sends a CONNECT.
+//! socketioxide has no function that ends a single Engine.IO session, takes its queued packets, or puts a socket into a
+//! namespace. So moim does what the client would do: it posts a close packet, polls, and sends a CONNECT.
 
 use std::{convert::Infallible, io};
 

@@ -1,12 +1,13 @@
-//! Acks of a broadcast by the sockets of other nodes.
+//! Collects the acks of a broadcast from the sockets of other nodes.
 //!
 //! ```text
-//! A ── Gather ──▶ B            emits to its sockets, and names those whose acks are due
-//! A ── Acks ────▶ B ── acks so far ──▶ A      repeated until none is due
+//! A ── Gather ──▶ B            emits to its sockets, and lists those whose acks are pending
+//! A ── Acks ────▶ B ── acks so far ──▶ A      repeated until none is pending
 //! ```
 //!
-//! Node A asks for the acks. Node B answers within `HELD`, even if no ack has come. So A notices a dead node within
-//! one deadline, however long clients may take, and the acks of its sockets become errors in the stream.
+//! Node A long-polls for the acks. Node B responds within `LONG_POLL_TIMEOUT`, even if no ack has arrived. So A detects
+//! a dead node within one request timeout, however long clients may take, and the acks of that node's sockets become
+//! errors in the stream.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -29,18 +30,18 @@ use crate::{
     socketio::{Hub, PeerAdapter, Reach},
 };
 
-/// Longest time that an answer waits for the first ack.
+/// Timeout after which a poll gets a response even if no ack has arrived.
 const HELD: Duration = Duration::from_millis(200);
-/// Largest number of acks in one answer.
+/// Largest number of acks in one response.
 const ACKS_MAX: usize = 256;
-/// Largest number of broadcasts whose acks a node gathers for others. A further one is not sent to its sockets.
+/// Largest number of broadcasts whose acks a node collects for other nodes. A further one is not sent to its sockets.
 const GATHERS_MAX: usize = 4096;
-/// Time after which acks are dropped if the other node no longer asks for them.
+/// Time after which a collector that is no longer polled expires. Expired ones are evicted when the table is full.
 const FORGOTTEN: Duration = Duration::from_secs(10);
 
 type Acks = BoxStream<'static, (Sid, Result<Value, AckError>)>;
 
-/// Acks that this node gathers for others.
+/// The broadcasts whose acks this node collects for other nodes.
 #[derive(Default)]
 pub struct Gathers(Mutex<AckTable>);
 
@@ -52,7 +53,7 @@ struct AckTable {
 
 struct Gather {
     acks: Acks,
-    /// Time at which the acks are dropped if nobody asks.
+    /// Deadline for the next poll.
     until: Instant,
 }
 
@@ -74,9 +75,10 @@ impl Gathers {
         id
     }
 
-    /// Returns the acks that have come since the last question.
+    /// Returns the acks that have arrived since the last poll.
     pub async fn answer(&self, id: u64) -> PeerResponse {
-        // The stream is taken out while it is read. If the asker goes away, the stream is dropped with this future.
+        // The stream is removed from the table while it is read. If the request is cancelled, the stream is dropped
+        // with this future.
         let gather = self.0.lock().open.remove(&id);
         let Some(Gather { mut acks, .. }) = gather else { return PeerResponse::Unknown };
         let mut come = Vec::new();
@@ -113,7 +115,7 @@ impl PeerAdapter {
         }
         let (acks, _) = self.local.broadcast_with_ack(packet, opts, Some(timeout));
         let ids = self.ids.clone();
-        // A socket that has gone has no name any more, but its ack still counts.
+        // A socket that has ended no longer has a public sid, but its ack still counts.
         acks.map(move |(socket, result)| (ids.public_sids([socket]).first().copied().unwrap_or(Sid::ZERO), result))
             .boxed()
     }
@@ -139,7 +141,7 @@ struct Pull {
     _job: Job,
 }
 
-/// Asks another node for the acks that it gathers.
+/// Returns a stream that polls another node for the acks that it collects.
 pub fn pull(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> Acks {
     let due = sids.iter().filter_map(|sid| sid.parse().ok()).collect();
     let pull = Pull { _job: hub.work().begin(), hub, node, id, due, come: VecDeque::new(), more: true };

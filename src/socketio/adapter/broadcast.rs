@@ -1,4 +1,4 @@
-//! A handler's broadcast on its way to all nodes: over the bus, or through the log if its namespace keeps events.
+//! Sends a handler's broadcast to all nodes: over the bus, or through the log if its namespace keeps events.
 //!
 //! A broadcast that cannot go to the other nodes does not go to the sockets of this one either. The reason is logged, because
 //! handlers usually drop the error.
@@ -48,7 +48,7 @@ impl PeerAdapter {
         })
     }
 
-    /// The command for a broadcast that has to be kept.
+    /// The command that stores a broadcast in the log. `None` if the broadcast is not stored.
     fn kept(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
         let is_passing = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
         let keep = self.keeps_events.filter(|_| !is_passing && store.supports(level::STORED_BROADCASTS))?;
@@ -82,10 +82,10 @@ impl PeerAdapter {
         store.bus_broadcast(to, &news).map_err(|why| Unsendable(why.why().to_owned()))
     }
 
-    /// A room of the chat that a broadcast names, if the broadcast reaches nobody. The two kinds of rooms are kept apart, because
-    /// clients join those of the chat by themselves, and could listen to any handler.
+    /// Finds a chat room among the targets of a broadcast that reaches nobody. Chat rooms and socketioxide's rooms are
+    /// kept apart, because clients join chat rooms by themselves, and could otherwise listen to any handler.
     fn chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
-        // The state knows the rooms of sockets since this level.
+        // The replicated state has the rooms of sockets from this level on.
         let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.supports(level::SOCKET_STATE))?;
         let is_chats = |state: &State, name: &str| {
             let record = command::Room::new(name).and_then(|room| state.room(&ns, &room));

@@ -29,14 +29,14 @@ use crate::{
 #[derive(Clone, Default)]
 pub struct Hub(Arc<HubInner>);
 
-/// Returns the time for which a namespace keeps its broadcasts, if it does.
+/// Returns the retention of a namespace's broadcasts, or `None` if it does not keep them.
 pub type KeepsEvents = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
 
 #[derive(Default)]
 struct HubInner {
     store: Option<Store>,
     bound: Option<Bound>,
-    /// Namespaces of this node, those of patterns included that no client has asked for yet.
+    /// Namespaces of this node, including those that match a pattern and that no client has connected to yet.
     served: ServedNamespaces,
     /// The references are weak, because adapters hold the hub.
     namespaces: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
@@ -46,7 +46,7 @@ struct HubInner {
     keeps_events: Option<KeepsEvents>,
     lifetimes: Lifetimes,
     work: Work,
-    /// The team's handlers of events from other nodes.
+    /// The application's handlers of events from other nodes.
     server_side: OnceLock<ServerSide>,
     /// The server above the adapters. Weak, because it holds them.
     io: OnceLock<Weak<SocketIo>>,
@@ -63,7 +63,7 @@ impl Hub {
         }))
     }
 
-    /// Sets the handlers that answer events of other nodes. May be called once.
+    /// Sets the handlers of events from other nodes. May be called once.
     pub fn on_server_side(&self, handlers: ServerSide) {
         if self.0.server_side.set(handlers).is_err() {
             tracing::error!("second handlers of server-side events were ignored (a bug)");
@@ -91,33 +91,34 @@ impl Hub {
         self.0.served.pattern_of(ns)
     }
 
-    /// True if another live node serves this namespace. A node that does not answer, or whose version does not know the
-    /// question, may serve it, so it counts too.
+    /// True if another live node serves this namespace. A node that does not respond, or whose version does not know
+    /// the request, may serve it, so it counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
         let others = self.others().len();
         let answers = self.ask(Reach::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
         answers.len() < others || answers.iter().any(|(_, answer)| *answer != PeerResponse::Serves(false))
     }
 
-    /// Gives a socket the public sid of its session as its name. Call it in the connect middleware. Returns false if
-    /// socketioxide has replaced the socket's namespace (see `Hub::add`): the socket would get no broadcasts, so it
-    /// has to be cut.
+    /// Registers a socket under the public sid of its session. Call it in the connect middleware. Returns false if
+    /// socketioxide has replaced the socket's namespace (see `Hub::add_adapter`): the socket would get no broadcasts,
+    /// so it has to be cut.
     pub fn name(&self, socket: &SocketRef, sid: &command::Sid, transport: &Transport) -> bool {
-        // Earlier versions made longer sids, which cannot be names here. Other nodes do not see these sockets.
+        // Earlier versions made longer sids, which socketioxide cannot parse. Other nodes do not see these sockets.
         let Ok(public) = sid.as_str().parse::<Sid>() else { return true };
-        // The lock is held until the socket is named. If another task replaces the namespace, either that task finds the
-        // socket, or the socket finds the new namespace.
+        // The lock is held until the socket is registered. If another task replaces the namespace, either that task
+        // finds the socket, or the socket finds the new namespace.
         let namespaces = self.0.namespaces.lock();
         let Some(adapter) = namespaces.get(socket.ns()).and_then(Weak::upgrade) else { return false };
         adapter.ids.register(socket, public, (transport.clone(), SavedSocket::of(socket)));
-        // The room of a socket's name is in its own namespace.
+        // The socket has joined the room of its sid in its own namespace. This adapter sees that only if the namespace
+        // is the same.
         adapter.local.socket_rooms(socket.id).contains(public.as_str())
     }
 
-    /// Sends news that may be lost to other nodes. Never waits.
+    /// Sends a notice to other nodes. The notice may be lost. Never waits.
     ///
     /// # Errors
-    /// If the news is too large for the bus.
+    /// If the notice is too large for the bus.
     pub fn tell(&self, reach: Reach, news: &PeerNotice) -> Result<(), Unsendable> {
         let Some(store) = &self.0.store else { return Ok(()) };
         let bytes = peer::encode(news)?;
@@ -129,13 +130,13 @@ impl Hub {
         sent.map_err(|e| Unsendable(e.to_string()))
     }
 
-    /// Asks all nodes that can hold the sockets, at the same time. Nodes that do not answer within [`ANSWER`] are
-    /// left out.
+    /// Sends a request to all target nodes concurrently. Nodes that do not respond within [`PEER_TIMEOUT`] are left
+    /// out.
     pub(super) async fn ask(&self, reach: Reach, question: PeerRequest) -> Vec<(NodeId, PeerResponse)> {
         self.ask_within(reach, question, ANSWER).await
     }
 
-    /// The same with another time limit.
+    /// Sends a request to all target nodes concurrently. Nodes that do not respond within `timeout` are left out.
     pub async fn ask_within(
         &self,
         reach: Reach,
@@ -158,7 +159,7 @@ impl Hub {
     /// Describes the sockets of all nodes that have these public sids.
     ///
     /// # Errors
-    /// If a node runs a version that does not know the question.
+    /// If a node runs a version that does not know the request.
     pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, Unsendable> {
         let mut all = self.adapter(ns).map(|adapter| adapter.describe(&sids)).unwrap_or_default();
         let reach = if all.len() == sids.len() { Reach::Here } else { Reach::Everywhere };
@@ -182,7 +183,7 @@ impl Hub {
         live.into_iter().filter(|node| node.live && node.id != me).map(|node| node.id).collect()
     }
 
-    /// The node on which a session is, as the log says.
+    /// The node that holds a session, according to the replicated state.
     pub(super) fn holder(&self, sid: Sid) -> Option<NodeId> {
         let sid = command::Sid::parse(sid.as_str())?;
         self.0.store.as_ref()?.read(|state| state.session(&sid)).map(|session| session.node)
@@ -238,7 +239,7 @@ impl Hub {
         }
     }
 
-    /// Removes the namespace, unless another adapter has taken its place.
+    /// Removes the namespace, unless another adapter has replaced this one.
     pub(super) fn remove(&self, adapter: &PeerAdapter) {
         let mut namespaces = self.0.namespaces.lock();
         if namespaces.get(adapter.local.path()).is_some_and(|known| std::ptr::eq(known.as_ptr(), adapter)) {

@@ -1,4 +1,4 @@
-//! Selections: the sockets that a handler means, and the nodes on which they can be.
+//! Selections: the sockets that a handler addresses, and the nodes on which they can be.
 
 use moim_raft::NodeId;
 use socketioxide::socket::Sid;
@@ -17,7 +17,7 @@ pub enum Reach {
     Everywhere,
 }
 
-/// A node's id in the form in which socketioxide names servers.
+/// Converts a node's id to socketioxide's server id.
 pub fn server(node: NodeId) -> Uid {
     format!("{node:016x}").parse().expect("16 digits are an id")
 }
@@ -51,7 +51,7 @@ impl PeerAdapter {
         }
     }
 
-    /// The selection for other nodes. It leaves out the id of the sending socket, which is not among theirs.
+    /// The selection for other nodes. It leaves out the id of the sending socket, which is on this node.
     pub(super) fn select(&self, opts: &BroadcastOptions) -> Selection {
         let texts = |rooms: &[Room]| rooms.iter().map(|room| room.to_string()).collect();
         Selection {
@@ -62,7 +62,7 @@ impl PeerAdapter {
         }
     }
 
-    /// The selection for the local adapter. A single socket is named by its own id.
+    /// The selection for the local adapter. A single socket's public sid is translated to socketioxide's id.
     pub(super) fn here(&self, mut opts: BroadcastOptions) -> BroadcastOptions {
         if let Some(sid) = one(&opts)
             && let Some(socket) = self.ids.socket_id(sid)

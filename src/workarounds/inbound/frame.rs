@@ -1,4 +1,4 @@
-//! WebSocket frames of a client, which may be passed on in pieces.
+//! WebSocket frames of a client, which may be forwarded in fragments.
 
 use std::io::Cursor;
 
@@ -14,16 +14,16 @@ use crate::workarounds::{
     event_name::{HEAD_BYTES, Head},
 };
 
-/// Number of payload bytes that are enough to decide about nearly every message.
+/// Number of payload bytes that are enough to decide how nearly every message is forwarded.
 const GLANCE_BYTES: usize = 64;
 
 /// A frame whose header was read.
 pub struct ClientFrame {
     pub header: FrameHeader,
     pub mask: [u8; 4],
-    /// Number of payload bytes that have not been passed on yet.
+    /// Number of payload bytes that have not been forwarded yet.
     pub left: u64,
-    /// Number of those bytes that belong to the header that was passed on last.
+    /// Number of those bytes that belong to the current fragment, whose header was forwarded last.
     pub piece: u64,
 }
 
@@ -43,7 +43,7 @@ impl ClientFrame {
         matches!(self.header.opcode, OpCode::Data(_))
     }
 
-    /// First bytes of the payload, unmasked, and their number. There are fewer if the others have not come yet.
+    /// First bytes of the payload, unmasked, and their number. There are fewer if the others have not arrived yet.
     pub fn glance(&self, payload: &[u8]) -> ([u8; GLANCE_BYTES], usize) {
         let length = payload.len().min(GLANCE_BYTES).min(usize::try_from(self.left).unwrap_or(GLANCE_BYTES));
         let mut glance = [0; GLANCE_BYTES];
@@ -52,8 +52,7 @@ impl ClientFrame {
         (glance, length)
     }
 
-    /// True if a message that begins with this text frame can pass unchanged, as far as the first bytes of its payload
-    /// tell.
+    /// True if the first bytes of the payload show that a message that begins with this text frame can pass unchanged.
     pub fn is_plain(&self, glance: &[u8]) -> bool {
         let is_whole = self.header.is_final && self.left == glance.len() as u64;
         !matters(glance)
@@ -75,8 +74,7 @@ impl ClientFrame {
         length
     }
 
-    /// Counts payload as passed on, of which `bytes` bytes are there. Returns how many of them belong to this piece of
-    /// the frame.
+    /// Counts up to `bytes` bytes of payload as forwarded. Returns how many of them belong to the current fragment.
     pub fn pass(&mut self, bytes: usize) -> usize {
         let length = self.piece.min(bytes as u64);
         self.piece -= length;
@@ -84,7 +82,7 @@ impl ClientFrame {
         length as usize
     }
 
-    /// Begins the next piece of the frame, and returns its header.
+    /// Begins the next fragment of the frame, and returns its header.
     pub fn next_header(&mut self) -> Vec<u8> {
         self.piece = self.left.min(FRAME_BYTES as u64);
         let is_final = self.header.is_final && self.piece == self.left;

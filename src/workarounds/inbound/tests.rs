@@ -30,7 +30,7 @@ fn text(payload: &str) -> Vec<u8> {
     frame(FIN | TEXT, payload.as_bytes())
 }
 
-/// Reads `bytes` in steps of `step`. Returns the bytes that are passed on, and the heads that are reported.
+/// Reads `bytes` in steps of `step`. Returns the bytes that are forwarded, and the heads that are reported.
 fn read(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
     let (mut incoming, mut out, mut told) = (IncomingFrames::default(), Vec::new(), Vec::new());
     for piece in bytes.chunks(step) {
@@ -82,13 +82,13 @@ fn what_asks_and_what_leaves_is_told_however_it_comes() {
         text(""),
         text(&auth),
         frame(FIN | 9, b"40/ping,"),
-        // A text message in pieces, with a pong between them.
+        // A fragmented text message, with a pong between the fragments.
         frame(TEXT, b"4"),
         frame(FIN | 10, b"40"),
         frame(0, b""),
         frame(0, b"1/ch"),
         frame(FIN, b"at,"),
-        // A binary message in pieces.
+        // A fragmented binary message.
         frame(BINARY, b"4"),
         frame(FIN, b"0/no,"),
         text("41"),
@@ -189,7 +189,7 @@ fn what_is_no_websocket_harms_nobody() {
         &[FIN | 3, 0x80, 0, 0, 0, 0],
     ] {
         let mut incoming = IncomingFrames::default();
-        assert_eq!(incoming.read(bytes, MAX, |_| false, |_| panic!("told")), Forwarding::Same);
+        assert_eq!(incoming.read(bytes, MAX, |_| false, |_| panic!("reported")), Forwarding::Same);
         assert!(incoming.is_rubbish);
     }
 }

@@ -101,7 +101,7 @@ fn frames_are_replaced_wherever_they_are_in_a_write() {
     let list = with_substitutions(&[(b"40/g,{a}", &long), (b"40{a}", b"40{bbb}"), (b"40/h,{a}", b"-")]);
     let wanted = [text(b"0{}"), text(b"40{bbb}"), text(&long), text(&long), text(b"42[1]")].concat();
     assert_eq!(list.edit_frames(&written, || {}), Some(wanted));
-    assert!(list.is_pending(), "what was not in the write stays armed");
+    assert!(list.is_pending(), "an unused substitution stays pending");
 }
 
 #[test]

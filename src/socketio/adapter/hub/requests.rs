@@ -1,4 +1,4 @@
-//! Broadcasts and questions that arrive from the adapters of other nodes.
+//! Broadcasts and requests that arrive from the adapters of other nodes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Hub {
-    /// Carries out a broadcast of another node's adapter.
+    /// Delivers a broadcast of another node's adapter to the sockets of this node.
     pub fn broadcast(&self, ns: &str, to: Selection, volatile: bool, event: PeerEvent) {
         let Some(adapter) = self.adapter(ns) else { return };
         let mut opts = to.options();
@@ -87,8 +87,8 @@ impl Hub {
         }
     }
 
-    /// Calls `act` for a namespace. A node without clients in a dynamic namespace does not have it, and answers
-    /// `without`.
+    /// Calls `handle` with a namespace's adapter. A node without clients in a dynamic namespace has no adapter for it,
+    /// and responds with `fallback`.
     fn on(&self, ns: &str, without: PeerResponse, act: impl FnOnce(&PeerAdapter) -> PeerResponse) -> PeerResponse {
         self.adapter(ns).map_or(without, |adapter| act(&adapter))
     }
