@@ -1,5 +1,5 @@
-//! The handlers of a team's program, as the chat calls them. [`handlers`](crate::handlers) has the functions with which a
-//! program registers them.
+//! The application's handlers, as the chat calls them. [`handlers`](crate::handlers) has the functions with which an
+//! application registers them.
 //!
 //! | file | purpose |
 //! | --- | --- |
@@ -26,28 +26,33 @@ use crate::socketio::{
     namespaces::{is_pattern, matches},
 };
 
-/// A handler whose arguments have been read.
+/// The future of a handler whose arguments have been extracted.
 pub type Run = BoxFuture<'static, ()>;
 
 pub type OnConnect = Arc<dyn Fn(&Arc<Socket<PeerAdapter>>, &Option<Value>) -> Result<Run, String> + Send + Sync>;
 
-/// All handlers of a program, by namespace.
+/// All handlers of the application, by namespace.
 #[derive(Clone, Default)]
 pub struct Team {
     pub by_namespace: BTreeMap<String, Arc<Of>>,
     pub states: States,
 }
 
-/// The handlers of one namespace, or of all that a pattern stands for.
+/// The handlers of one namespace, or of all that a pattern matches.
 #[derive(Clone, Default)]
 pub struct Of {
+    /// Admission checks, all of which a connecting client has to pass.
     pub admit: Vec<Admit>,
     pub connect: Vec<OnConnect>,
     pub events: BTreeMap<String, Vec<OnEvent>>,
     pub middleware: Vec<Middleware>,
+    /// Handlers for sessions that have ended permanently.
     pub ended: Vec<OnEnd>,
+    /// True if the chat is disabled in the namespace.
     pub without_chat: bool,
+    /// True if broadcasts are stored in the log, so that they can be replayed.
     pub keeps_events: bool,
+    /// True if WebSockets stay open through an upgrade in place.
     pub keeps_connections: bool,
     /// True if a connect handler takes socketioxide's own socket. socketioxide itself calls the handlers that it registers.
     pub is_generic: bool,
@@ -103,14 +108,14 @@ impl Team {
     }
 }
 
-/// Runs a handler up to its first wait. The rest runs in a task of its own, so that a slow handler does not delay the
-/// client's next events. Handlers therefore begin in the order of their events, as in Socket.IO's own server.
+/// Runs a handler until it first yields. The remainder runs in a separate task, so that a slow handler does not delay
+/// the client's next events. Handlers therefore start in the order of their events, as in Socket.IO's own server.
 ///
 /// `guard` is dropped when the handler has returned. It holds the [jobs](crate::client::work) that a planned stop waits for.
 pub fn begin(run: Run, guard: impl Send + 'static) {
-    // A panic ends only this handler, as in a task of its own. The panic hook has reported it.
+    // A panic ends only this handler, as in a separate task. The panic hook has reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();
-    // `unconstrained`, because tokio would otherwise let a handler wait at a free lock after many events.
+    // `unconstrained`, because after many events tokio would otherwise make a handler yield at an uncontended lock.
     if tokio::task::unconstrained(&mut run).now_or_never().is_none() {
         tokio::spawn(run.map(move |_| drop(guard)));
     }

@@ -1,7 +1,7 @@
 //! Handles a CONNECT, until the client's seat has its socket.
 //!
 //! ```text
-//! middleware   identify the client ─▶ `Open` or `Resume`, applied and played here ─▶ a seat
+//! middleware   authenticate the client ─▶ `Open` or `Resume`, applied and played here ─▶ a seat
 //!              ─▶ the replay, read and found complete ─▶ the CONNECT reply prepared, handlers registered
 //! handler      (socketioxide has written the reply) ─▶ the seat gets its socket: `ready`, replay, queued events, live
 //! ```
@@ -9,20 +9,20 @@
 //! Invariants:
 //! - `recovered` is decided before the reply is written, because it cannot be changed afterwards. If the replay is
 //!   incomplete, the client gets a new session.
-//! - If the middleware fails for a temporary reason, it cuts the transport before it returns. So the client never gets
-//!   the CONNECT_ERROR (packet `44`) that socketioxide writes afterwards, and which would end its attempts.
-//! - A seat that gets no socket is given up: a session that was just opened is closed, and a resumed one is reported as
+//! - If the middleware fails for a transient reason, it cuts the transport before it returns. So the client never gets
+//!   the CONNECT_ERROR (packet `44`) that socketioxide writes afterwards, and which would end its retries.
+//! - A seat that gets no socket is released: a session that was just opened is closed, and a resumed one is reported as
 //!   lost again.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `register` | registers the middleware and the handler in socketioxide's namespaces |
-//! | `identity`, `authenticate` | reads who the client claims to be, and checks that |
+//! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
 //! | `connect_rate`, `user_limit` | limits on connects per second, and on the connections of one user |
-//! | `admission` | asks the application whether it admits the client |
+//! | `admission` | runs the application's admission checks |
 //! | `attach` | opens a session, or resumes the client's earlier one |
 //! | `replay`, `transport_loss` | the events that a returning client missed; the time and cause of its absence |
-//! | `inherited` | sessions that come with their connection from the process before this one |
+//! | `inherited` | sessions that are inherited with their connection in an upgrade in place |
 
 mod admission;
 mod attach;
@@ -66,7 +66,7 @@ use crate::{
     workarounds::connect_reply,
 };
 
-/// Longest time that a refused client gets to receive the reason, before its transport is closed.
+/// Timeout for a refused client to receive the reason, before its transport is closed.
 const PARTING: Duration = Duration::from_secs(1);
 
 /// A connected socket, in the form that extractors take.
@@ -87,7 +87,7 @@ struct WaitingSocket(Arc<Mutex<Option<Admission>>>);
 /// Next step for a client that has its CONNECT reply.
 enum Admission {
     Seat(Attachment),
-    /// The client is told why, and its transport is closed. A stock client then connects again by itself.
+    /// The client gets the reason, and its transport is closed. A stock client then reconnects by itself.
     TurnedAway(Refused),
 }
 
@@ -198,18 +198,18 @@ impl Chat {
             return self.give_up(&seat);
         };
         // The seat is claimed before the registered handler runs, because that handler may be slow, and a seat that
-        // nobody claims in time is given up. The client has its reply already, and must get its `ready`.
+        // nobody claims in time is released. The client has its reply already, and must get its `ready`.
         if seat.claim() == Err(Gone) {
             return self.turn_out(&seat, socket);
         }
         self.end_former(&seat, former).await;
-        // A handler may panic. The client then has to connect again.
+        // A handler may panic. The client then has to reconnect.
         let handle = async |connecting: Option<Connecting>| {
             let Some(connecting) = connecting else { return true };
             // Boxed, because otherwise every task would reserve memory for this future.
             AssertUnwindSafe(Box::pin(connecting.run(&connected, last_node))).catch_unwind().await.is_ok()
         };
-        // Kept events are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
+        // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
         let later = connecting.take_if(|_| own.as_ref().is_some_and(|own| own.of.keeps_events));
         let outlet = handle(connecting).await.then(|| Outlet::new(&self.hub, socket.clone(), transport));
         let Some(outlet) = outlet.flatten() else {
@@ -242,7 +242,7 @@ impl Chat {
     async fn turn_away(&self, socket: SocketRef, refused: &Refused) {
         let Some(transport) = service::transport(&socket) else { return };
         if let Some(outlet) = Outlet::new(&self.hub, socket, transport.clone()) {
-            // An error means that the transport has ended, so there is nobody to tell.
+            // An error means that the transport has ended, so there is nobody to notify.
             _ = outlet.event(&server_events::error(None, refused));
             _ = timeout(PARTING, transport.drained(0)).await;
         }
@@ -250,7 +250,7 @@ impl Chat {
     }
 
     /// Ends the socket of a client whose seat has ended meanwhile. If an operator has disconnected its user, it gets a
-    /// DISCONNECT packet, so that it stays away.
+    /// DISCONNECT packet, so that it does not reconnect.
     fn turn_out(&self, seat: &Seat, socket: SocketRef) {
         if seat.is_disconnected() {
             // An error means that the socket has ended already.

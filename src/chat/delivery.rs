@@ -1,4 +1,4 @@
-//! The way from the log to the sockets of this node, and the end of that way when a client is gone.
+//! The path from the log to the sockets of this node, and the cleanup when a client is gone.
 //!
 //! | file | purpose |
 //! | --- | --- |
@@ -6,9 +6,9 @@
 //! | `seats` | the seats of this node by session, user and room, and the effects that are played to them |
 //! | `seat` | the queue between the player and one socket |
 //! | `volatile` | events that bypass the log |
-//! | `graceful_close` | the planned end of a transport, which loses no ack |
+//! | `graceful_close` | closes a transport gracefully, without losing an ack |
 //! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
-//! | `trace` | log lines by which one message can be followed |
+//! | `trace` | log lines that trace one message |
 
 pub(crate) mod graceful_close;
 pub mod lost_sessions;

@@ -64,25 +64,31 @@ use crate::{auth::Authenticator, client::Transports, config::Ability, observe::m
 #[derive(Clone)]
 pub struct Chat(pub Arc<Shared>);
 
+/// The contents of a [`Chat`].
 pub struct Shared {
     pub auth: Authenticator,
     pub store: Store,
     pub seats: Arc<Seats>,
+    /// The per-user history quota (`limits.history-per-user`).
     pub growth: HistoryGrowth,
     pub transports: Transports,
+    /// Lost sessions that are not in the log yet.
     pub losses: Losses,
+    /// Read marks that are not in the log yet.
     pub marks: Marks,
     pub encoder: Encoder,
     pub hub: Hub,
-    /// The handlers of a team's program.
+    /// The application's handlers.
     pub team: Team,
     pub metrics: Arc<Metrics>,
     pub settings: ChatSettings,
+    /// Rate limiter for CONNECTs (`limits.handshakes`).
     pub turns: Turns,
+    /// Rate limiter for CONNECTs to namespaces that this node does not serve.
     pub unserved: Unserved,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
-    /// Cancelled when the node is told to stop, before its drain.
+    /// Cancelled when the node's shutdown is requested, before its drain.
     pub told_to_stop: CancellationToken,
     /// Cancelled after the drain.
     pub stopping: CancellationToken,
@@ -109,28 +115,29 @@ impl ChatSettings {
 }
 
 impl Shared {
-    /// The cluster's time since the beginning of 1970. It does not follow a wall clock that is wrong for a moment.
+    /// The cluster's time since the Unix epoch. A wall clock that is briefly wrong does not affect it.
     pub fn time(&self) -> Duration {
         Duration::from_millis(self.store.time())
     }
 
-    /// The room that somebody means with this name: see [`State::room_meant`](moim_raft::state::State::room_meant).
+    /// The room that a name refers to: see [`State::resolve_room`](moim_raft::state::State::resolve_room).
     pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room {
-        // The state is locked only for names that are written in an unusual way.
+        // The state is locked only for names that are not normalized.
         match room.usual() {
             Some(_) => self.store.read(|state| state.room_meant(ns, room)),
             None => room,
         }
     }
 
-    /// Names of those rooms that are no direct conversations. Clients of earlier versions get these lists, and show each name.
+    /// Names of the rooms that are not direct conversations. Clients of earlier versions get these lists, and show each
+    /// name.
     fn without_conversations<'a>(&self, ns: &Namespace, rooms: &'a [Room]) -> Vec<&'a str> {
         let is_direct =
             |room| Conversation::may_be(room) && self.store.read(|state| state.conversation(ns, room)).is_some();
         rooms.iter().filter(|room| !is_direct(room)).map(Room::as_str).collect()
     }
 
-    /// The user that somebody means with this name.
+    /// The user that a name refers to.
     pub fn user_meant(&self, user: User) -> User {
         match user.usual() {
             Some(_) => self.store.read(|state| state.user_meant(user)),

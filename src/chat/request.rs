@@ -1,11 +1,12 @@
-//! Carries out a client's events. Each one becomes a command for the log, a read of the state, or an event for other clients.
+//! Processes a client's events. Each one becomes a command for the log, a read of the state, or an event for other
+//! clients.
 //!
 //! A command is acknowledged when this node plays it. So its ack comes after all events that are before the command in the log.
 //!
 //! | file | purpose |
 //! | --- | --- |
 //! | `inbox` | queues the events of one socket for its worker |
-//! | `app_event` | gives an event to the application's handler, if there is one |
+//! | `app_event` | dispatches an event to the application's handler, if there is one |
 //! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
 //! | `dispatch` | the action for each kind of event |
 //! | `view`, `read_marks`, `token`, `profile` | the actions that are more than one command |
@@ -48,18 +49,18 @@ use super::{
 };
 use crate::{auth::Rights, json, protocol::EventKind, socketio::Ack};
 
-/// Carries out the events of one socket.
+/// Processes the events of one socket.
 pub(super) struct Worker {
     pub chat: Chat,
     pub seat: Arc<Seat>,
     answers: Arc<AnswerWriter>,
     pub rights: Arc<Rights>,
-    /// The team's handlers on this socket.
+    /// The application's handlers on this socket.
     pub own: Option<Arc<Own>>,
 }
 
 impl Worker {
-    /// Carries out one event. A command may still be on its way when this returns.
+    /// Processes one event. Its command may still be in flight when this returns.
     pub async fn carry_out(&mut self, event: ClientEvent) {
         let ClientEvent { json, is_binary, ack } = event;
         let (name, payload) = parts(&json);
@@ -72,7 +73,7 @@ impl Worker {
         }
     }
 
-    /// Returns the kind of a request that the server takes from this client.
+    /// Validates an event, and returns its kind if the server accepts it from this client.
     async fn check(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, Refused> {
         let (name, settings) = (payload.event(), &self.chat.settings);
         let kind = EventKind::classify(name, payload.is_direct(), &settings.relay);
@@ -109,12 +110,12 @@ impl Worker {
             || (kind == EventKind::Leave || kind == EventKind::Join && !only_enters) && self.chat.store.read(may_rejoin)
     }
 
-    /// False if the team's program has switched the chat off in this namespace.
+    /// False if the application has disabled the chat in this namespace.
     fn has_chat(&self) -> bool {
         self.own.as_ref().is_none_or(|own| !own.of.without_chat)
     }
 
-    /// Proposes a command to the log. Its answer follows when the command is played.
+    /// Proposes a command to the log. Its ack is written when the command is played.
     async fn propose(&self, command: Command, subject: Subject, event: String, ack: Ack) {
         let turn = self.seat.begin_command().await;
         let (answers, ns, chat) = (self.answers.clone(), self.seat.ns.clone(), self.chat.clone());

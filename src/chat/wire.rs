@@ -1,4 +1,4 @@
-//! The wire format of the chat. This layer reads and encodes, and holds no state of a client.
+//! The wire format of the chat. This layer parses and encodes, and holds no client state.
 //!
 //! | file | purpose |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Names of events that have a meaning for Socket.IO or for the chat.
+//! Event names that Socket.IO or the chat reserves.
 
 use super::EventKind;
 

@@ -1,4 +1,4 @@
-//! A client that connects, and the decision of a team's program to let it in.
+//! A connecting client, and the application's decision to admit it.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -10,13 +10,13 @@ use serde_json::{Value, value::RawValue};
 
 use crate::socketio::{SocketData, SocketRef};
 
-/// Decides whether a client is let in.
+/// Decides whether a client is admitted.
 pub type Admit = Arc<dyn Fn(Handshake) -> BoxFuture<'static, Result<(), Refusal>> + Send + Sync>;
 
 /// A client that wants to connect to a namespace.
 #[derive(Clone)]
 pub struct Handshake {
-    /// The client's user, as the setting `auth` has found it, or as an earlier check has named it.
+    /// The client's user, as determined by the setting `auth`, or as set by an earlier check.
     pub user: String,
     /// True if the user's name was generated, because the client has no token.
     pub guest: bool,
@@ -29,12 +29,12 @@ pub struct Handshake {
     pub(crate) findings: Arc<Mutex<Findings>>,
 }
 
-/// Results of the checks of one client.
+/// Results of the admission checks of one client.
 #[derive(Default)]
 pub(crate) struct Findings {
     pub user: Option<String>,
     pub data: SocketData,
-    /// The word and the data of each refusal that was made. A check may make one that it does not return.
+    /// The message and the data of each refusal that was created. A check may create one that it does not return.
     pub refusals: Vec<(String, Value)>,
 }
 
@@ -46,12 +46,12 @@ impl Handshake {
     /// Reads the client's `auth`. A client without one counts as one with an empty object.
     ///
     /// # Errors
-    /// If it is no `T`.
+    /// If it cannot be deserialized as `T`.
     pub fn auth<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         self.auth.read()
     }
 
-    /// The namespace that the client asks for.
+    /// The namespace that the client requests.
     pub fn ns(&self) -> &str {
         self.socket.ns()
     }
@@ -61,8 +61,8 @@ impl Handshake {
         self.socket.req_parts().uri.query().unwrap_or_default()
     }
 
-    /// Names the client's user, for handlers, the chat and bans. The client keeps the rights that the setting `auth` gave it. It is
-    /// refused if the name is not 1 to 128 bytes without control characters.
+    /// Sets the client's user, for handlers, the chat and bans. The client keeps the rights that the setting `auth`
+    /// gave it. It is refused if the name is not 1 to 128 bytes without control characters.
     pub fn set_user(&self, user: impl Into<String>) {
         self.findings.lock().user = Some(user.into());
     }
@@ -72,18 +72,19 @@ impl Handshake {
         self.findings.lock().data.0.insert(name.to_owned(), value.into());
     }
 
-    /// A value that an earlier check has set; `None` if there is none, or if it is no `T`.
+    /// A value that an earlier check has set; `None` if there is none, or if it is not a `T`.
     pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         self.findings.lock().data.get(name)
     }
 
-    /// The extensions of the socket, for values that are no JSON. Handlers take them as [`Extension<T>`](crate::Extension).
+    /// The extensions of the socket, for values that are not JSON. Handlers take them as
+    /// [`Extension<T>`](crate::Extension).
     pub fn extensions(&self) -> &socketioxide::extensions::Extensions {
         &self.socket.extensions
     }
 
-    /// Makes a final refusal with data, which the check then returns. The client's `connect_error` has both: `err.message` and
-    /// `err.data`.
+    /// Creates a permanent refusal with data, which the check then returns. The client's `connect_error` has both:
+    /// `err.message` and `err.data`.
     pub fn refusal(&self, message: impl Into<String>, data: impl Into<Value>) -> Refusal {
         let message = message.into();
         self.findings.lock().refusals.push((message.clone(), data.into()));
@@ -91,13 +92,13 @@ impl Handshake {
     }
 }
 
-/// Reason why a client is not let in.
+/// Reason why a client is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The client gets this word as the message of its `connect_error`. A stock client does not try again by itself.
-    /// [`Handshake::refusal`] makes one that also has data.
+    /// Permanent: the client gets this text as the message of its `connect_error`. A stock client does not retry by
+    /// itself. [`Handshake::refusal`] creates one that also has data.
     Final(String),
-    /// The connection is closed, and a stock client tries again, perhaps on another node.
+    /// Transient: the connection is closed, and a stock client retries, perhaps on another node.
     ForNow,
 }
 

@@ -1,4 +1,4 @@
-//! Functions of a team that get each event before its handler.
+//! Application middleware: functions that get each event before its handler.
 
 use std::{fmt::Display, panic::AssertUnwindSafe, sync::Arc};
 
@@ -26,7 +26,7 @@ impl Event {
     /// Reads the event's arguments, as [`Data<T>`](crate::Data) does. A tuple is several arguments.
     ///
     /// # Errors
-    /// If they are no `T`.
+    /// If they cannot be deserialized as `T`.
     pub fn data<T: DeserializeOwned>(&self) -> Result<T, ParserError> {
         crate::workarounds::arguments::read(&self.data)
     }
@@ -53,7 +53,7 @@ impl FromMessageParts<PeerAdapter> for Event {
 
 type Verdict = BoxFuture<'static, Result<(), String>>;
 
-/// Lets an event pass, or refuses it with a reason.
+/// Accepts an event, or refuses it with a reason.
 #[derive(Clone)]
 pub struct Middleware(Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Event) -> Verdict + Send + Sync>);
 

@@ -1,7 +1,7 @@
-//! Calls the team's handler when a session has ended for good, on one node of the cluster.
+//! Calls the application's handler when a session has ended permanently, on one node of the cluster.
 //!
-//! The replicated state keeps the ends ([`moim_raft::state::End`]). Each node looks there for ends that no node handles yet,
-//! claims them, calls the handler, and has them deleted.
+//! The replicated state keeps the ended sessions ([`moim_raft::state::EndedSession`]). Each node polls for those that
+//! no node handles yet, claims them, calls the handler, and proposes their deletion.
 
 use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -20,14 +20,14 @@ use tokio_util::sync::CancellationToken;
 use super::Team;
 use crate::{chat::Chat, client::work::Job};
 
-/// Pause between two looks for ends.
+/// Interval between two polls for ended sessions.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Number of ends that one look takes, and of handlers that run at once.
+/// Maximum number of ended sessions that one poll reads, and of handlers that run at once.
 const CALLS_MAX: usize = 500;
-/// Time that the running handlers get when the node stops, after its drain has waited for them.
+/// Timeout for the running handlers when the node stops, after its drain has waited for them.
 const LAST: Duration = Duration::from_secs(5);
 
-/// A session that has ended for good.
+/// A session that has ended permanently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionEnd {
     /// The id that its client had, on all of its connections.
@@ -73,10 +73,11 @@ impl Team {
 }
 
 impl Chat {
-    /// Makes the state keep the end of a session until a handler was called, if the team's program has one for its namespace.
+    /// Makes the state keep the end of a session until a handler was called, if the application has one for its
+    /// namespace.
     ///
     /// # Errors
-    /// If the log does not take the command.
+    /// If the proposal fails.
     pub(crate) async fn await_end(&self, ns: &str, holder: &Holder) -> moim_raft::Result<()> {
         let command = Command::AwaitEnd(holder.clone());
         let is_due = self.team.on_end(ns).is_some()
@@ -90,7 +91,7 @@ impl Chat {
     }
 }
 
-/// Calls the handlers of sessions' ends until `stop`, and then waits for those that run.
+/// Calls the handlers of ended sessions until `stop`, and then waits for those that still run.
 pub(crate) async fn handle_ends(chat: Chat, stop: CancellationToken) {
     if chat.team.by_namespace.values().all(|of| of.ended.is_empty()) {
         return;
@@ -122,7 +123,7 @@ pub(crate) async fn handle_ends(chat: Chat, stop: CancellationToken) {
     }
 }
 
-/// The ends that this node handles.
+/// Claims ended sessions for this node, and tracks their handlers.
 struct HandledEnds {
     chat: Chat,
     /// Running handlers.
@@ -130,18 +131,18 @@ struct HandledEnds {
     /// Sessions whose handler runs, or has run while the state still has their end.
     known: HashSet<Sid>,
     handled: Vec<Sid>,
-    /// Session after which the next look continues, while there are more ends than one look takes.
+    /// Session after which the next poll continues, while there are more ends than one poll reads.
     seen: Option<Sid>,
 }
 
 impl HandledEnds {
-    /// Takes ends that nobody handles, and calls their handlers.
+    /// Claims ended sessions that no node handles, and calls their handlers.
     async fn look(&mut self) {
         let mut page = self.page();
         let places = CALLS_MAX.saturating_sub(self.known.len());
         let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handlers(end).is_some());
         let free: Vec<Sid> = free.take(places).map(|(end, _)| end.sid.clone()).collect();
-        // If the log does not take the command, a later look finds the same ends.
+        // If the proposal fails, a later poll finds the same ends.
         if !free.is_empty() && self.chat.store.call(Command::TakeEnds(free)).await.is_ok() {
             page = self.page();
         }
@@ -167,7 +168,7 @@ impl HandledEnds {
         self.chat.team.on_end(end.ns.as_str())
     }
 
-    /// Deletes the handled ends from the state. If the log does not take the command now, the next call tries again.
+    /// Deletes the handled ends from the state. If the proposal fails, the next call retries.
     async fn forget(&mut self) {
         while let Some(Ok(sid)) = self.calls.try_join_next() {
             self.handled.push(sid);

@@ -1,10 +1,10 @@
-//! The handlers that a team has registered on one socket.
+//! The handlers that the application has registered on one socket.
 //!
-//! They are kept here because socketioxide runs each event in a task of its own, drops events that come before their
-//! handler is registered, and has room for only one handler of each event and of the disconnect.
+//! They are kept here because socketioxide runs each event in a separate task, drops events that arrive before their
+//! handler is registered, and supports only one handler for each event and for the disconnect.
 //!
-//! No other handler of the socket begins while a connect handler is between two waits. So an early event finds all handlers that
-//! are registered together, as it does in JavaScript.
+//! No other handler of the socket starts while a connect handler runs between two await points. So an early event finds
+//! all handlers that are registered together, as it does in JavaScript.
 
 use std::{
     borrow::Cow,
@@ -39,14 +39,14 @@ pub type OnEvent = Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> R
 
 pub type OnDisconnect = Box<dyn Fn(&Arc<Socket<PeerAdapter>>, DisconnectReason) -> Result<Run, String> + Send + Sync>;
 
-/// A running handler, as the work of its client and of its node.
+/// The jobs of a running handler: one in the work of its client, and one in that of its node.
 pub type HandlerJobs = Arc<[Job; 2]>;
 
 /// One socket's handlers. The socket keeps them in its extensions.
 pub struct Own {
     pub chat: Chat,
     pub seat: Arc<Seat>,
-    /// The handlers that all sockets of the namespace have.
+    /// The namespace's handlers, which all of its sockets have.
     pub of: Arc<Of>,
     transport: Transport,
     registered: Mutex<Registered>,
@@ -81,15 +81,15 @@ enum ConnectProgress {
     Done,
 }
 
-/// The turn of the connect handlers, which ends when this value is dropped.
+/// Guard for the phase in which the connect handlers run. The phase ends when it is dropped.
 pub struct Connecting {
     own: Arc<Own>,
     _jobs: HandlerJobs,
 }
 
 impl Connecting {
-    /// Runs the connect handlers. A client whose `auth` one of them cannot read is told so, and disconnected. `last_node` had
-    /// the session before.
+    /// Runs the connect handlers. A client whose `auth` one of them cannot deserialize gets an error, and is
+    /// disconnected. `last_node` had the session before.
     pub async fn run(self, socket: &Arc<Socket<PeerAdapter>>, last_node: Option<NodeId>) {
         let Own { chat, seat, of, .. } = &*self.own;
         if of.connect.is_empty() {
@@ -126,7 +126,7 @@ impl Drop for Connecting {
 }
 
 impl Own {
-    /// Gives a socket its place for handlers.
+    /// Creates a socket's handler table, and stores it in the socket's extensions.
     pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>, transport: &Transport) -> Arc<Self> {
         let of = chat.team.of(socket.ns());
         // A generic handler may replace the chat's disconnect handler, and then the end of the socket is not noticed here.
@@ -145,13 +145,13 @@ impl Own {
         own
     }
 
-    /// `None` for a socket that has no session, because the team's program serves its namespace with socketioxide
-    /// alone.
+    /// The handlers of a socket. `None` if it has no session, because the application serves its namespace with
+    /// socketioxide alone.
     pub fn of(socket: &Socket<PeerAdapter>) -> Option<Arc<Self>> {
         socket.extensions.get()
     }
 
-    /// Begins the turn of the connect handlers. `None` if the socket has ended already.
+    /// Begins the phase of the connect handlers. `None` if the socket has ended already.
     pub fn connecting(self: Arc<Self>) -> Option<Connecting> {
         let mut registered = self.registered.lock();
         registered.connect = if registered.is_over { return None } else { ConnectProgress::Waits };
@@ -163,7 +163,7 @@ impl Own {
         Arc::new([self.transport.work().handlers.begin(), self.chat.hub.work().begin()])
     }
 
-    /// Adds a handler, unless it could never be called: it may hold the socket that holds it.
+    /// Adds a handler, unless it could never be called: it may hold its socket, which would be a reference cycle.
     pub fn register(&self, add: impl FnOnce(&mut Registered)) {
         let mut registered = self.registered.lock();
         if !registered.is_over {
@@ -175,7 +175,7 @@ impl Own {
     /// The handlers of an event; none if the event is the chat's. Waits while a connect handler may still register the first one.
     pub async fn handlers(&self, event: &str) -> Vec<OnEvent> {
         loop {
-            // This future is made before the look, so that it notices every later change.
+            // This future is created before the check, so that it notices every later change.
             let changed = self.changed.notified();
             let connect = {
                 let Registered { by_name, fallback, connect, .. } = &*self.registered.lock();
@@ -193,10 +193,10 @@ impl Own {
         }
     }
 
-    /// Asks the team's program whether an event may pass.
+    /// Runs the application's middleware on an event.
     ///
     /// # Errors
-    /// The reason why it may not.
+    /// The reason why the event is refused.
     pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
         for middleware in &self.of.middleware {
             middleware.judge(socket.clone(), event.clone()).await?;
@@ -204,7 +204,7 @@ impl Own {
         Ok(())
     }
 
-    /// Keeps the rooms of a socket that is about to leave them.
+    /// Saves the rooms of a socket that is about to leave them.
     pub fn leave(&self, socket: &Socket<PeerAdapter>) {
         self.left.get_or_init(|| socket.rooms());
     }
@@ -224,7 +224,7 @@ impl Own {
         self.advance(|registered| registered.end = Some((socket, reason)));
     }
 
-    /// Drops all handlers without calling any, because the socket goes on in another process.
+    /// Drops all handlers without calling any, because the successor process inherits the socket.
     pub fn hand_over(&self) {
         let _handlers = self.registered.lock().take_all();
     }
@@ -261,7 +261,8 @@ impl Registered {
 }
 
 impl Chat {
-    /// Saves the rooms that sockets have joined unnoticed: those of generic handlers, or of `all` handlers.
+    /// Saves the rooms that sockets have joined without the chat noticing: for sockets with generic handlers, or for
+    /// `all`.
     pub fn save_sockets(&self, all: bool) {
         if all || self.team.by_namespace.values().any(|of| of.is_generic) {
             let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());

@@ -1,4 +1,4 @@
-//! Values that all handlers of a program share.
+//! Values that all handlers of an application share.
 
 use std::{
     any::{Any, TypeId, type_name},
@@ -11,7 +11,7 @@ use std::{
 pub struct States(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>);
 
 impl States {
-    /// Adds other values. Returns the name of an argument that had one already, and has the new one now.
+    /// Adds other values. Returns the name of an argument whose value was replaced, if there is one.
     pub fn append(&mut self, others: Self) -> Option<&'static str> {
         others.0.into_iter().fold(None, |twice, (id, value)| self.0.insert(id, value).map(|(name, _)| name).or(twice))
     }

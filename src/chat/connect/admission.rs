@@ -1,4 +1,4 @@
-//! Asks the application whether it admits a client.
+//! Runs the application's admission checks on a connecting client.
 
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Chat {
-    /// Asks the team's program whether it lets a client in. Each check has to agree.
+    /// Runs the application's admission checks. The client is admitted only if all of them pass.
     pub(super) async fn admit(
         &self,
         socket: &SocketRef,
@@ -42,7 +42,7 @@ impl Chat {
                 socket: socket.clone(),
                 findings: findings.clone(),
             };
-            // A panic counts as a temporary refusal. Otherwise the client would wait for an answer for ever.
+            // A panic counts as a transient refusal. Otherwise the client would wait for its CONNECT reply forever.
             let asked = AssertUnwindSafe(async { admit(handshake).await }).catch_unwind().await;
             let mut findings = findings.lock();
             let refusals = std::mem::take(&mut findings.refusals);

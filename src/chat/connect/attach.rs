@@ -27,18 +27,18 @@ use crate::{
     client::Transport,
 };
 
-/// Largest number of attempts to resume a session. An attempt fails if another connection resumes the session first.
+/// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
 const RESUME_TRIES: usize = 8;
 
-/// Reason why a client is not let in now. Temporary reasons must not reach the client as a final refusal, because a
-/// stock client would not connect again.
+/// Reason why a client cannot be attached now. Transient reasons must not reach the client as a permanent refusal,
+/// because a stock client would not reconnect.
 pub enum PassingRefusal {
-    /// A temporary failure. The caller must cut the transport, so that the client tries again.
+    /// A transient failure. The caller must cut the transport, so that the client retries.
     Cut(&'static str),
     /// The user has as many connections as one user may have. Some of them may belong to clients that are gone, which
     /// the server has not noticed yet.
     TooMany,
-    /// The user is banned, for this reason. Only this refusal is final.
+    /// The user is banned, for this reason. Only this refusal is permanent.
     Banned(String),
 }
 
@@ -46,7 +46,7 @@ pub enum PassingRefusal {
 pub struct Attachment {
     pub seat: Arc<Seat>,
     pub pid: String,
-    /// Position up to which the client has everything.
+    /// Position up to which the client has received everything.
     pub has: Position,
     /// Entries that the client missed.
     pub replay: Vec<Played>,
@@ -54,19 +54,20 @@ pub struct Attachment {
     pub gaps: Vec<Played>,
     /// Time and cause of the loss of its transport. `None` if there was none.
     pub resumed: Option<TransportLoss>,
-    /// True if the client has kept its connection through an upgrade of the node, and must not notice it.
+    /// True if the connection was inherited in an upgrade in place, which the client must not notice.
     pub is_carried: bool,
     pub former: FormerSession,
     /// Node that had the session before.
     pub last_node: Option<NodeId>,
 }
 
-/// Earlier session that a client's new one replaces. It ends once the new one has its client, see [`Chat::end_former`].
+/// Earlier session that a client's new one replaces. It ends once the new one has its client, see
+/// [`Chat::end_former_session`].
 pub enum FormerSession {
     None,
     /// This session was resumed, but its replay would be incomplete.
     Resumed(Holder),
-    /// The client cannot recover, so nothing says which session it had. One that its user has lost is taken for it.
+    /// The client cannot recover, so its earlier session is unknown. A lost session of its user is assumed to be it.
     Lost,
 }
 
@@ -157,14 +158,14 @@ impl Chat {
             Reply::Refused(Refusal::TooManySessions) => Err(PassingRefusal::TooMany),
             Reply::Refused(Refusal::Banned) => Err(PassingRefusal::Banned(self.reason_of_ban(&client.user))),
             other => {
-                tracing::error!("the log gave an unexpected answer to a new session: {other:?}");
-                Err(PassingRefusal::Cut("an unexpected answer"))
+                tracing::error!("the log gave an unexpected reply to a new session: {other:?}");
+                Err(PassingRefusal::Cut("an unexpected reply"))
             }
         }
     }
 
-    /// Stores what belongs to a session beside its seat: the wait for its end, the backend's note, and its user's profile. All
-    /// commands are proposed before the first one is awaited, so that they share a commit.
+    /// Stores a session's additional data: the request to track its end, the backend's note, and its user's profile.
+    /// All commands are proposed before the first one is awaited, so that they share a commit.
     async fn complete(&self, holder: &Holder, user: &User, client: &IdentifiedClient) -> Result<(), PassingRefusal> {
         self.note(holder, client.note.as_ref());
         let described = self.describe(holder, &client.ns, user, client.info.as_deref(), client.guest);
@@ -182,8 +183,8 @@ impl Chat {
         }
     }
 
-    /// Ends the oldest session that this user has lost with a client that cannot recover: this client is taken for the one
-    /// that returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
+    /// Ends this user's oldest lost session whose client cannot recover, assuming that this client is the one that
+    /// returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
     async fn end_lost(&self, seat: &Seat) {
         let lost = |state: &State| {
             let mut sessions = state.sessions_of(&seat.ns, &seat.user);
@@ -236,8 +237,8 @@ pub(super) fn pid_hash(pid: &str) -> PidHash {
     Sha256::digest(pid.as_bytes()).into()
 }
 
-/// Stands for the pid of a session whose client gets none. No client can send what it is made of, because that is not as
-/// long as a pid.
+/// Placeholder for the pid hash of a session whose client gets no pid. No client can send its preimage, because that
+/// does not have the length of a pid.
 fn no_pid(sid: &Sid) -> PidHash {
     pid_hash(&format!("no pid: {sid}"))
 }

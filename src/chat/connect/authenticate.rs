@@ -1,4 +1,4 @@
-//! Identifies a client that connects: by its own claim, by its token, or through the team's backend.
+//! Authenticates a connecting client: by its own claim, by its token, or through the application's backend.
 
 use moim_raft::{
     Ticket,
@@ -22,7 +22,7 @@ use crate::{
 
 impl Chat {
     /// # Errors
-    /// If the client is not let in. `Cut` means that it may try again. Every other refusal is final.
+    /// If the client is refused. `Cut` means that it may retry. Every other refusal is permanent.
     pub(super) async fn identify(
         &self,
         socket: &SocketRef,
@@ -42,7 +42,7 @@ impl Chat {
             // Boxed, because otherwise every task would reserve memory for this future.
             Mode::Hook(hook) => Box::pin(self.ask_backend(hook, connect, socket)).await,
         }?;
-        // Only clients that are let in take turns, so nobody else can make them wait.
+        // Only authenticated clients count against the rate limit, so nobody else can delay them.
         self.wait_for_turn(&self.turns, pid).await?;
         Ok(IdentifiedClient { user: self.user_meant(client.user), ..client })
     }
@@ -70,7 +70,7 @@ impl Chat {
         Ok(IdentifiedClient { note, ..connect.client(&self.auth, Some(identity))? })
     }
 
-    /// Stores the backend's note with a session. If there is none when the client comes back, the backend is asked
+    /// Stores the backend's note with a session. If there is none when the client reconnects, the backend is called
     /// again.
     pub(super) fn note(&self, by: &Holder, note: Option<&Vec<u8>>) {
         if let Some(note) = note.filter(|_| self.store.supports(level::SESSION_NOTES)) {

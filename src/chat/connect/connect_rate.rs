@@ -1,8 +1,8 @@
-//! Limit on how many clients connect per second (`limits.handshakes`).
+//! Rate limit on connecting clients (`limits.handshakes`).
 //!
-//! Each client that is let in costs a log entry. When a node dies, all of its clients connect to the other nodes at once.
-//! They wait here for some seconds instead of being refused. Clients that return to
-//! a session go first: they wait only for each other, while new clients wait for all that came before them.
+//! Each admitted client costs a log entry. When a node dies, all of its clients connect to the other nodes at once.
+//! They are delayed here for some seconds instead of being refused. Clients that return to a session have priority:
+//! they wait only for each other, while new clients wait for all that came before them.
 
 use std::{
     net::IpAddr,
@@ -21,11 +21,11 @@ use crate::{
     },
 };
 
-/// Longest time that a client waits for its turn. If it would have to wait longer, its connection is closed, and it
-/// tries again, perhaps on another node.
+/// Maximum delay of a client. If it would have to wait longer, its connection is closed, and it retries, perhaps on
+/// another node.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Meters for the clients that have connected to this node lately: those that return to a session, and all.
+/// Rate limiter for CONNECTs to this node, with one meter for clients that return to a session, and one for all.
 #[derive(Default)]
 pub struct Turns {
     returning: Meter,
@@ -33,7 +33,7 @@ pub struct Turns {
 }
 
 impl Turns {
-    /// Time that a client has to wait. `None` if it is longer than `WAIT_MAX`.
+    /// Counts a client, and returns its delay. `None` if that is longer than `CONNECT_DELAY_MAX`.
     fn next(&self, returns: bool, per_second: usize, now: Instant) -> Option<Duration> {
         let rate = Rate { per_second: per_second as u64, burst: per_second as u64 };
         let behind_all = self.all.spend(1, rate, WAIT_MAX, now);
@@ -41,13 +41,13 @@ impl Turns {
     }
 }
 
-/// Largest number of clients whose CONNECTs to unserved namespaces have their turn or wait for it.
+/// Maximum number of CONNECTs to unserved namespaces that are in progress or wait for the rate limit.
 const ASKING_MAX: usize = 64;
 
-/// Turns of clients that ask for namespaces which this node does not serve. Other nodes are asked about each.
+/// Rate limiter for CONNECTs to namespaces that this node does not serve. Each causes a query to the other nodes.
 pub struct Unserved {
     turns: Turns,
-    /// Only who has a place here takes a turn, so no address takes all of them.
+    /// A client needs a permit of this quota before it counts against the rate limit, so no address uses up the rate.
     places: Shares,
 }
 
@@ -58,8 +58,8 @@ impl Default for Unserved {
 }
 
 impl Chat {
-    /// Waits until the other nodes may be asked about one more namespace for a client at this address. The caller holds the result
-    /// until they have answered.
+    /// Waits until a client at this address may cause one more namespace query to the other nodes. The caller holds the
+    /// permit until they have responded.
     ///
     /// # Errors
     /// If too many clients are waiting.
@@ -84,7 +84,7 @@ impl Chat {
             tracing::warn!(
                 per_second,
                 waited,
-                "many clients connect at once, and wait for their turn; limits.handshakes sets how many may connect a second"
+                "many clients connect at once, and are delayed by the rate limit; limits.handshakes sets how many may connect a second"
             );
         }
         // Boxed, because otherwise every task would reserve memory for this future.

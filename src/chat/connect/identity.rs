@@ -23,29 +23,29 @@ use crate::{
 
 /// Number of characters in each `pid` that this server gives out.
 pub const PID_CHARS: usize = 32;
-/// Members of a client's `auth` that concern only its session. The team's backend does not get them.
+/// Members of a client's `auth` that concern only its session. The application's backend does not get them.
 const OWN_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
-/// Members of `auth` in which clients often send their identity. They are not read if the server believes every client.
+/// Members of `auth` in which clients often send their identity. They are ignored if the server trusts every client.
 const UNREAD_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
-/// Log lines about clients whose identity is in such a member.
+/// Throttles the log line about clients whose identity is in such a member.
 static GUESTS: Seldom = Seldom::new(Duration::from_secs(3600));
 /// Number of random characters in the name of a guest.
 const GUEST_CHARS: usize = 12;
 
-/// An identified client that wants to be let in, with what it remembers of an earlier session.
+/// An authenticated client that waits for admission, with the pid and offset of its earlier session.
 pub struct IdentifiedClient {
     pub ns: Namespace,
     pub user: User,
     pub guest: bool,
     pub rights: Arc<Rights>,
-    /// Time at which its token, or the backend's answer about it, expires, since the beginning of 1970. `None` if there
-    /// is no such time.
+    /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
+    /// expires.
     pub expires: Option<Duration>,
-    /// The key that has signed its token, if it stands in a file.
+    /// The key that has signed its token, if it comes from a file.
     pub key: Option<KeyPrint>,
     /// JSON that other users may see.
     pub info: Option<String>,
-    /// Note of the team's backend that has to be stored with the session.
+    /// Session note from the application's backend, which has to be stored with the session.
     pub note: Option<Vec<u8>>,
     /// The secret of the earlier session.
     pub pid: Option<String>,
@@ -79,8 +79,8 @@ impl<'a> ConnectRequest<'a> {
         self.given(name).and_then(|json| serde_json::from_str(json).ok())
     }
 
-    /// Identity of the user that the client claims to be, which is believed without proof. `is_checked` says that a team's
-    /// program may still name the user.
+    /// Identity that the client claims, which is trusted without proof. `is_checked` is true if an admission check of
+    /// the application may still set the user.
     pub fn believed(&self, by: &Authenticator, is_checked: bool) -> Result<Option<Identity>, Final> {
         let user = self.given("user").map(believed).transpose()?;
         if user.is_none()
@@ -96,10 +96,10 @@ impl<'a> ConnectRequest<'a> {
         Ok(user.map(|user| Identity { info, ..by.without_token(user) }))
     }
 
-    /// Identity of the user that the client's token names at this time. The token is in its `auth`, or else in a header.
+    /// Identity from the client's token, verified at `time`. The token is in the client's `auth`, or else in a header.
     pub async fn by_token(&self, tokens: &Tokens, time: Duration) -> Result<Option<Identity>, Final> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
-        // string counts as a wrong token.
+        // string counts as an invalid token.
         let given = self.given("token").filter(|token| *token != r#""""#);
         let given = given.map(|json| self.text("token").unwrap_or_else(|| json.to_owned()));
         let token = given.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
@@ -109,10 +109,10 @@ impl<'a> ConnectRequest<'a> {
         })
     }
 
-    /// Question to the team's backend about the client.
+    /// Builds the request to the application's backend about this client.
     ///
     /// # Errors
-    /// If `auth` is nested too deep to be passed on.
+    /// If `auth` is nested too deep to be forwarded.
     pub fn question(&self, address: IpAddr) -> Result<HookQuestion<'_>, Final> {
         let members = self.auth.iter().flat_map(Object::members).filter(|(name, _)| !OWN_FIELDS.contains(name));
         let auth = members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",");
@@ -226,7 +226,7 @@ mod tests {
             let auth = RawValue::from_string(auth.to_owned()).unwrap();
             let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
             let connect = ConnectRequest::read("/", Some(&auth), &request)?;
-            let Mode::Tokens(tokens) = &by.mode else { panic!("it asks for tokens") };
+            let Mode::Tokens(tokens) = &by.mode else { panic!("the mode requires tokens") };
             let identity = connect.by_token(tokens, auth::now()).await?;
             let client = connect.client(&by, identity)?;
             Ok(client.guest && client.user.as_str().starts_with("guest-"))
@@ -235,7 +235,7 @@ mod tests {
             assert!(matches!(reads(true, none).await, Ok(true)), "{none}");
             assert!(matches!(reads(false, none).await, Err(Final::Unauthorized(why)) if why == "no token"), "{none}");
         }
-        // A page that could not get a token may pass the error on instead.
+        // A page that could not get a token may send the error instead.
         assert!(matches!(reads(true, r#"{"token":{"error":"login"}}"#).await, Err(Final::Cut)));
         for wrong in [r#"{"token":"ada"}"#, r#"{"token":7}"#] {
             assert!(

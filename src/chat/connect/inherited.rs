@@ -1,7 +1,7 @@
-//! Seats that come with their WebSocket from the process before this one, after an upgrade in place.
+//! Seats that are inherited with their WebSocket from the predecessor process, after an upgrade in place.
 //!
 //! The session is resumed through the log like any other, but its client does not notice it: it gets no `ready`, only
-//! the events after the last one that the other process has played. If some of them are missing, the connection is cut.
+//! the events after the last one that the predecessor has played. If some of them are missing, the connection is cut.
 //! The client then reconnects in the ordinary way, which can open a new session.
 
 use std::{
@@ -26,20 +26,21 @@ use crate::{
     workarounds::dynamic_namespaces::Pattern,
 };
 
-/// One namespace that a client is in, as the record of an upgrade has it ([`handover`](crate::node::handover)).
+/// A client's seat in one namespace, as stored in the record of an [upgrade](crate::node::upgrade).
 #[derive(Serialize, Deserialize)]
 pub struct CarriedSeat {
+    /// The session's epoch: its sid and generation.
     pub holder: Holder,
     pub ns: Namespace,
     /// True if the client gets offsets.
     pub recovery: bool,
     pub rights: Rights,
-    /// Time at which the client's token expires, since the beginning of 1970.
+    /// Expiry of the client's token, since the Unix epoch.
     pub expires: Option<Duration>,
-    /// The key that has signed the token, if it stands in a file.
+    /// The key that has signed the token, if it comes from a file.
     #[serde(default)]
     pub key: Option<KeyPrint>,
-    /// The `auth` of the client's handshake, for a team's handlers.
+    /// The `auth` of the client's handshake, for application handlers.
     #[serde(default)]
     pub auth: Option<Box<RawValue>>,
 }
@@ -74,7 +75,8 @@ impl Chat {
         pattern: Option<&Pattern<PeerAdapter>>,
     ) -> Result<(), Final> {
         let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
-        // The pattern hears of this client, because it removes a namespace without clients when it refuses another one.
+        // The pattern has to count this client, because it removes a namespace without clients when it refuses another
+        // one.
         let is_kept = pattern.is_none_or(|pattern| pattern.admit(socket.ns()));
         let attached = match is_kept {
             true => self.reattach(&socket, seat, played, &transport).await,

@@ -18,10 +18,10 @@ pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
     register_with_carried(chat, io, ns, &BTreeSet::new())
 }
 
-/// The same as [`register`]. A pattern also gets those of its namespaces that are `carried`: clients of the process before this
-/// one are in them.
+/// The same as [`register`]. A pattern also registers those of its namespaces that are `inherited`: they have clients
+/// of the predecessor process.
 ///
-/// Reason: these clients all arrive at once. socketioxide would make a namespace for each of the first ones, and all but the
+/// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
 /// last would be cut (see `Hub::add`).
 pub(crate) fn register_with_carried(
     chat: &Chat,
@@ -71,11 +71,11 @@ pub(crate) fn register_with_carried(
     io.dyn_ns(ns, handler.with(middleware)).map_err(|e| e.to_string())
 }
 
-/// Registers an answer for all namespaces that this node does not serve.
+/// Registers a fallback for all namespaces that this node does not serve.
 ///
-/// `Invalid namespace` is final for a stock client. While nodes are restarted one by one with a new namespace, only some of
-/// them have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
-/// tries again, perhaps on a node that does.
+/// `Invalid namespace` is permanent for a stock client. During a rolling restart that adds a namespace, only some nodes
+/// have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
+/// retries, perhaps on a node that does.
 pub fn register_unserved(chat: &Chat, io: &SocketIo) {
     let (asking, of) = (chat.clone(), io.clone());
     let middleware = move |socket: SocketRef| {
@@ -102,9 +102,9 @@ pub fn register_unserved(chat: &Chat, io: &SocketIo) {
     if !chat.hub.serves(MAIN) {
         io.ns(MAIN, handler.with(middleware.clone()));
     }
-    // The first pattern matches everything but "/". It cannot stand beside one such as `/{tenant}`, the second one can.
+    // The first pattern matches everything but "/". It conflicts with one such as `/{tenant}`; the second does not.
     if !others("/{*unserved}") && !others("/{first}/{*unserved}") {
-        tracing::debug!("the patterns of `namespaces` leave no room for one that matches all others");
+        tracing::debug!("the patterns of `namespaces` conflict with a fallback that matches all others");
     }
 }
 

@@ -33,7 +33,7 @@ impl Chat {
         events.into_iter().map(|(_, event)| event).collect()
     }
 
-    /// The events that name the rooms of which a replay leaves something out.
+    /// One event for each room whose replay omits member events or changes.
     pub(super) fn gaps(&self, seat: &Seat, missed: &Replay) -> Vec<Played> {
         let is_in = |room: &&Room| seat.rooms.binary_search(room).is_ok();
         let count = |room| self.store.read(|state| state.room(&seat.ns, room).map_or(0, |record| record.members));

@@ -1,8 +1,8 @@
 //! Determines the time and the cause of the loss of a resumed session's transport.
 //!
 //! If the loss was recorded, the log has its time. A node that dies cannot record any loss, and is declared down only
-//! seconds later. Its sessions count as lost since the last sign of life that this node had from it. A node that has
-//! just started may have had none: it counts such a session as taken over.
+//! seconds later. Its sessions count as lost since the last activity that this node saw from it. A node that has just
+//! started may have seen none: it counts such a session as taken over.
 
 use std::time::Instant;
 
@@ -21,8 +21,8 @@ pub struct TransportLoss {
 }
 
 impl Chat {
-    /// Finds out when and why a session lost its transport. `before` is the session before it was resumed, and `came`
-    /// is the time at which the client connected.
+    /// Determines when and why a session lost its transport. `before` is the session before it was resumed, and
+    /// `arrived_at` is the time at which the client connected.
     pub(super) fn away(&self, seat: &Seat, before: &Session, came: Instant) -> TransportLoss {
         let (over, draining) = self.store.read(|state| {
             let draining = state.drain().is_some_and(|held| held.node == before.node);
@@ -43,7 +43,7 @@ impl Chat {
         }
     }
 
-    /// Time of the last sign of life from a session's node, if that is another node and seems to be dead.
+    /// Time of the last activity of a session's node, if that is another node and seems to be dead.
     fn last_sign(&self, session: &Session, over: bool) -> Option<Instant> {
         let signs = self.store.signs(session.node);
         let ago = match (signs.heard, signs.gone) {

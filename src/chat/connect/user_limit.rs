@@ -1,7 +1,7 @@
 //! Limit on the connections of one user (`limits.connections-per-user`).
 //!
-//! A node checks its own state, before it proposes anything. A refused client tries again about every second, and must
-//! not cost a log entry each time. If many clients connect at once, a few more than the limit may get in.
+//! A node checks its own state before it proposes anything. A refused client retries about every second, and must not
+//! cost a log entry each time. If many clients connect at once, a few more than the limit may be admitted.
 
 use moim_raft::command::{Namespace, User};
 

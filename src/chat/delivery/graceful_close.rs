@@ -1,4 +1,4 @@
-//! The planned end of a client's transport: the client is told that it has to move, and loses no answer.
+//! Closes a client's transport gracefully: the client is notified that it has to reconnect, and loses no ack.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,14 +10,14 @@ use tokio::{
 use super::seat::Seat;
 use crate::{chat::wire::server_events, client::Transport};
 
-/// Longest time that one socket gets to finish its commands and its queue. It is closed in any case then, and its client
+/// Timeout for one socket to finish its commands and flush its queue. It is then closed regardless, and its client
 /// recovers.
 pub const REST: Duration = Duration::from_secs(2);
-/// Time within which the client is told to expect the end.
+/// Time until the close, as announced to the client in `moim:drain`.
 const NOTICE: Duration = Duration::from_millis(50);
 
-/// Waits until the team's handlers that run for a client have returned, and the acks that it owes have come. The client is served
-/// meanwhile, so further handlers may begin; they get [`REST`].
+/// Waits until the application handlers that run for a client have returned, and the acks that the client owes have
+/// arrived. The client is served meanwhile, so further handlers may begin; they get [`CLOSE_TIMEOUT`].
 pub async fn finish_work(transport: &Transport) {
     const LOOK: Duration = Duration::from_millis(50);
     let work = transport.work();
@@ -38,21 +38,22 @@ pub async fn finish_work(transport: &Transport) {
     }
 }
 
-/// Closes one transport after the team's work for it, or at `until`. Handlers that still run then go on without their client.
+/// Closes one transport after its application handlers have returned, or at the deadline. Handlers that still run then
+/// continue without their client.
 pub async fn close_after_work(transport: Transport, seats: Vec<Arc<Seat>>, until: Instant) {
     _ = timeout_at(until, finish_work(&transport)).await;
     close(transport, seats).await;
 }
 
-/// Closes one transport after all commands of its client are answered and everything due to it is written.
+/// Closes one transport after all commands of its client are acked and all pending packets are written.
 pub async fn close(transport: Transport, seats: Vec<Arc<Seat>>) {
     let _quiet = part(&transport, &seats, REST).await;
     transport.close_gently().await;
 }
 
-/// Tells a client that it has to move, and waits until all of its commands are answered and everything due to it is
-/// written, but not longer than `within`. Hold the permits until the transport is closed: no new command begins then, and
-/// the client knows the outcome of each.
+/// Notifies a client that it has to reconnect, and waits until all of its commands are acked and all pending packets
+/// are written, with the timeout `within`. Hold the permits until the transport is closed: no new command begins then,
+/// and the client knows the outcome of each.
 pub async fn part(transport: &Transport, seats: &[Arc<Seat>], within: Duration) -> Vec<OwnedSemaphorePermit> {
     transport.work().close();
     let notice = server_events::drain(NOTICE);
@@ -66,12 +67,13 @@ pub async fn part(transport: &Transport, seats: &[Arc<Seat>], within: Duration) 
         }
         transport.drained(0).await;
         if let Some(seat) = seats.iter().find(|seat| seat.is_live()) {
-            // An error means that the client polls, and gets the rest with its last poll, or that it has gone.
+            // An error means that the client polls, and gets the remaining packets with its last poll, or that it has
+            // gone.
             _ = seat.written().await;
         }
     };
     if timeout(within, rest).await.is_err() {
-        tracing::debug!(peer = %transport.peer(), "did not come to rest in time");
+        tracing::debug!(peer = %transport.peer(), "timeout while flushing a client's acks and packets");
     }
     quiet
 }

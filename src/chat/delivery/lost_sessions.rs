@@ -1,11 +1,11 @@
-//! Losses: sessions of this node whose transport is gone, but whose loss is not in the log yet.
+//! Sessions of this node whose transport is gone, but whose loss is not in the log yet.
 //!
-//! A reported loss is proposed again until the log has it. If the session was resumed or has ended meanwhile, the
-//! command leaves it alone. A forgotten loss would leave a session that is attached to a live node, but has no socket,
+//! The proposal of a reported loss is retried until it is committed. If the session was resumed or has ended meanwhile,
+//! the command does not affect it. A dropped report would leave a session attached to a live node without a socket,
 //! forever.
 //!
-//! Losses that are reported while others are being proposed go into one command together. So even very many losses at
-//! once need only a few writes.
+//! Losses that are reported during a proposal are batched into one command. So even very many losses at once need only
+//! a few writes.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Largest number of losses in one command.
+/// Maximum number of losses in one command.
 const SLICE: usize = 1000;
-/// Pause before a failed proposal is repeated.
+/// Delay before a failed proposal is retried.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Losses that the log does not have yet. Their number is bounded by the sessions of this node.
+/// Losses that are not in the log yet. Their number is bounded by the sessions of this node.
 pub struct Losses {
     waiting: Mutex<HashSet<Holder>>,
     news: Notify,
@@ -36,7 +36,7 @@ impl Default for Losses {
 }
 
 impl Losses {
-    /// Reports a loss. Reporting it again is harmless.
+    /// Reports a loss. Idempotent.
     pub fn report(&self, holder: Holder) {
         let mut waiting = self.waiting.lock();
         waiting.insert(holder);

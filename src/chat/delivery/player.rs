@@ -5,14 +5,14 @@
 //! ```
 //!
 //! Invariants:
-//! - The ack of a command is written when the player comes to it, so acks and events of one socket have one order.
-//! - A seat that cannot take a packet is let go. The player does not wait for clients that do not read. It only gives
-//!   socket writers a short time to catch up (`pace`).
-//! - Events that are no messages may be held for `HOLD` in a crowded room. Their place among a socket's
-//!   packets stays the same.
-//! - Messages that follow each other in the feed reach a crowded room as one burst. They are written before any other
-//!   command is played, and before a task that waits for one of them goes on.
-//! - When the node's incarnation is over, or its state skipped entries, every seat is let go.
+//! - The ack of a command is written when the player reaches it, so acks and events of one socket have one order.
+//! - A seat that cannot accept a packet is evicted. The player does not wait for clients that do not read. It only
+//!   gives socket writers a short time to catch up (`backpressure`).
+//! - In a large room, events other than messages may be held for `FLUSH_DELAY`. Their order among a socket's packets
+//!   stays the same.
+//! - Consecutive messages in the feed reach a large room as one burst. They are written before any other command is
+//!   played, and before a task that waits for one of them resumes.
+//! - When the node's incarnation is over, or its state skipped entries, every seat is evicted.
 
 mod backpressure;
 
@@ -32,10 +32,10 @@ use self::backpressure::PlayerPace;
 use super::seats::{Seats, Touched};
 use crate::observe::{events::Events, report::Report};
 
-/// Longest time that seats hold events.
+/// Maximum time that seats hold events before they are flushed.
 const HOLD: Duration = Duration::from_millis(25);
 
-/// Records of played commands.
+/// Observers that record the played commands.
 #[derive(Default)]
 pub struct Records {
     pub report: Report,
@@ -107,7 +107,7 @@ async fn until(due: Option<Instant>) {
     }
 }
 
-/// Plays one command and answers it.
+/// Plays one command and completes its ticket.
 fn play_one(seats: &Seats, records: &Records, mut applied: Applied, ticket: Ticket, touched: &mut Touched) {
     records.events.note(&applied);
     let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());

@@ -1,13 +1,13 @@
-//! A seat: the place of one attached session on this node, between the player and its socket.
+//! A seat: the queue of one attached session on this node, between the player and the session's socket.
 //!
 //! The player makes a seat when it plays an `open` or `resume` of this node, and writes to it from the next position on.
 //!
 //! Invariants:
 //! - Packets go to the socket in the order in which they came to the seat. They wait in the seat's queue while there
 //!   is no socket yet, and while the replay is being written.
-//! - A seat that could not take a packet takes no other one, acks included. Its transport is cut, unless the client
+//! - A seat that could not accept a packet accepts no later one, acks included. Its transport is cut, unless the client
 //!   itself has left. So a client never gets an event after a missing one: it recovers from its last offset.
-//! - A seat that was let go is never used again. Late calls to it change nothing.
+//! - An evicted seat is never used again. Late calls to it change nothing.
 
 mod ack_queue;
 mod attach;
@@ -36,20 +36,20 @@ use crate::{
     socketio::{Ack, Encoded, Outlet, SocketRef, lifetimes},
 };
 
-/// Largest number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's
-/// own queue.
+/// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
+/// queue (backpressure).
 const COMMANDS_MAX: u32 = 512;
 
 /// One packet on its way to a socket.
 enum SeatPacket {
-    /// An event of the log. Clients that switched recovery off get it without the offset.
+    /// An event of the log. Clients that disabled recovery get it without the offset.
     Event(Played),
     /// An event that is not in the log, so it never has an offset.
     Live(Encoded),
     Ack(Ack, Box<RawValue>),
 }
 
-/// A command's place among the answers, from its proposal to its ack.
+/// A command's slot in the order of acks, held from its proposal to its ack.
 pub struct CommandTurn {
     number: u64,
     permit: OwnedSemaphorePermit,
@@ -72,15 +72,16 @@ enum Stage {
     Gone,
 }
 
-/// A seat's socket.
+/// The socket of a live seat.
 struct Live {
     outlet: Outlet,
-    /// Events that may wait a moment. They are written before the next packet, so the order stays.
+    /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
     held: Vec<Encoded>,
 }
 
-/// The place of one attached session on this node.
+/// The queue and the state of one attached session on this node.
 pub struct Seat {
+    /// The session's epoch: its sid and generation.
     pub holder: Holder,
     pub ns: Namespace,
     pub user: User,
@@ -88,33 +89,35 @@ pub struct Seat {
     pub seam: Position,
     /// The rooms at the seam, in name order.
     pub rooms: Vec<Room>,
+    /// Time at which the seat was created.
     pub made: Instant,
     /// Time that the session was without a transport before this seat, if the log knows it.
     pub gap: Option<Duration>,
     bounds: SeatBounds,
     stage: Mutex<Stage>,
-    /// Wakes tasks that wait in [`Seat::settled`].
+    /// Wakes tasks that wait in [`Seat::replay_finished`].
     settled: Notify,
     transport: Mutex<Option<Transport>>,
     recovery: AtomicBool,
     /// True once [`Seat::disconnect`] was called.
     disconnected: AtomicBool,
-    /// Time at which the client's token, or the backend's answer about it, expires, since the beginning of 1970. `None`
-    /// if there is no such time.
+    /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
+    /// expires.
     expires: Mutex<Option<Duration>>,
-    /// The key that has signed the client's token, if it stands in a file.
+    /// The key that has signed the client's token, if it comes from a file.
     key: Mutex<Option<KeyPrint>>,
-    /// Size of the client's events that are not carried out yet, in bytes.
+    /// Size of the client's unprocessed events, in bytes.
     backlog: AtomicUsize,
     answers: Mutex<AnswerQueue<PendingAnswer>>,
-    /// One permit for each command that is not answered yet.
+    /// One permit for each command that is not acked yet.
     commands: Arc<Semaphore>,
 }
 
-/// Limits of a seat, and the counter of those that exceeded them.
+/// Limits of a seat.
 pub struct SeatBounds {
-    /// Largest number of bytes that may wait for the client.
+    /// Maximum number of bytes that may be queued for the client.
     pub queue_bytes_max: usize,
+    /// Counts slow consumers: clients that exceeded a limit.
     pub slow: IntCounter,
 }
 
@@ -164,7 +167,7 @@ impl Seat {
         }
     }
 
-    /// Sets the session's transport, which is cut when the seat is let go, and whether the client wants offsets.
+    /// Sets the session's transport, which is cut when the seat is evicted, and whether the client wants offsets.
     pub fn reserve(&self, transport: &Transport, recovery: bool) {
         self.recovery.store(recovery, Ordering::Relaxed);
         transport.belongs_to(self.user.as_str());
@@ -174,37 +177,37 @@ impl Seat {
         }
     }
 
-    /// Time at which the client's token, or the backend's answer about it, expires. `None` if there is no such time.
+    /// Expiry of the client's token or of the backend's response about it. `None` if it never expires.
     pub fn expires(&self) -> Option<Duration> {
         *self.expires.lock()
     }
 
-    /// The key that has signed the client's token, if it stands in a file.
+    /// The key that has signed the client's token, if it comes from a file.
     pub fn key(&self) -> Option<KeyPrint> {
         *self.key.lock()
     }
 
-    /// Sets the time at which the client's identity expires, and the key that proves it.
+    /// Sets the expiry of the client's identity, and the key that has signed its token.
     pub fn is_proved(&self, expires: Option<Duration>, key: Option<KeyPrint>) {
         (*self.expires.lock(), *self.key.lock()) = (expires, key);
     }
 
-    /// Counts an event of the client that was queued. Returns the size of all that are not carried out yet.
+    /// Adds a queued event of the client to the backlog. Returns the backlog's size in bytes.
     pub fn begin_event(&self, bytes: usize) -> usize {
         self.backlog.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
 
-    /// Notes that an event was carried out, or refused. Returns true if no other one waits.
+    /// Removes a processed or refused event from the backlog. Returns true if the backlog is empty now.
     pub fn end_event(&self, bytes: usize) -> bool {
         self.backlog.fetch_sub(bytes, Ordering::AcqRel) == bytes
     }
 
-    /// True if all events of the client were carried out. The answers to its commands may still be due.
+    /// True if all events of the client were processed. The acks of its commands may still be pending.
     pub fn is_idle(&self) -> bool {
         self.backlog.load(Ordering::Acquire) == 0
     }
 
-    /// Waits until the replay has been written, or the seat was let go.
+    /// Waits until the replay has been written, or the seat has ended.
     pub async fn settled(&self) {
         loop {
             let notified = self.settled.notified();
@@ -220,7 +223,7 @@ impl Seat {
         self.recovery.load(Ordering::Relaxed)
     }
 
-    /// The form of an event that this seat's client gets.
+    /// The encoding of an event that this seat's client gets.
     pub fn form_of<'a>(&self, event: &'a Played) -> &'a Encoded {
         if self.wants_offsets() { &event.with_offset } else { &event.plain }
     }
@@ -236,25 +239,26 @@ impl Seat {
         self.bounds.queue_bytes_max / 2
     }
 
-    /// Takes a command's turn. Call it before the command is proposed, in the order in which the client sent them.
+    /// Reserves a command's ack slot. Call it before each command is proposed, in the order in which the client sent
+    /// them.
     pub async fn begin_command(&self) -> CommandTurn {
         let permit = self.commands.clone().acquire_owned().await.expect("this semaphore is never closed");
         CommandTurn { number: self.answers.lock().begin(), permit }
     }
 
-    /// Answers a command as soon as all earlier ones are answered. A command that is played is answered at once.
+    /// Acks a command as soon as all earlier ones are acked. A played command is acked at once.
     pub fn answer(&self, turn: CommandTurn, ack: Ack, body: Box<RawValue>) {
         let mut answers = self.answers.lock();
         for PendingAnswer { ack, body, permit } in
             answers.put(turn.number, PendingAnswer { ack, body, permit: turn.permit })
         {
-            // An error means that the seat is gone, and nobody waits for the answer.
+            // An error means that the seat is gone, and nobody waits for the ack.
             _ = self.ack(ack, body);
             drop(permit);
         }
     }
 
-    /// Waits until every command of this seat is answered. No other one begins while the permit is held.
+    /// Waits until every command of this seat is acked. No other command begins while the permit is held.
     pub async fn quiet(&self) -> OwnedSemaphorePermit {
         self.commands.clone().acquire_many_owned(COMMANDS_MAX).await.expect("this semaphore is never closed")
     }
@@ -275,14 +279,14 @@ impl Seat {
         self.cut();
     }
 
-    /// Ends the seat with a DISCONNECT packet, after which a stock client stays away. If there is no socket yet, the task that
-    /// brings it has to disconnect it: see [`Seat::is_disconnected`].
+    /// Ends the seat with a DISCONNECT packet, after which a stock client does not reconnect. If there is no socket
+    /// yet, the task that attaches the socket has to disconnect it: see [`Seat::is_disconnected`].
     pub fn disconnect(&self) {
         self.disconnected.store(true, Ordering::Release);
         let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Gone);
         self.settled.notify_waiters();
         match stage {
-            // The lock of the stage is not held here, because the handler of the socket's end takes it.
+            // The stage is not locked here, because the socket's disconnect handler locks it.
             Stage::Live(live) => _ = lifetimes::disconnect(live.outlet.socket().clone()),
             Stage::Waiting { .. } => {}
             Stage::Gone => self.cut(),
@@ -294,7 +298,7 @@ impl Seat {
         self.disconnected.load(Ordering::Acquire)
     }
 
-    /// Ends the seat and leaves the transport to the other namespaces on it.
+    /// Ends the seat, and leaves the transport open for its other namespaces.
     pub fn vacate(&self) {
         self.leave(self.stage.lock());
     }
@@ -324,7 +328,7 @@ impl Seat {
         matches!(&*self.stage.lock(), Stage::Waiting { taken: false, .. })
     }
 
-    /// True if its socket has ended, although its transport goes on.
+    /// True if the socket has ended while its transport is still open.
     pub fn is_left(&self) -> bool {
         let has_ended = |live: &Live| !live.outlet.socket().connected();
         !self.is_cut_off() && matches!(&*self.stage.lock(), Stage::Live(live) if has_ended(live))

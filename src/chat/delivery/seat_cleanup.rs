@@ -9,8 +9,8 @@ use super::seat::Seat;
 use crate::{chat::Chat, client::Transport};
 
 impl Chat {
-    /// Ends the sessions of sockets that have left unnoticed by the chat: a handler that is generic over socketioxide's own
-    /// `SocketRef` can replace the chat's disconnect handler by its own.
+    /// Ends the sessions of sockets that have left without the chat noticing: a handler that is generic over
+    /// socketioxide's `SocketRef` can replace the chat's disconnect handler.
     pub fn end_left(&self) {
         if self.team.is_empty() {
             return;
@@ -22,13 +22,13 @@ impl Chat {
                     transport.left(seat.ns.as_str());
                     self.end_session(seat.holder.clone());
                 }
-                // The client may also have been silent for too long. Then it comes back.
+                // The client may also have timed out. Then it reconnects.
                 None => self.losses.report(seat.holder.clone()),
             }
         }
     }
 
-    /// Gives up a seat that nobody needs. A new session whose seat was never claimed is closed. Every other session is
+    /// Releases a seat that nobody needs. A new session whose seat was never claimed is closed. Every other session is
     /// reported as lost, and expires unless its client returns.
     pub fn give_up(&self, seat: &Seat) {
         let holder = seat.holder.clone();
@@ -38,8 +38,7 @@ impl Chat {
         self.end_session(holder);
     }
 
-    /// Ends a session. If the log does not take the command, the session is reported as lost, and expires like any
-    /// other.
+    /// Ends a session. If the proposal fails, the session is reported as lost, and expires like any other.
     pub fn end_session(&self, holder: Holder) {
         let (chat, close) = (self.clone(), Command::Close(holder.clone()));
         let ticket = Ticket::new(move |outcome| {

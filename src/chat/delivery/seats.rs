@@ -31,7 +31,7 @@ use crate::{
     auth::Rights, chat::wire::server_events::Encoder, client::Transport, observe::metrics::Metrics, socketio::Encoded,
 };
 
-/// Time that a seat waits for its socket.
+/// Timeout for a new seat to be claimed for its socket.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The seats of this node, and the rooms of each.
@@ -45,7 +45,7 @@ pub struct Seats {
 }
 
 impl Seats {
-    /// Makes an empty table. `metrics` counts messages, and seats that are let go because their client does not keep up.
+    /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
     pub fn new(node: NodeId, queue_bytes_max: usize, encoder: Encoder, metrics: &Metrics) -> Self {
         let (slow, delivered) = (metrics.slow_consumers(), metrics.delivered());
         Self { node, queue_bytes_max, encoder, slow, delivered, tables: Mutex::default() }
@@ -91,7 +91,7 @@ impl Seats {
         self.read(holder, |place| place.receives_in(room)).unwrap_or(false)
     }
 
-    /// The same as [`Seats::rooms`], with the rooms of its user that the seat has left for itself.
+    /// The same as [`Seats::rooms`], plus the user's rooms that only this session has left.
     pub fn readable(&self, holder: &Holder) -> Vec<Room> {
         let readable = |place: &SeatRooms| {
             place.member_of.union(&place.entered).filter(|room| place.may_read(room)).cloned().collect()
@@ -99,7 +99,7 @@ impl Seats {
         self.read(holder, readable).unwrap_or_default()
     }
 
-    /// Sets the rights of a session that is about to be attached to this node. Keep the returned value until it is.
+    /// Sets the rights of a session that is about to be attached to this node. Keep the guard until it is attached.
     pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> Expected<'_> {
         let mut tables = self.tables.lock();
         let new = || Expectation { rights: rights.clone(), waiting: 0, disconnected: None };
@@ -159,7 +159,7 @@ impl Seats {
         seats.map(|seats| seats.values().cloned().collect()).unwrap_or_default()
     }
 
-    /// Lets every seat go, together with its transport.
+    /// Evicts every seat, which also cuts its transport.
     pub fn let_all_go(&self) {
         let tables = std::mem::take(&mut *self.tables.lock());
         for place in tables.seats.into_values() {
@@ -190,7 +190,7 @@ impl Seats {
     }
 }
 
-/// See [`Seats::expect`].
+/// Keeps a pending attach registered until it is dropped: see [`Seats::expect_attach`].
 pub struct Expected<'a> {
     seats: &'a Seats,
     sid: Sid,

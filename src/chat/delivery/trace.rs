@@ -1,18 +1,18 @@
-//! Log lines by which one message can be followed from its sender to its receivers. They have the target `moim::message`,
-//! the level `debug`, and the message's id.
+//! Log lines that trace one message from its sender to its receivers. They have the target `moim::message`, the level
+//! `debug`, and the message's id.
 //!
 //! | line | on | written by |
 //! | --- | --- | --- |
 //! | committed, and applied | each node | `moim_raft` |
-//! | sent to sockets, with their number | each node | [`sent`] |
-//! | acknowledged, with the time since it came | the sender's node | [`acknowledged`] |
+//! | sent to sockets, with their number | each node | [`log_sent`] |
+//! | acknowledged, with the time since its arrival | the sender's node | [`log_acknowledged`] |
 
 use std::time::Instant;
 
 use moim_raft::{command::RoomEntry, state::Applied};
 
-/// Logs that a message was acknowledged. `from` is the sender's session, or says that there is none. `came` is the time
-/// at which the event or request reached this node.
+/// Logs that a message was acknowledged. `from` is the sender's session, or a label if there is none. `arrived_at` is
+/// the time at which the event or request reached this node.
 pub fn acknowledged(applied: &Applied, from: &str, came: Instant) {
     if applied.is_new_message() {
         let took_ms = came.elapsed().as_millis() as u64;

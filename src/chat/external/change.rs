@@ -1,4 +1,4 @@
-//! Changes that come from outside of Socket.IO: an operator's over admin HTTP, and those of a team's program.
+//! Changes that come from outside of Socket.IO: from an operator over admin HTTP, or from the application.
 
 use std::{
     fmt,
@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::chat::{Chat, delivery::trace};
 
-/// Longest wait for the log to take a change.
+/// Timeout for a change to be committed and played.
 const LOG: Duration = Duration::from_secs(5);
-/// Longest wait until all nodes are known to understand a command. The leader of a new cluster needs a moment to find
-/// out.
+/// Timeout for the cluster's level to support a command. The leader of a new cluster needs a moment to learn that all
+/// nodes do.
 const KNOWN_TO_ALL: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -29,7 +29,7 @@ pub enum NotDone {
     /// These nodes run a version that does not know the command, so it was not proposed. The list is empty if the
     /// cluster has not found out yet whether all nodes know it.
     NotKnown(Vec<String>),
-    /// There was no answer in time. The change may have been made, or may be made later.
+    /// There was no response in time. The change may have been made, or may be made later.
     Unavailable(String),
 }
 
@@ -86,8 +86,8 @@ impl Chat {
         nodes.into_iter().map(|node| node.info.name).collect()
     }
 
-    /// Posts a message that no client sends. `command` is that of [`Posted`](super::post::Posted), and `by` names the sender's
-    /// way in the log of this node. Returns the id and the time of the message.
+    /// Posts a message that no client sends. `command` comes from [`ExternalMessage`](super::post::ExternalMessage),
+    /// and `by` labels the message's origin in this node's log lines. Returns the id and the time of the message.
     pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), NotDone> {
         let came = Instant::now();
         let applied = self.change(command).await?;
@@ -95,7 +95,7 @@ impl Chat {
         trace::acknowledged(&applied, by, came);
         match applied.reply {
             Reply::Published { position, at } => Ok((position, at)),
-            other => Err(NotDone::Unavailable(format!("the log gave an unexpected answer: {other:?}"))),
+            other => Err(NotDone::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),
         }
     }
 }

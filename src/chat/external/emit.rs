@@ -1,4 +1,4 @@
-//! Events that an operator or a team's program sends to sockets on all nodes.
+//! Events that an operator or the application sends to sockets on all nodes.
 //!
 //! Guarantees: the event is never in the log, so a client that is away misses it. A socket gets it once, however often
 //! the request names it. A client that can recover never gets a string as the last argument, because it would take that
@@ -31,7 +31,7 @@ use crate::{
     socketio::Encoded,
 };
 
-/// Largest number of rooms, users and sids together in one request.
+/// Maximum number of rooms, users and sids together in one request.
 const TARGETS_MAX: usize = 1000;
 
 /// Body of the request. Nodes send the same to each other.
@@ -65,7 +65,7 @@ pub struct Emit {
 pub struct Emitted {
     /// Number of sockets that the event was sent to.
     pub sockets: usize,
-    /// Nodes that did not answer.
+    /// Nodes that did not respond.
     pub unreachable: Vec<String>,
 }
 
@@ -87,7 +87,7 @@ impl Emit {
     }
 
     /// # Errors
-    /// Names what the request lacks, or has too much of.
+    /// If the request has no targets, too many or conflicting ones, or an empty or reserved event name.
     pub fn check(&self) -> Result<(), Refused> {
         match self.rooms.len() + self.users.len() + self.sids.len() {
             0 if self.all => {}
@@ -135,7 +135,8 @@ impl Emit {
         Ok(Emitted { sockets, unreachable })
     }
 
-    /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not answer.
+    /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not
+    /// respond.
     async fn there(self, chat: &Chat, node: NodeId) -> Option<usize> {
         let response = peer::request(&chat.store, node, &PeerRequest::Emit(Json::of(&self)), QUERY_TIMEOUT).await?;
         if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
@@ -153,8 +154,8 @@ impl Emit {
             let event = seat.form_of(&event);
             match self.volatile {
                 true => seat.volatile(event),
-                // A seat that cannot take the event closes itself. Its client reconnects and recovers, but misses this
-                // event.
+                // A seat that cannot accept the event closes itself. Its client reconnects and recovers, but misses
+                // this event.
                 false => _ = seat.live(event),
             }
         }

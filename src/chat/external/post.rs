@@ -1,4 +1,4 @@
-//! Messages that come from outside of Socket.IO: over admin HTTP, or from a team's program.
+//! Messages that come from outside of Socket.IO: over admin HTTP, or from the application.
 
 use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
@@ -21,7 +21,7 @@ pub struct Posted<'a> {
 }
 
 impl Posted<'_> {
-    /// Checks the message by the rules for those of clients, and makes the command that posts it.
+    /// Validates the message by the same rules as a client's, and builds the command that posts it.
     pub fn command(self, bytes_max: usize) -> Result<Command, Refused> {
         let Self { ns, room, user, text, fields, mid } = self;
         if mid.as_ref().is_some_and(|mid| !(1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
@@ -32,8 +32,8 @@ impl Posted<'_> {
     }
 }
 
-/// Makes the command that posts what a team's program says. `json` is the text, or an object like the one that a client
-/// sends with `message`; its `room` does not count.
+/// Builds the command that posts an application's message. `json` is the text, or an object like the one that a client
+/// sends with `message`; its `room` is ignored.
 pub fn said(ns: Namespace, room: Room, user: User, json: &str, bytes_max: usize) -> Result<Command, Refused> {
     let Some(object) = Object::read(json) else {
         let (text, fields) = (json.to_owned(), String::new());

@@ -11,10 +11,10 @@ use crate::chat::wire::{
     server_events::{self, Counts},
 };
 
-/// Largest number of members that the ack of a `join` names.
+/// Maximum number of members that the ack of a `join` names.
 const MEMBERS_IN_ACK: usize = 100;
 
-/// The part of a command that its answer repeats.
+/// The part of a command that its ack repeats.
 pub enum Subject {
     Room(Room),
     Message(Position),
@@ -24,20 +24,20 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Translates the reply to the command into the answer for the client.
+    /// Translates the reply to the command into the body of the client's ack.
     pub fn answer(&self, store: &Store, ns: &Namespace, reply: &Reply) -> Result<Box<RawValue>, Refused> {
         Ok(match (reply, self) {
-            // Only a `leave` names a room and is refused for this reason. The client is where it wants to be: it may have sent
-            // the event again, because it got no answer to the first one.
+            // Only a `leave` names a room and is refused for this reason. It is idempotent: the client may have retried
+            // it, because it got no ack for the first one.
             (Reply::Done | Reply::Refused(Refusal::NotMember), Self::Room(room)) => {
                 server_events::ok(&json!({ "room": room }))
             }
             (Reply::Done, Self::Message(id)) => server_events::ok(&json!({ "id": id.to_string() })),
             (Reply::Done, Self::User(user)) => server_events::ok(&json!({ "user": user })),
             (Reply::Joined { count }, Self::Room(room)) => {
-                // The members are read from the current state, which may be newer than this join. Later changes to the room
-                // are played after this answer. So the client may be told that a user joined whom it knows already, or that
-                // a user left whom it does not know.
+                // The members are read from the current state, which may be newer than this join. Later changes to the
+                // room are played after this ack. So the client may get `joined` for a user whom it knows already, or
+                // `left` for a user whom it does not know.
                 let users = store.read(|state| state.members(ns, room, None, MEMBERS_IN_ACK));
                 server_events::ok(&json!({ "room": room, "count": count, "users": users }))
             }

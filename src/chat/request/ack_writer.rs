@@ -1,8 +1,8 @@
-//! Answers to one client's events.
+//! Writes the acks of one client's events.
 //!
-//! An event with an ack id is always answered. If an event without one is refused, the client gets `moim:error`, so
-//! that a developer sees the reason. The number of these per second is limited, because a client may send any number of
-//! wrong events.
+//! An event with an ack id always gets an ack. If an event without one is refused, the client gets `moim:error`, so
+//! that a developer sees the reason. These errors are rate-limited, because a client may send any number of invalid
+//! events.
 
 use std::{
     sync::Arc,
@@ -23,17 +23,17 @@ use crate::{
     socketio::Ack,
 };
 
-/// Largest number of `moim:error` events that one client gets within [`PERIOD`].
+/// Maximum number of `moim:error` events that one client gets within [`ERROR_WINDOW`].
 const ERRORS_MAX: u32 = 5;
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Writes the answers to one client's events.
+/// Writes the acks of one client's events.
 pub struct AnswerWriter {
     seat: Arc<Seat>,
     errors: Mutex<Errors>,
 }
 
-/// The `moim:error` events of the current period.
+/// Counts the `moim:error` events of the current window.
 struct Errors {
     since: Instant,
     count: u32,
@@ -44,17 +44,17 @@ impl AnswerWriter {
         Self { seat, errors: Mutex::new(Errors { since: Instant::now(), count: 0 }) }
     }
 
-    /// Answers an event as soon as all earlier ones have been answered.
+    /// Acks an event as soon as all earlier ones have been acked.
     pub fn answer(&self, turn: CommandTurn, event: &str, ack: Ack, answer: Result<Box<RawValue>, Refused>) {
         let answer = answer.unwrap_or_else(|refused| self.refusal(event, &ack, &refused));
         self.seat.answer(turn, ack, answer);
     }
 
     /// Refuses an event that was not queued, because the queue is full or the client sends too fast. Such an event has
-    /// no turn, so its answer does not wait for earlier ones.
+    /// no ack slot, so its ack does not wait for earlier ones.
     pub fn turn_away(&self, event: &str, ack: Ack) {
         let answer = self.refusal(event, &ack, &RATE_LIMITED);
-        // An error means that the seat is gone, so nobody waits for the answer.
+        // An error means that the seat is gone, so nobody waits for the ack.
         _ = self.seat.ack(ack, answer);
     }
 

@@ -1,4 +1,4 @@
-//! Gives a client's events to the application's handlers, in order.
+//! Dispatches a client's events to the application's handlers, in order.
 
 use std::{borrow::Cow, ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ use crate::{
     workarounds::event_name,
 };
 
-/// An event as socketioxide passes it on.
+/// An event as socketioxide delivers it, which may have an application handler.
 pub struct Call {
     pub socket: Arc<Socket<PeerAdapter>>,
     pub data: Value,
@@ -44,7 +44,7 @@ impl Call {
         }
     }
 
-    /// The event as the chat reads it.
+    /// Converts this into the form that the chat processes.
     pub fn event(self) -> ClientEvent {
         ClientEvent::new(&self.socket, self.data, self.id)
     }
@@ -73,19 +73,20 @@ fn unmarked(data: Value) -> Value {
 
 /// The end of a socket.
 pub struct SocketEnd {
+    /// The application's handlers on this socket.
     pub own: Arc<Own>,
     pub socket: Arc<Socket<PeerAdapter>>,
     pub reason: DisconnectReason,
 }
 
 impl SocketEnd {
-    /// Calls the team's disconnect handler.
+    /// Calls the application's disconnect handlers.
     pub fn tell(self) {
         self.own.disconnected(self.socket, self.reason);
     }
 }
 
-/// Begins all handlers of an event that can read its arguments.
+/// Starts all handlers of an event that can deserialize its arguments.
 ///
 /// # Errors
 /// If none of them can.
@@ -116,8 +117,8 @@ fn begin_all(name: &str, handlers: &[OnEvent], Call { socket, data, id, jobs }: 
 }
 
 impl Worker {
-    /// Gives an event to the team's handler, or to the chat if there is none. Returns `Break` if the client's token
-    /// expired while the event waited for its handler.
+    /// Dispatches an event to the application's handlers, or to the chat if there are none. Returns `Break` if the
+    /// client's token expired while the event waited for its handler.
     pub(crate) async fn hand_out(&mut self, call: Call) -> ControlFlow<()> {
         let (Some(own), Some(transport)) = (self.own.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());

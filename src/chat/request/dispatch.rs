@@ -22,19 +22,20 @@ use crate::{
     socketio::Ack,
 };
 
-/// Size of the rows of a new direct conversation, roughly. It counts as history of the user who begins it.
+/// Approximate size of the rows of a new direct conversation. It counts against the history quota of the user who
+/// begins it.
 const CONVERSATION_BYTES: usize = 1024;
 
 /// Next step for an event that is accepted.
 enum Action {
     /// The ack is written when the command is played.
     Propose(Command, Subject),
-    /// The event is carried out, and its ack has these fields.
+    /// The event has been processed, and its ack has these fields.
     Acknowledge(Value),
 }
 
 impl Worker {
-    /// Carries out an event that has passed the checks of its kind.
+    /// Processes an event that has passed the checks of its kind.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(super) async fn dispatch(&mut self, kind: EventKind, payload: &EventPayload<'_>, ack: Ack) {
         let name = payload.event();
@@ -152,7 +153,8 @@ impl Worker {
         Ok(Action::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, subject))
     }
 
-    /// Takes a read mark. An id beyond the room's newest message stands for that message, and not for those that follow.
+    /// Records a read mark. An id beyond the room's newest message is clamped to that message, so it covers no later
+    /// one.
     async fn mark(&self, payload: &EventPayload<'_>) -> Result<Value, Refused> {
         let (room, id) = payload.message_in_room()?;
         let (room, ns, user) = (self.receiving(room).await?, self.seat.ns.clone(), self.seat.user.clone());
@@ -182,7 +184,7 @@ impl Worker {
         other.ok_or_else(|| payload.wrong(format_args!("{name} is this client's own user")))
     }
 
-    /// Counts bytes against the user's share of history. `grows` says whether the state grows by them.
+    /// Charges bytes to the user's history quota. `grows` returns whether the state grows by them.
     fn take_share(&self, bytes: usize, grows: impl FnOnce(&State) -> bool) -> Result<(), Refused> {
         if self.chat.growth.take(&self.seat.user, bytes, Instant::now(), || self.chat.store.read(grows)) {
             return Ok(());

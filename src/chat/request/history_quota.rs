@@ -1,7 +1,7 @@
-//! Share of each user in the memory that histories take (`limits.history-per-user`). Every node holds the history of every room,
-//! and a room keeps its messages when its writer has left.
+//! Per-user quota on the memory that histories take (`limits.history-per-user`). Every node holds the history of every
+//! room, and a room keeps its messages when its writer has left.
 //!
-//! Only growth counts: a message that takes the place of an older one is free, so a busy room costs its writers little.
+//! Only growth counts: a message that displaces an older one is free, so a busy room costs its writers little.
 
 use std::{
     collections::HashMap,
@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 
 use crate::limits::rate::{Meter, Rate};
 
-/// Time in which a user may use the whole share.
+/// Period in which a user may use the whole quota.
 const PERIOD_SECONDS: u64 = 3600;
-/// Number of users up to which nobody looks for those that have used nothing lately.
+/// Number of users below which idle ones are not pruned.
 const USERS_MIN: usize = 1024;
 
-/// Bytes that each user has added to histories lately.
+/// The history quota: meters the bytes that each user has added to histories recently.
 pub struct HistoryGrowth {
     rate: Rate,
     users: Mutex<Users>,
@@ -27,7 +27,7 @@ pub struct HistoryGrowth {
 #[derive(Default)]
 struct Users {
     spent: HashMap<User, Meter>,
-    /// Number of users at which those that have used nothing lately are forgotten.
+    /// Number of users at which idle ones are pruned next.
     forget_at: usize,
 }
 
@@ -38,8 +38,8 @@ impl HistoryGrowth {
         Self { rate: Rate { per_second: (burst / PERIOD_SECONDS).max(1), burst }, users: Mutex::default() }
     }
 
-    /// Counts a message of `bytes`. Returns false if the user has no share left. `grows` says whether the room's history grows
-    /// by the message, and is asked only of users who have used half of their share.
+    /// Charges a message of `bytes`. Returns false if the user's quota is exhausted. `grows` returns whether the room's
+    /// history grows by the message, and is called only for users who have used half of their quota.
     pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool {
         let is_within = |part: u64| {
             let rate = Rate { burst: self.rate.burst / part, ..self.rate };

@@ -1,11 +1,11 @@
-//! Queue for one client's events, between its socket and the worker that carries them out.
+//! Queue for one client's events, between its socket and the worker that processes them.
 //!
 //! Invariants:
-//! - Events are carried out in the order in which they arrived. socketioxide runs every asynchronous handler in a task
-//!   of its own, so events could overtake each other. Therefore a socket has one synchronous handler, which only
-//!   queues, and one task that carries out the queued events.
+//! - Events are processed in the order in which they arrived. socketioxide runs every asynchronous handler in a
+//!   separate task, so events could overtake each other. Therefore a socket has one synchronous handler, which only
+//!   queues, and one task that processes the queued events.
 //! - The client's own `disconnect()` takes effect after everything that the client sent before.
-//! - A team's own handlers are part of the same order (`own`).
+//! - Application handlers are part of the same order (`app_event`).
 
 use std::sync::Arc;
 
@@ -30,9 +30,9 @@ use crate::{
     workarounds::event_name,
 };
 
-/// Largest number of events of one socket that may wait. Further ones are refused.
+/// Maximum number of events of one socket that may wait. Further ones are refused.
 const EVENTS_MAX: usize = 16_384;
-/// Largest size of all events of one socket that are not carried out yet, in bytes.
+/// Maximum total size of one socket's unprocessed events, in bytes.
 const BYTES_MAX: usize = 8 << 20;
 
 /// An event as the client sent it.
@@ -70,11 +70,11 @@ pub fn parts(json: &str) -> (String, Option<&str>) {
 /// A job in the queue. Its data is boxed, because the queue of an idle socket reserves memory for 32 jobs.
 enum ClientJob {
     Event(Box<ClientEvent>),
-    /// An event that may have a handler of the team.
+    /// An event that may have an application handler.
     Call(Box<Call>),
     /// The end of the session, because the client or a handler has called `disconnect()`.
     Close,
-    /// The end of a socket that may have a disconnect handler of the team. The last job.
+    /// The end of a socket for which the application may have a disconnect handler. Always the last job.
     End(Box<SocketEnd>),
 }
 
@@ -96,8 +96,8 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
     socket.on_disconnect(Goodbye { chat: chat.clone(), transport: transport.clone(), seat, queue, own });
 }
 
-/// Carries out the events in the queue. Ends when the socket is gone, because the queue's other end goes with it. The futures
-/// of the jobs are boxed, because otherwise the task of every idle socket would reserve memory for them.
+/// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
+/// are boxed, because otherwise the task of every idle socket would reserve memory for them.
 async fn work(mut worker: Worker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
     let seat = worker.seat.clone();
     let is_done = |size| {
@@ -148,14 +148,14 @@ struct Inbox {
     seat: Arc<Seat>,
     queue: mpsc::Sender<ClientJob>,
     answers: Arc<AnswerWriter>,
-    /// The team's handlers, if the socket may have any.
+    /// The application's handlers, if the socket may have any.
     own: Option<Arc<Own>>,
 }
 
 impl MessageHandler<PeerAdapter, Inbox> for Inbox {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         if let Some(own) = &self.own {
-            // An event whose ack could not be written any more is not begun, so that the client can send it again.
+            // An event whose ack could no longer be written is not started, so that the client can retry it.
             if id.is_none() || !self.transport.work().is_closing() {
                 self.queue_call(Call { socket, data, id, jobs: own.begin_job() });
             }
@@ -173,8 +173,8 @@ impl MessageHandler<PeerAdapter, Inbox> for Inbox {
 }
 
 impl Inbox {
-    /// Queues an event that may have a handler of the team. `limits.events` does not apply to it, unless it turns out
-    /// to be the chat's.
+    /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
+    /// to be a chat event.
     fn queue_call(&self, call: Call) {
         let size = call.bytes();
         let fits = self.seat.begin_event(size) <= BYTES_MAX;
@@ -194,9 +194,9 @@ impl Inbox {
     }
 }
 
-/// The handler of a socket's end. If the end is intended, the handler is synchronous: socketioxide removes the socket
-/// from the namespace only after the handler has returned. A CONNECT that arrives earlier is ignored and gets no reply,
-/// for which a stock client would wait forever.
+/// The disconnect handler of a socket. If the disconnect is deliberate, the handler is synchronous: socketioxide
+/// removes the socket from the namespace only after the handler has returned. A CONNECT that arrives earlier is ignored
+/// and gets no reply, for which a stock client would wait forever.
 struct Goodbye {
     chat: Chat,
     transport: Transport,
@@ -206,14 +206,14 @@ struct Goodbye {
 }
 
 impl Goodbye {
-    /// Has the team's disconnect handler called after the handlers of everything that the client sent before.
+    /// Queues the application's disconnect handler behind the handlers of everything that the client sent before.
     fn tell_own(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
         let Some(own) = &self.own else { return };
         own.leave(socket);
         let end = SocketEnd { own: own.clone(), socket: socket.clone(), reason };
         match self.queue.try_reserve() {
             Ok(place) => place.send(ClientJob::End(Box::new(end))),
-            // The team's code is not called here, because the task that has ended the socket may hold a lock.
+            // Application code is not called here, because the task that has ended the socket may hold a lock.
             Err(_) => _ = self.chat.tasks.spawn(async { end.tell() }),
         }
     }
@@ -228,12 +228,12 @@ impl DisconnectHandler<PeerAdapter, Goodbye> for Goodbye {
     ) {
         let (chat, seat) = (self.chat.clone(), self.seat.clone());
         let reason = lifetimes::end_reason(&socket, reason);
-        // The client or a handler has called `disconnect()`. Both are final, but only for this namespace.
+        // The client or a handler has called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {
             seat.vacate();
-            // The transport has noted the client's own DISCONNECT when the packet arrived, and perhaps a new CONNECT
-            // after it. `left` would delete the note of that CONNECT, so it is only called if the server ended the
-            // session.
+            // The transport has recorded the client's own DISCONNECT when the packet arrived, and perhaps a new CONNECT
+            // after it. The call below would delete the record of that CONNECT, so it is only made if the server ended
+            // the session.
             if reason == DisconnectReason::ServerNSDisconnect {
                 self.transport.left(socket.ns());
             }
@@ -247,7 +247,7 @@ impl DisconnectHandler<PeerAdapter, Goodbye> for Goodbye {
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {
             // The connection failed, for example because of a missing pong or an invalid packet. If the client polls,
-            // nothing else tells the transport about it.
+            // nothing else notifies the transport.
             transport.cut();
             chat.give_up(&seat);
             remove(socket);

@@ -5,8 +5,8 @@ use moim_raft::command::{Command, Holder, Namespace, User};
 use crate::chat::Chat;
 
 impl Chat {
-    /// Stores the data that others may see of a session's user, if the state has something else. A failure is ignored: the user's
-    /// next connection tries again.
+    /// Stores the public profile of a session's user, if it differs from the one in the state. A failure is ignored:
+    /// the user's next connection retries.
     pub(in crate::chat) async fn describe(
         &self,
         by: &Holder,

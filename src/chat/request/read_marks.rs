@@ -1,8 +1,8 @@
-//! Read marks that the log does not have yet.
+//! Read marks that are not in the log yet.
 //!
-//! All readers of a large room mark each of its messages. So a node answers `read` at once, keeps only the newest mark of each
-//! user and room, and proposes them together. A node that is killed loses these marks, and its users see some messages as unread
-//! again.
+//! All readers of a large room mark each of its messages. So a node acks `read` at once, keeps only the newest mark of
+//! each user and room, and proposes them in batches. A node that is killed loses these marks, and its users see some
+//! messages as unread again.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -13,9 +13,9 @@ use moim_raft::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
-/// Pause after marks were proposed, in which further ones are gathered.
+/// Delay after a proposal, in which further marks are batched.
 const GATHER: Duration = Duration::from_secs(1);
-/// Largest number of marks in one command.
+/// Maximum number of marks in one command.
 const SLICE: usize = 1000;
 
 type ByRoom = HashMap<Room, Position>;
@@ -44,7 +44,7 @@ impl Marks {
         }
     }
 
-    /// Waits until the log has all marks, or has failed to take them.
+    /// Waits until all marks are committed, or their proposal has failed.
     pub async fn flush(&self, store: &Store) {
         let all: Vec<Mark> = self.waiting.lock().iter().flat_map(listed).collect();
         self.propose(store, all).await;
@@ -57,7 +57,7 @@ impl Marks {
         self.propose(store, own).await;
     }
 
-    /// Proposes marks. They keep waiting until the log has them, so a failed proposal is repeated.
+    /// Proposes marks. They stay pending until they are committed, so a failed proposal is retried.
     async fn propose(&self, store: &Store, marks: Vec<Mark>) {
         for slice in marks.chunks(SLICE) {
             if store.call(Command::Read(slice.to_vec())).await.is_err() {
@@ -67,7 +67,7 @@ impl Marks {
         }
     }
 
-    /// Forgets a mark that the log has, unless it has moved on meanwhile.
+    /// Removes a committed mark, unless it has advanced meanwhile.
     fn forget(&self, Mark { ns, user, room, message }: &Mark) {
         let (mut waiting, whose) = (self.waiting.lock(), (ns.clone(), user.clone()));
         let Some(rooms) = waiting.get_mut(&whose).filter(|rooms| rooms.get(room) == Some(message)) else { return };

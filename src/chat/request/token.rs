@@ -1,5 +1,5 @@
 //! Handles the token of a connected client. The client can renew it. When the token expires, the connection is closed.
-//! A stock client then connects again with the result of its `auth` function, and continues its session.
+//! A stock client then reconnects with the result of its `auth` function, and continues its session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Chat {
-    /// Closes the connections of clients whose token was signed with a key that was taken out of its file. Never ends.
+    /// Closes the connections of clients whose token was signed with a key that was removed from its file. Never ends.
     pub async fn watch_keys(&self) {
         loop {
             self.auth.lost_key().await;
@@ -38,7 +38,7 @@ impl Chat {
 }
 
 impl Worker {
-    /// Takes a new token of the same user.
+    /// Accepts a new token of the same user.
     pub(super) async fn renew(&mut self, payload: &EventPayload<'_>) -> Result<Value, Refused> {
         let token = payload.token()?;
         let Mode::Tokens(tokens) = &self.chat.auth.mode else {
@@ -65,7 +65,7 @@ impl Worker {
     pub(super) async fn token_expired(&self) {
         let Some(expires) = self.seat.expires() else { return std::future::pending().await };
         loop {
-            // The time left is calculated again after the wait, because the time of day may have been shifted.
+            // The time left is recalculated after the wait, because the wall clock may have been changed.
             match self.chat.auth.time_left(expires, self.chat.time()) {
                 Duration::ZERO => return,
                 left => sleep(left).await,
@@ -73,7 +73,7 @@ impl Worker {
         }
     }
 
-    /// Closes the client's connection, with all its namespaces, as a planned stop of the node does.
+    /// Closes the client's connection gracefully, with all its namespaces, as a planned stop of the node does.
     pub(super) async fn let_go(&self) {
         if let Some(transport) = self.seat.transport() {
             tracing::debug!(peer = %transport.peer(), "a client's token has expired: it has to connect again");

@@ -18,11 +18,11 @@ use crate::{
 };
 
 impl Worker {
-    /// Answers from this node's state, after everything that the client sent before has been played. The answer may be
-    /// large, so the state is read only when the client has taken most of what was written to it.
+    /// Acks with a view of this node's state, after everything that the client sent before has been played. The ack may
+    /// be large, so the state is read only when the client has received most of what was written to it (backpressure).
     pub(super) async fn show(&self, event: &str, ack: Ack, view: BoxFuture<'_, Result<Box<RawValue>, Refused>>) {
         // These waits come before the state is read. Otherwise events that happen during the waits would be missing
-        // from the answer, but reach the client before it.
+        // from the ack, but reach the client before it.
         self.seat.settled().await;
         self.seat.eased().await;
         let quiet = self.seat.quiet().await;

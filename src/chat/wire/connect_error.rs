@@ -2,18 +2,18 @@
 
 use std::fmt;
 
-/// Final refusals of a CONNECT, after which a stock client does not connect again by itself.
+/// Refusal of a CONNECT. All but `Cut` are permanent: a stock client does not reconnect by itself.
 #[derive(Clone, Debug)]
 pub enum Final {
     /// Holds the reason, for the client's developer.
     Unauthorized(String),
     /// Holds the reason, for the user.
     Banned(String),
-    /// The team's program refuses the client, with this word and this data.
+    /// The application refuses the client, with this message and this data.
     NotAdmitted(String, Option<serde_json::Value>),
     /// The namespace does not exist. The text is the one that Socket.IO's own server sends.
     InvalidNamespace,
-    /// The transport is cut, so the client never sees this refusal and tries again.
+    /// The transport is cut, so the client never sees this refusal and retries.
     Cut,
 }
 

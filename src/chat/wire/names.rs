@@ -1,4 +1,4 @@
-//! Names of users and rooms in the bodies of requests. A whole number counts as its digits, as where clients send names.
+//! Names of users and rooms in request bodies. A whole number counts as its digits, as it does in clients' events.
 
 use moim_raft::command::{Namespace, Room, User};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};

@@ -1,4 +1,4 @@
-//! Reads the payloads of clients' events, and refuses those that cannot be used.
+//! Parses and validates the payloads of clients' events.
 
 use std::fmt::Display;
 
@@ -9,10 +9,10 @@ use serde_json::value::RawValue;
 use super::refusal::Refused;
 use crate::json::{self, Object, shortest};
 
-/// Number of entries or users in one answer, if the client names no limit.
+/// Number of entries or users in one page, if the client sets no limit.
 const PAGE_DEFAULT: usize = 100;
 pub const PAGE_MAX: usize = 1000;
-/// Largest number of users that one request names.
+/// Maximum number of users that one request names.
 const NAMES_MAX: usize = 100;
 
 /// Members of a message that the server writes itself.
@@ -26,7 +26,7 @@ pub struct EventPayload<'a> {
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
     object: Option<Object<'a>>,
-    /// Returns the room that the client means with a name.
+    /// Resolves a name to the room that it refers to.
     meant: &'a (dyn Fn(Room) -> Room + Sync),
 }
 
@@ -121,7 +121,7 @@ impl<'a> EventPayload<'a> {
         serde_json::from_str(json).map_err(|_| self.wrong("token is no string"))
     }
 
-    /// Number of entries or users that the client asks for, reduced to `PAGE_MAX` if it is larger.
+    /// The page size that the client requests, capped at `PAGE_SIZE_MAX`.
     pub fn limit(&self) -> Result<usize, Refused> {
         self.limit_or(PAGE_DEFAULT)
     }
@@ -153,18 +153,18 @@ impl<'a> EventPayload<'a> {
         self.object.as_ref().is_some_and(|object| object.get(name).is_some())
     }
 
-    /// Reads a message of at most `bytes_max` bytes: see [`SentMessage::within`].
+    /// Reads a message of at most `bytes_max` bytes: see [`IncomingMessage::check_size`].
     pub fn message(&self, bytes_max: usize) -> Result<(Room, SentMessage), Refused> {
         self.object.as_ref().ok_or_else(|| self.wrong("room and text are missing"))?;
         Ok((self.room()?, self.said(None, bytes_max)?))
     }
 
-    /// Reads a message to a user. `to` is none of its fields.
+    /// Reads a direct message. `to` does not become one of its fields.
     pub fn direct_message(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
         self.said(Some("to"), bytes_max)
     }
 
-    /// Reads the new text and fields of a message. A `mid` is that of the message, and does not count.
+    /// Reads the new text and fields of an edit. A `mid` belongs to the original message, and is ignored.
     pub fn new_text(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
         self.said(Some("mid"), bytes_max)
     }
@@ -198,8 +198,8 @@ impl<'a> EventPayload<'a> {
 }
 
 impl SentMessage {
-    /// Refuses a message that is larger. Its text and other members count together, in their shortest JSON. If the JSON
-    /// as the sender's library wrote it is too long, it is shortened: white space and unnecessary escapes are removed.
+    /// Refuses a message above `bytes_max`. Its text and other members count together, as minified JSON. If the JSON is
+    /// too long as the sender's library wrote it, white space and unnecessary escapes are removed.
     pub fn within(self, bytes_max: usize) -> Result<Self, Refused> {
         if self.bytes() <= bytes_max {
             return Ok(self);
@@ -216,7 +216,7 @@ impl SentMessage {
     }
 }
 
-/// The `mid` of a message's object, or what is wrong with it.
+/// The `mid` of a message's object, or the reason why it is invalid.
 pub fn mid(object: &Object) -> Result<Option<String>, String> {
     let Some(json) = object.given("mid") else { return Ok(None) };
     let mid = serde_json::from_str::<String>(json).ok();
@@ -224,7 +224,7 @@ pub fn mid(object: &Object) -> Result<Option<String>, String> {
     mid.map(Some).ok_or_else(|| format!("mid is not a string of 1 to {MID_CHARS_MAX} characters"))
 }
 
-/// The members of a message's object that the server only passes on, or what is wrong with one of them.
+/// The custom members of a message's object, which the server only forwards, or the reason why one is invalid.
 pub fn fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
     let own: Vec<_> = members.filter(|(name, _)| !SERVERS.contains(name)).collect();
     match own.iter().find(|(name, _)| name.starts_with(SERVERS_PREFIX)) {

@@ -10,10 +10,10 @@ use crate::{
     socketio::name_rule,
 };
 
-/// Largest number of characters that a refusal repeats of a text from the client.
+/// Maximum number of characters of client text that a refusal quotes.
 const QUOTED_MAX: usize = 64;
 
-/// A refusal, as the answer to a request.
+/// The error response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// Stable identifier of the reason, for programs.
@@ -49,7 +49,7 @@ pub const TOO_MANY_ROOMS: Refused = fixed("too_many_rooms", "leave a room first"
 pub const MID_REUSED: Refused =
     fixed("mid_reused", "this mid was used for another message; make a new one for each message", false);
 pub const SESSION_MOVED: Refused = fixed("unavailable", "another connection has taken over this session", true);
-pub const UNAVAILABLE: Refused = fixed("unavailable", "no quorum answered in time; the outcome is not known", true);
+pub const UNAVAILABLE: Refused = fixed("unavailable", "no quorum responded in time; the outcome is not known", true);
 pub const SESSION_ONLY: Refused = fixed(
     "unavailable",
     "only: \"session\" can be used when all nodes of the cluster run a version that knows it",
@@ -62,7 +62,7 @@ pub const TOO_MANY_SESSIONS: Refused = fixed(
 );
 pub const RATE_LIMITED: Refused = fixed(
     "rate_limited",
-    "this client sends more events than can be carried out; send the next ones when some of them have been answered",
+    "this client sends more events than can be processed; send the next ones when some of them have been acknowledged",
     true,
 );
 pub const HISTORY_FULL: Refused = fixed(
@@ -76,14 +76,14 @@ pub const UNREADABLE_KEYS: Refused = fixed(
     true,
 );
 pub const RELAYED_TOO_LARGE: Refused =
-    fixed("too_large", "an event that is passed on without being kept must be smaller than 64 KiB", false);
+    fixed("too_large", "a relayed event, which is not stored, must be smaller than 64 KiB", false);
 
 const fn fixed(code: &'static str, message: &'static str, retry: bool) -> Refused {
     Refused { code, message: Cow::Borrowed(message), retry }
 }
 
 impl Refused {
-    /// Refuses a payload that is wrong for `event`. The message shows a valid example.
+    /// Refuses a payload that is invalid for `event`. The message shows a valid example.
     pub fn bad_request(event: &str, wrong: impl Display) -> Self {
         let payload = EventKind::named(event).unwrap_or(EventKind::Relayed).spec().example;
         let example = format!("socket.emit({}{}{payload})", quoted(event), if payload.is_empty() { "" } else { ", " });
@@ -95,17 +95,17 @@ impl Refused {
         Self::new("bad_request", wrong.into())
     }
 
-    /// Refuses an event whose arguments the team's handler cannot read.
+    /// Refuses an event whose arguments the application's handler cannot deserialize.
     pub fn arguments(event: &str, wrong: impl Display) -> Self {
         Self::new("bad_request", format!("the server's handler of {} takes other arguments: {wrong}", quoted(event)))
     }
 
-    /// Refuses an event because the team's program does not let it pass.
+    /// Refuses an event that the application's middleware has rejected.
     pub fn by_program(why: String) -> Self {
         Self::new("refused", why)
     }
 
-    /// Refuses a client whose `auth` the team's handler cannot read.
+    /// Refuses a client whose `auth` the application's handler cannot deserialize.
     pub fn auth(wrong: impl Display) -> Self {
         Self::new("bad_request", format!("the server's handler of connections takes another auth: {wrong}"))
     }
@@ -115,7 +115,7 @@ impl Refused {
         Self::new("unknown_event", format!("this server has no handler for the event {}", quoted(event)))
     }
 
-    /// Refuses a new token, with the reason. The token before it stays in use.
+    /// Refuses a new token, with the reason. The previous token stays in use.
     pub fn token(why: impl Display) -> Self {
         Self::new("unauthorized", format!("this token is refused, and the one before it stays in use: {why}"))
     }
@@ -178,12 +178,12 @@ impl From<Refusal> for Refused {
     }
 }
 
-/// Text from a client as a JSON string, shortened if it is long.
+/// Client text as a JSON string, truncated if it is long.
 pub fn quoted(word: &str) -> String {
     serde_json::json!(cut(word)).to_string()
 }
 
-/// Text from a client, shortened if it is long.
+/// Truncates client text to `QUOTED_CHARS_MAX` characters and an ellipsis.
 pub fn cut(word: &str) -> String {
     let mut short: String = word.chars().take(QUOTED_MAX).collect();
     if short.len() < word.len() {

@@ -18,7 +18,7 @@ pub use self::changes::{Counts, ReactionCounts, change, missed};
 use super::refusal::{Refused, cut};
 use crate::socketio::Encoded;
 
-/// A message as its receivers get it. `text` is the JSON from the sender, which is stored and sent on as text.
+/// A message as its receivers get it. `text` is the sender's JSON, which is stored and forwarded verbatim.
 #[derive(Serialize)]
 pub struct Message<'a> {
     pub room: &'a str,
@@ -53,7 +53,7 @@ pub struct Ready<'a> {
     pub rooms: Vec<&'a str>,
     pub recovered: bool,
     pub node: &'a str,
-    /// `None` while the cluster has nodes that know no abilities.
+    /// `None` while the cluster has nodes that do not support abilities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<&'a str>>,
 }
@@ -95,7 +95,7 @@ struct DrainNotice {
 /// stays unchanged.
 pub fn ok(fields: &impl Serialize) -> Box<RawValue> {
     let fields = raw(fields);
-    let inner = fields.get().strip_prefix('{').expect("answers are objects");
+    let inner = fields.get().strip_prefix('{').expect("acks are objects");
     let comma = if inner == "}" { "" } else { "," };
     RawValue::from_string(format!("{{\"ok\":true{comma}{inner}")).expect("an object with one field more is one")
 }
@@ -114,11 +114,12 @@ pub fn raw(value: &impl Serialize) -> Box<RawValue> {
     to_raw_value(value).expect("wire structs are plain data")
 }
 
-/// An event, encoded for sockets: for clients that can recover, and for all others. The first form ends in the offset if
-/// the event is in the log, and in no string otherwise.
+/// An event in its two encodings for sockets.
 #[derive(Clone)]
 pub struct Played {
+    /// For clients that can recover. Ends in the offset if the event is in the log, and never in a string otherwise.
     pub with_offset: Encoded,
+    /// For all other clients.
     pub plain: Encoded,
 }
 
@@ -153,7 +154,7 @@ impl Encoder {
         self.prefix.get().map_or("m1.----.", String::as_str)
     }
 
-    /// Encodes a kept event of a team's handler.
+    /// Encodes a stored broadcast of an application handler.
     pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> Played {
         let encode = |offset| Encoded::broadcast(&broadcast.json, &broadcast.attachments, offset);
         Played { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
@@ -189,7 +190,7 @@ pub fn message(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
     message_with(room, entry, &Reactions::default())
 }
 
-/// The same as [`message`], with these reactions.
+/// The same as [`message_json`], with these reactions.
 pub fn message_with(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
     let Some(Said { text, fields, mid }) = entry.what.message() else { return raw(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
@@ -217,10 +218,10 @@ pub fn ready(ready: &Ready<'_>) -> Encoded {
 /// Name of the event that reports that a message was deleted.
 const DELETED: &str = "moim:deleted";
 
-/// Name of the event that reports a refusal if there is no ack to do so.
+/// Name of the event that reports a refusal if the client requested no ack.
 pub const ERROR: &str = "moim:error";
 
-/// Reports a refusal without an ack: of the event that is named, or of the connection if none is.
+/// Reports a refusal without an ack. It concerns the named event, or the connection if `event` is `None`.
 pub fn error(event: Option<&str>, refused: &Refused) -> Encoded {
     let Refused { code, message, .. } = refused;
     Encoded::new(ERROR, &[&raw(&ErrorEvent { event: event.map(cut), code, message })])
@@ -244,8 +245,8 @@ pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
     raw(&UserInRoom { room: room.as_str(), user: user.as_str() })
 }
 
-/// Reports that a member of the room came online or went offline. This is no entry of the room, so it has no offset,
-/// and does not end in a string.
+/// Reports that a member of the room came online or went offline. This is not a room entry, so it has no offset, and
+/// does not end in a string.
 pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> Encoded {
     let name = if online { "online" } else { "offline" };
     Encoded::new(name, &[&raw(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])

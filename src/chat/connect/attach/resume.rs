@@ -56,8 +56,8 @@ impl Chat {
         Err(PassingRefusal::Cut("other connections keep taking over its session"))
     }
 
-    /// Finds the session of a pid. If this node does not know the pid, its state may be behind the log, so it looks
-    /// again after a read index.
+    /// Finds the session of a pid. If this node does not know the pid, its state may be behind the log, so it retries
+    /// after a read index.
     async fn look_up(&self, hash: &PidHash, client: &IdentifiedClient) -> Result<Option<Session>, PassingRefusal> {
         let find = || self.store.read(|state| state.session_of_pid(hash)).filter(|session| session.ns == client.ns);
         if let Some(session) = find() {

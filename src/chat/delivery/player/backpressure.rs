@@ -1,12 +1,12 @@
-//! Pacing: limits how long the player waits for the writers of its sockets.
+//! Bounded backpressure: limits how long the player waits for the writers of its sockets.
 //!
-//! Reason: the player writes into queues, and each socket has a task that empties its own. A burst of large entries can
-//! fill the queues before those tasks run. Clients that do read would then be let go because the server was too fast. So
+//! The player writes into queues, and each socket has a task that empties its queue. A burst of large entries can fill
+//! the queues before those tasks run. Clients that do read would then be evicted because the server was too fast. So
 //! the player waits after an entry that made queues half full, until they are below that again.
 //!
 //! Invariants:
-//! - A client that does not read costs the others at most [`ONCE`] when it fills its queue. All such clients together
-//!   cost a [`SHARE`] of the player's time, plus what was saved up.
+//! - A client that does not read delays the others by at most [`SINGLE_WAIT_MAX`] when it fills its queue. All such
+//!   clients together cost a fraction of the player's time ([`WAIT_TIME_DIVISOR`]), plus the accumulated budget.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,15 +14,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::chat::delivery::seat::Seat;
 
-/// Longest single wait. Writers and clients may wait this long for a processor on a busy machine. The other clients hardly
-/// notice it.
+/// Timeout of a single wait. Writers and clients may wait this long for a CPU on a busy machine. The other clients
+/// hardly notice it.
 const ONCE: Duration = Duration::from_millis(200);
-/// The player may spend one part in this many of its time on waiting.
+/// The player earns waiting time at the rate of its other time divided by this.
 const SHARE: u32 = 4;
-/// Largest waiting time that can be saved up.
+/// Maximum waiting time that can accumulate.
 const SAVED_MAX: Duration = Duration::from_millis(500);
 
-/// Time that the player may still spend on waiting.
+/// Token bucket for the time that the player may spend on waiting.
 pub struct PlayerPace {
     saved: Duration,
     since: Instant,
@@ -33,7 +33,7 @@ impl PlayerPace {
         Self { saved: SAVED_MAX, since: now }
     }
 
-    /// Waits until each of these seats has half of its queue free or has ended, or the time is up.
+    /// Waits until each of these seats has half of its queue free or has ended, or until the timeout.
     pub async fn ease(&mut self, half_full: &[Arc<Seat>]) {
         if half_full.is_empty() {
             return;
@@ -44,19 +44,20 @@ impl PlayerPace {
                 seat.eased().await;
             }
         };
-        // The remaining clients are considered not to read once the time is up.
+        // Clients that remain after the timeout count as not reading.
         timeout(longest, all).await.ok();
         self.has_waited(Instant::now());
     }
 
-    /// Longest wait that may begin now. The time since the last wait was spent on playing.
+    /// Refills the budget, and returns the timeout of a wait that begins now. The time since the last wait was spent on
+    /// playing.
     fn longest_wait(&mut self, now: Instant) -> Duration {
         self.saved = (self.saved + now.saturating_duration_since(self.since) / SHARE).min(SAVED_MAX);
         self.since = now;
         ONCE.min(self.saved)
     }
 
-    /// Takes a wait that ends now off the saved time.
+    /// Deducts a wait that ends now from the budget.
     fn has_waited(&mut self, now: Instant) {
         self.saved = self.saved.saturating_sub(now.saturating_duration_since(self.since));
         self.since = now;

@@ -1,15 +1,15 @@
-//! Answers to one socket's commands, in the order in which the commands were begun.
+//! Orders the acks of one socket's commands by the order in which the commands began.
 //!
-//! The player answers played commands in that order by itself. A refusal may be known earlier, while previous commands
-//! are still on their way, for example because the leader has failed after they were sent. So it waits here for its turn.
-//! An answer of the player never waits: when the player comes to a command, all earlier ones of its socket have been
-//! played or refused.
+//! The player acks played commands in that order by itself. A refusal may be known earlier, while previous commands are
+//! still in flight, for example because the leader has failed after they were sent. Such an ack waits here for the
+//! preceding ones. An ack from the player never waits: when the player reaches a command, all earlier ones of its
+//! socket have been played or refused.
 
 use std::collections::VecDeque;
 
-/// One place for each command that has begun and is not answered. The caller limits their number.
+/// One slot for each command that has begun and is not acked. The caller limits their number.
 pub struct AnswerQueue<T> {
-    /// Number of the first place.
+    /// Number of the first slot.
     first: u64,
     places: VecDeque<Option<T>>,
 }
@@ -21,13 +21,13 @@ impl<T> Default for AnswerQueue<T> {
 }
 
 impl<T> AnswerQueue<T> {
-    /// Adds a place at the end and returns its number.
+    /// Appends an empty slot and returns its number.
     pub fn begin(&mut self) -> u64 {
         self.places.push_back(None);
         self.first + self.places.len() as u64 - 1
     }
 
-    /// Stores an answer in its place. Returns all answers that are due now, in order.
+    /// Stores an ack in its slot. Returns all acks that are due now, in order.
     pub fn put(&mut self, number: u64, answer: T) -> Vec<T> {
         let place = number.checked_sub(self.first).and_then(|nth| self.places.get_mut(nth as usize));
         if let Some(place) = place {

@@ -18,8 +18,8 @@ impl Seat {
         }
     }
 
-    /// Gives the seat its socket, after [`Seat::claim`]. It writes `ready` if there is one, then the replay, then the
-    /// packets that have come meanwhile, no faster than the stream sends them. Then the seat is live.
+    /// Attaches the socket, after [`Seat::claim`]. Writes `ready` if there is one, then the replay, then the packets
+    /// that were queued meanwhile, no faster than the stream sends them (backpressure). Then the seat is live.
     pub async fn take(&self, outlet: Outlet, ready: Option<&Encoded>, replay: Vec<Played>) -> Result<(), Gone> {
         if matches!(*self.stage.lock(), Stage::Gone) {
             return Err(Gone);
@@ -40,13 +40,13 @@ impl Seat {
         Ok(())
     }
 
-    /// Largest queue size at which this packet may be added: half the limit, less if the packet needs more than the
+    /// Maximum queue size at which this packet may be added: half the limit, less if the packet needs more than the
     /// other half.
     fn room_for(&self, packet: &SeatPacket) -> usize {
         self.half().min(self.bounds.queue_bytes_max.saturating_sub(self.size(packet)))
     }
 
-    /// Moves the waiting packets to the socket, in steps, so that the player can add more in between. The last step
+    /// Moves the queued packets to the socket in batches, so that the player can add more in between. The last batch
     /// makes the seat live.
     async fn go_live(&self, outlet: Outlet) -> Result<(), Gone> {
         loop {

@@ -1,4 +1,4 @@
-//! Packets on their way to a seat's socket.
+//! Writes packets to a seat's socket.
 
 use serde_json::value::RawValue;
 
@@ -9,10 +9,10 @@ use crate::{
     workarounds::{burst::LastBurst, flush_marker},
 };
 
-/// Largest number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is let go if one
-/// of the limits is exceeded.
+/// Maximum number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is evicted if
+/// either limit is exceeded.
 const WAITING_MAX: usize = 16_384;
-/// Largest number of events that a seat holds before it writes them.
+/// Maximum number of events that a seat holds before it writes them.
 const HELD_MAX: usize = 256;
 
 impl Seat {
@@ -21,24 +21,24 @@ impl Seat {
         self.write(SeatPacket::Event(event.clone()))
     }
 
-    /// Writes an event that the player makes but that is no entry of the log. It keeps its place in the order and is
-    /// not replayed.
+    /// Writes an event that the player makes but that is not an entry of the log. It is ordered with the other packets,
+    /// and is not replayed.
     pub fn live(&self, event: &Encoded) -> Result<Fill, Gone> {
         self.write(SeatPacket::Live(event.clone()))
     }
 
-    /// Writes an event of the log, or holds it for a moment. Writing twenty packets at once takes little longer than
-    /// writing one.
+    /// Writes an event of the log, or holds it briefly for a batch. Writing twenty packets at once takes little longer
+    /// than writing one.
     pub fn event_soon(&self, event: &Played) -> Result<Fill, Gone> {
         self.hold(self.form_of(event)).map_or_else(|| self.event(event), Ok)
     }
 
-    /// The same as [`Seat::live`], but the event may be held for a moment.
+    /// The same as [`Seat::write_unlogged`], but the event may be held briefly for a batch.
     pub fn live_soon(&self, event: &Encoded) -> Result<Fill, Gone> {
         self.hold(event).map_or_else(|| self.live(event), Ok)
     }
 
-    /// Holds an event. `None` if the seat is not live, or holds enough.
+    /// Holds an event. `None` if the seat is not live, or its batch is full.
     fn hold(&self, event: &Encoded) -> Option<Fill> {
         let Stage::Live(Live { held, .. }) = &mut *self.stage.lock() else { return None };
         (held.len() < HELD_MAX).then(|| {
@@ -57,13 +57,13 @@ impl Seat {
         self.write_all(None, last)
     }
 
-    /// Writes the answer to a request.
+    /// Writes an ack.
     pub fn ack(&self, ack: Ack, answer: Box<RawValue>) -> Result<Fill, Gone> {
         self.write(SeatPacket::Ack(ack, answer))
     }
 
-    /// Writes an answer that may be larger than the queue's limit. Call it after [`Seat::settled`] and
-    /// [`Seat::eased`].
+    /// Writes an ack that may be larger than the queue's limit. Call it after [`Seat::replay_finished`] and
+    /// [`Seat::wait_for_capacity`].
     pub fn page(&self, ack: Ack, answer: &RawValue) -> Result<(), Gone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
@@ -86,7 +86,7 @@ impl Seat {
         }
     }
 
-    /// Writes an event that is not in the log but should arrive if possible.
+    /// Writes an event that is not in the log, on a best-effort basis.
     pub fn notice(&self, event: &Encoded) {
         // An error needs no handling: the socket is closed then anyway.
         if self.is_live() {
@@ -94,8 +94,8 @@ impl Seat {
         }
     }
 
-    /// Waits until everything that was emitted to the seat's WebSocket so far is written. The count of queued bytes cannot tell
-    /// that, because it leaves out the acks and events that handlers send to a single socket.
+    /// Waits until everything that was emitted to the seat's WebSocket so far is written. The count of queued bytes
+    /// does not show that, because it excludes the acks and events that handlers send to a single socket.
     pub async fn written(&self) -> Result<(), Gone> {
         let transport = self.transport().ok_or(Gone)?;
         let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(Gone)?;
@@ -150,7 +150,7 @@ impl Seat {
         done.map_err(|lost| self.count(lost))
     }
 
-    /// Counts a slow client. Each is counted once, because its seat ends with the outlet's first error.
+    /// Handles an error of the outlet. A slow client is counted once, because its seat ends with the first error.
     fn count(&self, lost: Lost) -> Gone {
         match lost {
             Lost::Full => self.too_slow("its queue is full"),
@@ -158,7 +158,7 @@ impl Seat {
         }
     }
 
-    /// Cuts the transport and logs the reason for operators. The client does not read, so it cannot be told.
+    /// Cuts the transport and logs the reason for operators. The client does not read, so it cannot be notified.
     fn too_slow(&self, why: &str) -> Gone {
         self.bounds.slow.inc();
         self.cut();

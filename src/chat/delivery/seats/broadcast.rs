@@ -1,4 +1,4 @@
-//! Kept events of a team's handlers, played to the seats that the log has in their rooms.
+//! Plays the stored broadcasts of application handlers to the seats that the log has in the target rooms.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -10,7 +10,7 @@ use moim_raft::command::{Broadcast, Namespace, Position, Sid};
 use super::{Seats, Touched};
 use crate::chat::delivery::seat::Seat;
 
-/// The socket rooms of this node's seats at the played position, in both directions.
+/// The socket rooms of this node's seats at the played position, indexed by room and by sid.
 #[derive(Default)]
 pub struct SocketRooms {
     by_room: HashMap<(Namespace, String), HashSet<Sid>>,
@@ -37,7 +37,7 @@ impl SocketRooms {
         }
     }
 
-    /// The sessions in these rooms. A sid stands for its own session too.
+    /// The sessions in these rooms. A room that is named like a sid also includes that session.
     fn sids(&self, ns: &Namespace, rooms: &[String]) -> BTreeSet<Sid> {
         let joined = rooms.iter().filter_map(|room| self.by_room.get(&(ns.clone(), room.clone()))).flatten();
         joined.cloned().chain(rooms.iter().filter_map(|room| Sid::parse(room))).collect()

@@ -29,7 +29,8 @@ impl Seats {
         }
     }
 
-    /// Tells the user's own seats, also those that have left the room for themselves: they may still list it.
+    /// Plays a read mark to the user's seats. This includes sessions that alone have left the room: they may still list
+    /// it.
     pub(super) fn marked(&self, position: Position, Mark { ns, user, room, message }: Mark, touched: &mut Touched) {
         let tables = self.tables.lock();
         let Some(sids) = tables.by_user.get(&(ns, user)) else { return };

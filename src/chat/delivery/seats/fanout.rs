@@ -1,7 +1,7 @@
-//! Writes an event to many seats, and remembers those that need something more from the player.
+//! Writes an event to many seats, and tracks those that the player has to flush or wait for.
 //!
-//! The seats of a crowded room get their events in bursts. Messages are *gathered* only while further ones wait to be
-//! played, so a message is never late because of that. Other events are held until the player flushes them.
+//! The seats of a large room get their events in bursts. Messages are batched only while further ones wait to be
+//! played, so batching never delays a message. Other events are held until the player flushes them.
 
 use std::sync::Arc;
 
@@ -14,26 +14,26 @@ use crate::{
     workarounds::burst::LastBurst,
 };
 
-/// Smallest number of this node's seats in a room with which they get events in bursts.
+/// Minimum number of this node's seats in a room for its events to be batched.
 const CROWD: usize = 32;
-/// Largest size of the gathered messages, in bytes.
+/// Maximum size of the batched messages, in bytes.
 const GATHERED_MAX: usize = 32 << 10;
 
-/// Seats that the player has written to and that need something more from it.
+/// Writes events to seats, and tracks the seats that the player has to flush or wait for.
 #[derive(Default)]
 pub struct Touched {
     /// Seats whose queue became half full.
     pub half_full: Vec<Arc<Seat>>,
     /// Seats that hold events, which have to be flushed soon.
     pub holding: Vec<Arc<Seat>>,
-    /// True while the next message may be gathered, because another command waits behind it.
+    /// True while the next message may be batched, because another command waits behind it.
     pub may_gather: bool,
     /// Size of the messages that seats hold, in bytes.
     gathered: usize,
 }
 
 impl Touched {
-    /// Writes one packet to each seat. A seat that cannot take it ends itself, and its loss is reported later
+    /// Writes one packet to each seat. A seat that cannot accept it ends itself, and its loss is reported later
     /// ([`Seats::abandoned`](super::Seats::abandoned)).
     pub(super) fn write(&mut self, seats: Vec<Arc<Seat>>, mut write: impl FnMut(&Seat) -> Result<Fill, Gone>) {
         for seat in seats {
@@ -45,8 +45,8 @@ impl Touched {
         }
     }
 
-    /// Writes a message of this size, or gathers it. A burst takes only a small part of a seat's `queue`, so that the player can
-    /// wait for slow writers in between.
+    /// Writes a message of this size, or adds it to the batch. A burst fills only a small part of a seat's `queue`, so
+    /// that the player can wait for slow writers in between.
     pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &Played, bytes: usize, queue: usize) {
         let bytes_max = GATHERED_MAX.min(queue / 8);
         if self.gathered + bytes > bytes_max {
@@ -59,7 +59,7 @@ impl Touched {
         self.write(seats, |seat| seat.event_soon(event));
     }
 
-    /// Writes an event of the log that is no message.
+    /// Writes an event of the log that is not a message.
     pub(super) fn write_minor(&mut self, seats: Vec<Arc<Seat>>, event: &Played) {
         let write = if seats.len() >= CROWD { Seat::event_soon } else { Seat::event };
         self.write(seats, |seat| write(seat, event));

@@ -14,7 +14,7 @@ use crate::chat::{
 };
 
 impl Seats {
-    /// Plays one effect. Seats whose queue became half full, or that hold events now, are added to `touched`.
+    /// Plays one effect. Seats whose queue became half full, or that hold events now, are recorded in `fanout`.
     pub fn play(&self, position: Position, effect: Effect, touched: &mut Touched) {
         match effect {
             Effect::Entry { ns, room, entry } => self.entry(&ns, &room, &entry, touched),
@@ -45,7 +45,8 @@ impl Seats {
     fn seat(&self, seam: Position, attached: Attached) {
         let Attached { holder, ns, user, rooms, entered, silenced, granted, gap_ms, .. } = attached;
         let sid = holder.sid.clone();
-        // No rights are expected if the session was not opened by a client of this node. Then the defaults apply.
+        // There is no pending attach if the session was not opened by a client of this node. Then the default rights
+        // apply.
         let rights = self.tables.lock().expected.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
@@ -78,7 +79,7 @@ impl Seats {
         }
         drop(tables);
         match why {
-            // The client ended only this namespace. Others on the same transport go on.
+            // The client ended only this namespace. Others on the same transport continue.
             Unseated::Closed => place.seat.vacate(),
             Unseated::Disconnected => place.seat.disconnect(),
             _ => place.seat.let_go(),
@@ -110,7 +111,7 @@ impl Seats {
         }
     }
 
-    /// Takes a user out of a room that was deleted. Only the user's own seats get the entry.
+    /// Removes a user from a room that was deleted. Only the user's own seats get the entry.
     fn room_deleted(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, touched: &mut Touched) {
         let mut receivers = Vec::new();
         let mut tables = self.tables.lock();

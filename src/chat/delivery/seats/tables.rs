@@ -10,7 +10,7 @@ use moim_raft::command::{Namespace, Room, Sid, User};
 use super::broadcast::SocketRooms;
 use crate::{auth::Rights, chat::delivery::seat::Seat};
 
-/// `by_room` has each seat in exactly the rooms in which it receives.
+/// The seats and their indexes. `by_room` has each seat in exactly the rooms in which it receives.
 #[derive(Default)]
 pub struct SeatTables {
     /// Sessions that are being attached to this node.
@@ -26,16 +26,16 @@ pub struct Expectation {
     pub rights: Arc<Rights>,
     /// Number of connections that wait for the session.
     pub waiting: usize,
-    /// Its seat, if an operator has disconnected the user before the client had one. The client has to be told.
+    /// The seat, if an operator has disconnected the user before the client got it. The client has to be notified.
     pub disconnected: Option<Arc<Seat>>,
 }
 
-/// A seat and its rooms: those of its user, and those that it entered for itself.
+/// A seat and its rooms: those of its user, and those that only this session has entered.
 pub struct SeatRooms {
     pub seat: Arc<Seat>,
     pub member_of: HashSet<Room>,
     pub entered: HashSet<Room>,
-    /// Rooms of its user that the session has left for itself.
+    /// Rooms of the user that only this session has left.
     pub silenced: HashSet<Room>,
     /// Rooms that need no right: those of which an operator made its user a member, and direct conversations.
     pub granted: HashSet<Room>,

@@ -2,7 +2,7 @@ use moim_raft::command::{Attached, Effect, Position, Unseated};
 
 use super::*;
 
-/// The user is disconnected after the log took its session, and before the connection that opened it has looked for the seat.
+/// The user is disconnected after the session was committed, and before the connection that opened it gets the seat.
 #[test]
 fn a_seat_that_was_disconnected_is_there_for_the_connection_that_waits_for_it() {
     let metrics = Metrics::default();

@@ -1,4 +1,4 @@
-//! The answers to `history`.
+//! Builds the acks of `history`.
 
 use moim_raft::{
     command::{Namespace, Position, Room, RoomEntry},
@@ -12,7 +12,7 @@ use crate::chat::{
     wire::{payload::EventPayload, refusal::Refused, server_events},
 };
 
-/// The part of a history that a client asks for.
+/// The range of a history that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Between { after: Option<Position>, before: Option<Position> },
@@ -90,7 +90,8 @@ impl Worker {
 
     async fn page(&self, room: &Room, part: Part, limit: usize) -> HistoryPage {
         let (store, ns) = (&self.chat.store, &self.seat.ns);
-        // Another tab may have got the id from a node that is ahead. An id that is still unknown after this is of another cluster.
+        // Another tab may have got the id from a node that is ahead. An id that is still unknown after this read index
+        // belongs to another cluster.
         if matches!(part, Part::Since(since) if since > store.read(State::position)) {
             _ = store.linearizable().await;
         }

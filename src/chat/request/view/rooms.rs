@@ -1,4 +1,4 @@
-//! The answers to `rooms`: the names alone, or each room with its last message and its unread count.
+//! Builds the acks of `rooms`: the names alone, or each room with its last message and its unread count.
 
 use std::cmp::Reverse;
 
@@ -20,11 +20,11 @@ use crate::chat::{
     },
 };
 
-/// Numbers of rooms that one read of the state puts in order, and that it describes. Apply waits meanwhile, and each count of
-/// unread messages may read 100 rows.
+/// Batch sizes: the number of rooms for which one read of the state gets the sort position, or the details. Apply is
+/// blocked during a read, and each count of unread messages may read 100 rows.
 const SORTED_AT_ONCE: usize = 250;
 const DESCRIBED_AT_ONCE: usize = 5;
-/// Longest text of a last message in the list, as JSON.
+/// Maximum size of a last message's text in the list, as JSON.
 const TEXT_BYTES_MAX: usize = 1024;
 
 #[derive(Serialize)]
@@ -82,7 +82,8 @@ impl Worker {
         server_events::ok(&json!({ "rooms": self.chat.without_conversations(&self.seat.ns, &rooms) }))
     }
 
-    /// Lists the rooms, the one with the newest message first. A room without messages stands at the time of the join.
+    /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
+    /// join.
     async fn room_details(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, Refused> {
         let (before, limit) = (payload.id("before")?, payload.limit_or(PAGE_MAX)?);
         let (chat, ns, user) = (&self.chat, &self.seat.ns, &self.seat.user);
@@ -122,7 +123,7 @@ impl Worker {
     fn details(&self, state: &State, room: &Room) -> RoomDetails {
         let (ns, user) = (&self.seat.ns, &self.seat.user);
         let direct = state.conversation(ns, room).map(|conversation| {
-            // A user who has left or blocked the conversation shows nothing of itself there.
+            // The presence and profile of a user who has left or blocked the conversation are hidden.
             let member = conversation.other(user).filter(|other| state.is_member(ns, other, room));
             Partner {
                 with: conversation.other(user).cloned(),

@@ -1,4 +1,4 @@
-//! The answers to `users` and `blocks`.
+//! Builds the acks of `users` and `blocks`.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ struct UsersPage {
 struct PresentUser {
     user: User,
     online: bool,
-    /// Names of the nodes that the user is connected to, when they were asked for.
+    /// Names of the nodes that the user is connected to, if the client requested them.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes: Option<Vec<String>>,
     #[serde(flatten)]

@@ -36,7 +36,7 @@ impl Serialize for Counts<'_> {
     }
 }
 
-/// The answer to `react`.
+/// The fields of the ack of `react`.
 #[derive(Serialize)]
 pub struct ReactionCounts<'a> {
     pub id: String,
@@ -77,13 +77,13 @@ pub fn change(
     }
 }
 
-/// Tells a client that some edits and reactions of a room are not replayed.
+/// Notifies a client that some edits and reactions of a room are not replayed.
 pub fn missed(room: &Room) -> Encoded {
     Encoded::new("moim:missed", &[&raw(&serde_json::json!({ "room": room }))])
 }
 
 impl Encoder {
-    /// Encodes a [`change`] for the receivers of its room.
+    /// Encodes a [`change_event`] for the receivers of its room.
     pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> Played {
         let (name, body) = change(room, made, with_mine);
         self.stored(name, &body, position)
