@@ -22,7 +22,7 @@ pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
 /// of the predecessor process.
 ///
 /// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
-/// last would be cut (see `Hub::add`).
+/// last would be cut (see `Hub::add_adapter`).
 pub(crate) fn register_with_carried(
     chat: &Chat,
     io: &SocketIo,
