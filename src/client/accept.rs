@@ -3,11 +3,12 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `listener` | accepts, limits and tracks connections |
-//! | `arrival` | the start of a connection: PROXY header and TLS |
-//! | `requests` | the requests of one connection, and the checks before each response |
-//! | `origins` | the check of web pages that want to connect |
-//! | `idle` | connections that wait for a request; some are closed when a node fills up |
-//! | `gate`, `balancers` | responses to probes, and to clients that cannot be admitted now; the interval at which balancers probe |
+//! | `setup` | the start of a connection: PROXY header and TLS |
+//! | `http_connection` | serves the requests of one connection, and checks each before its response |
+//! | `origins` | the origin check (CORS) of web pages that want to connect |
+//! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |
+//! | `admission` | responses to health probes, and to clients that cannot be admitted now |
+//! | `balancer_probes` | the interval at which balancers probe |
 
 mod arrival;
 pub mod balancers;

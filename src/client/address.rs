@@ -1,7 +1,7 @@
 //! The address of a client: the peer address of the TCP connection, or the address that a trusted balancer reports.
 //!
 //! Balancers report the client's address in two ways. A balancer that forwards bytes begins each connection with a
-//! PROXY header (see `arrival`). A balancer that speaks HTTP adds the address that it sees to a header of each request.
+//! PROXY header (see `setup`). A balancer that speaks HTTP adds the address that it sees to a header of each request.
 //! Anybody can send such a header, so this module reads the header from its end, and only as far as trusted balancers
 //! have written it.
 
@@ -49,7 +49,7 @@ impl Proxies {
         !self.trusted.is_empty()
     }
 
-    /// True if `address` is in a trusted network, so that its reports about the addresses of others are believed.
+    /// True if `address` is in a trusted network, so that it may report the addresses of others.
     pub fn trusts(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.trusted.iter().any(|network| network.contains(&address))
@@ -60,7 +60,7 @@ impl Proxies {
     /// trusted, the result is the farthest one, because the client itself is in a trusted network.
     pub fn client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
         let mut client = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        // A repeated header continues the list of the one before it. Bytes that are no text may stand in what the client wrote, and
+        // A repeated header continues the list of the one before it. The client's part may contain invalid UTF-8, which
         // must not hide what a balancer has added to the same line.
         let fields = headers.get_all(&self.header).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
         let text = fields.collect::<Vec<_>>().join(",");
@@ -74,7 +74,7 @@ impl Proxies {
         client
     }
 
-    /// Reads one entry of the header. Returns `None` if the entry is not an address, such as `unknown` or `_hidden`.
+    /// Parses one entry of the header. Returns `None` if the entry is not an address, such as `unknown` or `_hidden`.
     fn hop(&self, text: &str) -> Option<SocketAddr> {
         if self.header != FORWARDED {
             return address(text);
@@ -85,7 +85,7 @@ impl Proxies {
     }
 }
 
-/// Reads an address in the forms that balancers write: with or without a port, with or without quotes. A missing port
+/// Parses an address in the forms that balancers write: with or without a port, with or without quotes. A missing port
 /// becomes 0.
 fn address(text: &str) -> Option<SocketAddr> {
     let text = text.trim().trim_matches('"');
@@ -115,7 +115,7 @@ mod tests {
     fn the_last_address_that_no_trusted_balancer_added_is_the_clients() {
         let proxies = trusted("x-forwarded-for");
         let tell = |peer, values| client(&proxies, peer, "x-forwarded-for", values);
-        assert_eq!(tell("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "its own word");
+        assert_eq!(tell("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "the peer is not trusted");
         assert_eq!(tell("10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0");
         assert_eq!(tell("::ffff:10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0", "IPv4 on a port for both");
         assert_eq!(tell("10.0.0.1", &["6.6.6.6, 1.1.1.1, 192.0.2.1"]), "1.1.1.1:0", "6.6.6.6 is what the client wrote");

@@ -1,7 +1,7 @@
 //! Limit on the connections of one client address (`limits.connections-per-address`).
 //!
-//! Connections are counted by the client's true address, so the address of a trusted balancer does not count. While no
-//! balancer is named, private addresses do not count either: one of them may be a balancer, which would look like a
+//! Connections are counted by the client's true address, so the address of a trusted balancer is exempt. While no
+//! balancer is configured, private addresses are exempt too: one of them may be a balancer, which would appear as a
 //! single client.
 
 use std::{
@@ -29,7 +29,7 @@ struct PlacesInner {
     max: usize,
     taken: Mutex<HashMap<IpAddr, usize>>,
     reached: Reached,
-    /// True once the log has told the operator that private addresses do not count.
+    /// True once the exemption of private addresses was logged.
     is_told: AtomicBool,
 }
 
@@ -45,10 +45,10 @@ impl Places {
         Self(Arc::new(PlacesInner { max, taken: Mutex::default(), reached, is_told: AtomicBool::new(false) }))
     }
 
-    /// Takes a place for one more connection from `client`.
+    /// Acquires a slot for one more connection from `client`.
     ///
     /// # Errors
-    /// When all places of this address are taken.
+    /// When all slots of this address are in use.
     pub(super) fn take(&self, client: IpAddr, proxies: &Proxies) -> Result<Place, Full> {
         let client = client.to_canonical();
         if proxies.trusts(client) || self.is_idle(client, proxies) {
@@ -91,14 +91,14 @@ impl PlacesInner {
     }
 }
 
-/// All places of an address are taken.
+/// All slots of an address are in use.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Full;
 
-/// Place of one connection among those of its address, or `None` if the address does not count. The place is free again
-/// when the last clone is dropped.
+/// Slot of one connection among those of its address, or `None` if the address is exempt. The slot is released when the
+/// last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Place(#[expect(dead_code, reason = "held for its end")] Option<Arc<TakenPlaces>>);
+pub(crate) struct Place(#[expect(dead_code, reason = "held for its drop")] Option<Arc<TakenPlaces>>);
 
 #[derive(Debug)]
 struct TakenPlaces {
@@ -151,17 +151,17 @@ mod tests {
             ["2001:db8::1", "2001:db8::ffff:2"].map(|client| take(&places, client, &proxies).unwrap());
         assert!(take(&places, "2001:db8::3", &proxies).is_err());
         assert!(take(&places, "2001:db8:0:1::3", &proxies).is_ok());
-        assert_eq!(places.0.lock().len(), 2, "who has gone is forgotten");
+        assert_eq!(places.0.lock().len(), 2, "addresses without connections are removed");
     }
 
     #[test]
     fn a_balancer_is_no_client() {
         let places = Places::new(0, Reached::default());
         for private in ["127.0.0.1", "10.0.0.1", "192.168.1.1", "100.64.0.1", "::1", "fd00::1"] {
-            assert!(take(&places, private, &Proxies::default()).is_ok(), "{private} may be one");
+            assert!(take(&places, private, &Proxies::default()).is_ok(), "{private} may be a balancer");
         }
         let named = Proxies::new(&["10.0.0.0/24".parse().unwrap()], "x-forwarded-for", false).unwrap();
         assert!(take(&places, "10.0.0.1", &named).is_ok());
-        assert!(take(&places, "10.0.1.1", &named).is_err(), "known to be none");
+        assert!(take(&places, "10.0.1.1", &named).is_err(), "known not to be a balancer");
     }
 }

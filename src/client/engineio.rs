@@ -1,21 +1,21 @@
 //! The request layer in front of socketioxide. This layer decides to which session a request belongs, whether the
-//! request is allowed now, and who answers it.
+//! request is allowed now, and who responds to it.
 //!
 //! ```text
-//! no sid                      ─▶ a new session here; over long-polling the client gets a secret id with this node's tag
-//! sid with this node's tag    ─▶ poll, post or upgrade, under socketioxide's own id
-//! sid with another node's tag ─▶ passed on to that node (`relay`), once
+//! no sid                         ─▶ a new session here; a polling client gets a secret id with this node's prefix
+//! sid with this node's prefix    ─▶ poll, post or upgrade, under socketioxide's internal id
+//! sid with another node's prefix ─▶ forwarded to that node (`proxy`), once
 //! ```
 //!
 //! The request that opens a session carries a [`Transport`](transport::Transport) into socketioxide, by which the
 //! session's transport is found later. A connection would not do: the session has another one after an upgrade, and the
-//! first may belong to a proxy that shares it among strangers.
+//! first may belong to a proxy that shares it among unrelated clients.
 //!
 //! Invariants:
-//! - No request can name a session by socketioxide's own id, which handlers see and may send to others.
-//! - Refusals have the words of Socket.IO's own server (engine.io, `Server.errorMessages`).
+//! - No request can name a session by socketioxide's internal id, which handlers see and may send to others.
+//! - Refusals have the messages of Socket.IO's own server (engine.io, `Server.errorMessages`).
 //!
-//! CORS headers are not added here: `requests` adds them to the answers, as the setting `origins` says.
+//! CORS headers are not added here: `http_connection` adds them to the responses, according to the setting `origins`.
 
 mod handshake;
 pub(crate) mod inherited;
@@ -68,7 +68,7 @@ use crate::workarounds::{
 type WebSocket = (ProbedWebSocket<TokioIo<Upgraded>>, Request<()>);
 
 /// The request layer; see the module. `S` is socketioxide's service. Requests that are not for Engine.IO go to `pages`,
-/// even those for paths below `/socket.io`, which socketioxide itself would not pass on.
+/// even those for paths below `/socket.io`, which socketioxide itself would not forward.
 #[derive(Clone)]
 pub struct Engine<S> {
     pub(super) inner: S,
@@ -101,7 +101,7 @@ where
         R::Error: Into<axum::BoxError>,
     {
         let (mut parts, body) = request.into_parts();
-        // Every request has both values, because `requests` adds them.
+        // Every request has both values, because `http_connection` adds them.
         let (Some(connection), Some(ClientAddress(client))) =
             (parts.extensions.get::<Connection>().cloned(), parts.extensions.get().copied())
         else {
@@ -129,20 +129,20 @@ where
         let relayed = parts.extensions.get::<Relayed>().is_some();
         let elsewhere = node != self.relay.me();
         let found = self.transports.get(secret).filter(|(_, transport)| !elsewhere && !transport.is_closed());
-        // A request that another node passed on is never passed on again.
+        // A request that another node forwarded is never forwarded again.
         if found.is_none() && (!elsewhere || relayed) {
             return UNKNOWN_SID.response();
         }
         if let Some((_, transport)) = &found {
             transport.takes_requests(what == Operation::Wait).await;
         }
-        // This guard marks the session as busy with a post until the request is answered.
+        // This guard marks the session as busy with a post until the request has its response.
         let _posting = match found.as_ref().filter(|_| what == Operation::Post) {
             None => None,
             Some((_, transport)) => match transport.begin_post() {
                 Ok(posting) => Some(posting),
                 Err(NotNow::Resting) if relayed => return empty(AGAIN),
-                // A client does not repeat a post, and later packets would follow a gap.
+                // A client does not retry a post, and later packets would follow a gap.
                 Err(why) => {
                     transport.cut();
                     return if why == NotNow::Resting {
@@ -234,7 +234,7 @@ where
         poll::text(Body::from(open), length)
     }
 
-    /// Turns a WebSocket away for a temporary reason, so that the client tries again.
+    /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
     fn turn_away(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
         let upgrade = parts.extensions.remove::<OnUpgrade>();
         let (Some(response), Some(upgrade)) = (handshake::accept(&parts.headers), upgrade) else {
@@ -275,7 +275,7 @@ where
     fn call(&mut self, request: Request<R>) -> Self::Future {
         if !is_engine(request.uri()) {
             let mut request = request.map(Body::new);
-            // A team's own routes may ask for the client's address, as under `axum::serve`.
+            // The application's routes may extract the client's address, as under `axum::serve`.
             if let Some(ClientAddress(client)) = request.extensions().get().copied() {
                 request.extensions_mut().insert(ConnectInfo(client));
             }

@@ -1,7 +1,7 @@
 //! Client connections, below Socket.IO and without knowledge of the store.
 //!
-//! moim serves each connection through its own stream, beneath socketioxide. So it decides which clients are closed and how, sees
-//! which bytes have left this machine, and can apply the [workarounds](crate::workarounds).
+//! moim serves each connection through its own stream, beneath socketioxide. So it decides which clients are closed and
+//! how, sees which bytes have left this machine, and can apply the [workarounds](crate::workarounds).
 //!
 //! The modules are layers. From the top:
 //!
@@ -12,9 +12,9 @@
 //! | [`proxy`] | forwards the requests for sessions of other nodes |
 //! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
 //! | `request`, [`polling_id`] | the operation of an Engine.IO request; the id of a polling session, which names its node |
-//! | `address_limit`, [`rate_limit`] | limits on the connections of one address, and on the speed of one client |
+//! | `address_limit`, [`rate_limit`] | limit on the connections of one address; rate limits of one client |
 //! | [`address`], `warnings` | the client's true address; log lines about clients that can never connect |
-//! | [`work`] | work in progress that a planned stop, or the next packet, has to wait for |
+//! | [`job_tracker`] | work in progress that a planned stop, or the next packet, has to wait for |
 
 pub mod accept;
 pub mod address;

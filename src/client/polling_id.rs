@@ -1,21 +1,22 @@
-//! Engine.IO ids of polling clients: a tag that names the node, then a secret id.
+//! Engine.IO ids of polling clients: a prefix that names the node, then a secret id.
 //!
-//! A poll, a post or an upgrade can come to any node, and names its session by this id alone. The id says which node
-//! holds the session, so no other node has to be asked. The tag is not secret, but the rest is: 96 random bits.
+//! A poll, a post or an upgrade can come to any node, and names its session by this id alone. The id identifies the
+//! node that holds the session, so no lookup on other nodes is needed. The prefix is not secret, but the rest is: 96
+//! random bits.
 
 use socketioxide::socket::Sid;
 
-/// Length of a tag in characters: a node's id in base 16.
+/// Length of the prefix in characters: a node's id in base 16.
 const TAG: usize = 16;
 /// Length of a secret id in characters.
 const SID: usize = 16;
 
-/// The id that clients see.
+/// Builds the id that clients see.
 pub fn tagged(node: u64, sid: Sid) -> String {
     format!("{node:016x}{sid}")
 }
 
-/// Splits an id into the node and that node's own id for the session. `None` when the id was not made by [`tagged`].
+/// Splits an id into the node and the session's secret id on that node. `None` if the id was not made by [`encode`].
 pub fn parse(id: &str) -> Option<(u64, Sid)> {
     if id.len() != TAG + SID || !id.is_ascii() {
         return None;

@@ -1,25 +1,25 @@
-//! Relay: passes each request for a session of another node on to that node, so that no sticky sessions are needed.
+//! Proxy: forwards each request for a session of another node to that node, so that no sticky sessions are needed.
 //!
 //! Requests go through *tunnels*. A tunnel is a connection to the other node's peer port, on a lane of its own, and
 //! carries HTTP like the client port. Only one request uses a tunnel at a time, and a WebSocket keeps its tunnel for
 //! life. Therefore:
 //! * A poll that waits for long delays no other request.
-//! * Data that a client does not read is not read from the other node either.
-//! * A client that goes away ends its request.
+//! * Data that a client does not read is not read from the other node either (backpressure).
+//! * A client that disconnects ends its request.
 //! * The death of a node is noticed at once.
 //!
 //! The other node serves a tunnel like any client's connection, within the same limits.
 //!
 //! Invariants:
 //! * A request passes through one node at most: requests that come out of a tunnel never go into another one.
-//! * Every failure on the way is answered with "session unknown". The client then starts a new session on any node, and
+//! * Every failure on the way gives the client "session unknown". The client then starts a new session on any node, and
 //!   recovers.
-//! * No client waits for a node that does not answer: this node probes the other one as long as anything is on its way
+//! * No client waits for a node that does not respond: this node probes the other one as long as anything is in flight
 //!   to it. A process that has ended closes its tunnels by itself, but a machine that is cut off or a process that
 //!   hangs does not.
 //!
-//! Relayed WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops,
-//! except in an upgrade in place. Clients that set `transports: ["websocket"]` never have a relayed one.
+//! Proxied WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops,
+//! except in an upgrade in place. Clients that set `transports: ["websocket"]` never have a proxied one.
 
 mod drain;
 mod probe;
@@ -63,10 +63,10 @@ use crate::packet::PATH;
 /// Closes a transport as a drain does.
 pub type LetGo = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Other nodes of the cluster, as far as the relay needs them.
+/// Callbacks through which the proxy reaches other nodes and closes clients, and the id of this node.
 #[derive(Clone)]
 pub struct Others {
-    /// This node's tag.
+    /// This node's id, which is the prefix of its polling ids.
     pub me: u64,
     pub dial: Dial,
     /// True if a node is up, as far as the cluster knows.
@@ -74,7 +74,7 @@ pub struct Others {
     pub let_go: LetGo,
 }
 
-/// Passes requests on to other nodes. Cheap to clone.
+/// Forwards requests to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Relay(Arc<RelayInner>);
 
@@ -86,22 +86,22 @@ struct RelayInner {
     last: AtomicU64,
     tasks: TaskTracker,
     stop: CancellationToken,
-    /// Tells whether a node has said a moment ago that its process is replaced.
+    /// Checks whether a node has just announced its upgrade in place.
     is_replaced: OnceLock<retry::IsReplaced>,
     /// Cancelled when the WebSockets have to stop for an upgrade in place.
     moving: CancellationToken,
-    /// Takes the WebSockets that have stopped.
+    /// Receives the WebSockets that have stopped.
     collector: OnceLock<mpsc::UnboundedSender<RelayedWebSocket<MovedConnection>>>,
 }
 
-/// A node to which requests or WebSockets are on their way.
+/// A node to which requests or WebSockets are in flight.
 struct WatchedNode {
     users: usize,
-    /// Cancelled when the node does not answer, or when nothing is on its way to it any more.
+    /// Cancelled when the node does not respond, or when nothing is in flight to it any more.
     over: CancellationToken,
 }
 
-/// A relayed request or WebSocket that has not ended yet.
+/// A proxied request or WebSocket that has not ended yet.
 #[derive(Clone)]
 struct PassingRequest {
     to: u64,
@@ -138,24 +138,24 @@ impl Relay {
         }))
     }
 
-    /// The relay of a node that is alone in its cluster.
+    /// The proxy of a node that is alone in its cluster.
     pub fn alone(me: u64) -> Self {
         let dial: Dial = Arc::new(|_| Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into()))));
         let let_go: LetGo = Arc::new(|transport| Box::pin(async move { transport.close_gently().await }));
         Self::new(Others { me, dial, is_up: Arc::new(|_| false), let_go })
     }
 
-    /// This node's tag.
+    /// This node's id, which is the prefix of its polling ids.
     pub fn me(&self) -> u64 {
         self.0.others.me
     }
 
-    /// Number of WebSockets that pass through this node to others.
+    /// Number of WebSockets that this node proxies to others.
     pub fn websockets(&self) -> usize {
         self.count(|carries| carries != Carries::Request)
     }
 
-    /// Number of those WebSockets that this node encrypts.
+    /// Number of proxied WebSockets that this node encrypts.
     pub(crate) fn tls_websockets(&self) -> usize {
         self.count(|carries| carries == Carries::TlsWebSocket)
     }
@@ -164,7 +164,7 @@ impl Relay {
         self.0.passing.lock().values().filter(|passing| counts(passing.carries)).count()
     }
 
-    /// Passes a request for the session `id` on to its node.
+    /// Forwards a request for the session `id` to its node.
     pub(super) async fn pass_on(
         &self,
         to: u64,
@@ -178,7 +178,7 @@ impl Relay {
         match self.exchange_when_taken(to, id, request, client).await {
             Ok(response) => response,
             Err(why) => {
-                tracing::debug!(node = %format_args!("{to:016x}"), "a request was not passed on: {why}");
+                tracing::debug!(node = %format_args!("{to:016x}"), "a request was not forwarded: {why}");
                 UNKNOWN_SID.response()
             }
         }
@@ -196,7 +196,7 @@ impl Relay {
         let is_plain = request.extensions().get().is_some_and(Connection::is_plain);
         let mut response = tokio::select! {
             response = tunnel.send_request(outward(request, client)) => response?,
-            () = passing.over.cancelled() => return Err("its node does not answer".into()),
+            () = passing.over.cancelled() => return Err("its node does not respond".into()),
         };
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (parts, body) = response.into_parts();
@@ -211,13 +211,13 @@ impl Relay {
             if let (Ok(here), Ok(there)) = tokio::join!(from, there)
                 && let Err(error) = relay.carry_upgraded(here, there, passing).await
             {
-                tracing::debug!(%error, "a relayed WebSocket ended at its start");
+                tracing::debug!(%error, "a proxied WebSocket ended at its start");
             }
         }));
         Ok(response.map(|_| Body::empty()))
     }
 
-    /// Sends a request whose answer does not matter, and waits for that answer.
+    /// Sends a request, waits for the whole response, and discards it.
     async fn send(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
         let mut tunnel = self.0.tunnels.get(node).await?;
         let response = tunnel.send_request(request).await?;
@@ -226,13 +226,13 @@ impl Relay {
         Ok(())
     }
 
-    /// Makes a request of this node's own about the session `id`, and waits for the answer.
+    /// Sends a control request of this node about the session `id`, and waits for the response.
     async fn ask(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
         let uri = format!("{PATH}/?EIO=4&transport=polling&sid={id}");
         self.send(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
     }
 
-    /// Number of requests and WebSockets that are passing through this node.
+    /// Number of proxied requests and WebSockets that are in flight.
     pub fn len(&self) -> usize {
         self.0.passing.lock().len()
     }
@@ -264,7 +264,7 @@ impl Relay {
     }
 }
 
-/// An entry in the table of relayed requests and WebSockets. Dropping this removes the entry.
+/// An entry in the table of proxied requests and WebSockets. Dropping this removes the entry.
 struct RelayEntry {
     relay: Relay,
     key: u64,
@@ -289,8 +289,8 @@ impl Drop for RelayEntry {
     fn drop(&mut self) {
         self.relay.0.passing.lock().remove(&self.key);
         let mut watched = self.relay.0.watched.lock();
-        // The watch of this entry has ended if its node did not answer. Another watch may be in the table by now, which
-        // does not count this entry.
+        // The watch of this entry has ended if its node did not respond. Another watch may be in the table by now,
+        // which does not count this entry.
         if let Some(watch) = watched.get_mut(&self.to).filter(|_| !self.over.is_cancelled()) {
             watch.users -= 1;
             if watch.users == 0 {

@@ -1,9 +1,9 @@
-//! Speed limits for one client (`limits.events`, `limits.bytes`).
+//! Rate limits of one client (`limits.events`, `limits.bytes`).
 //!
-//! A client may send many events at once, such as those that it buffered while it was offline. If it continues at that
-//! speed, its connection is read more slowly, which slows the client down. Events that are still too many are answered
-//! with `rate_limited`. Reading is not slowed down any further, because the client's answer to a ping waits behind
-//! everything that it sent before.
+//! A client may send a burst of events, such as those that it buffered while it was offline. If it continues at that
+//! rate, reads from its connection are throttled, and the backpressure slows the client down. Events that still exceed
+//! the limit are refused with `rate_limited`. Reads are not throttled any further, because the client's pong waits
+//! behind everything that it sent before.
 
 use std::{
     sync::Arc,
@@ -19,11 +19,11 @@ use crate::limits::{
 const BURST_SECONDS: u64 = 10;
 /// Smallest burst of events, whatever the rate.
 const BURST_MIN: u64 = 1000;
-/// Factor by which the packets of a slowed client are read faster than its events are carried out.
+/// Factor by which the packets of a throttled client are read faster than its events are handled.
 const READ_FACTOR: u64 = 4;
-/// Longest pause in reading a client.
+/// Longest delay before the next read from a client.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Shortest pause that is worth a timer.
+/// Shortest delay that is worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Rates at which each client of a node may send. Cheap to clone.
@@ -34,7 +34,7 @@ pub struct Allowed(Arc<Rates>);
 struct Rates {
     /// Rate at which packets are read.
     packets: Rate,
-    /// Rate at which events are carried out.
+    /// Rate at which events are handled.
     events: Rate,
     bytes: Rate,
     reached: Reached,
@@ -74,7 +74,7 @@ impl ClientPace {
         Self { allowed, packets: Meter::default(), events: Meter::default(), bytes: Meter::default() }
     }
 
-    /// Counts packets and bytes that were read. Returns the pause before more is read, if one is needed and worth a
+    /// Counts packets and bytes that were read. Returns the delay before the next read, if one is needed and worth a
     /// timer.
     pub fn read(&self, packets: usize, bytes: usize, now: Instant) -> Option<Duration> {
         let rates = &self.allowed.0;

@@ -1,7 +1,7 @@
-//! Reads what an Engine.IO request asks for, from its method, URI and headers.
+//! Parses an Engine.IO request: its operation follows from its method, URI and headers.
 //!
 //! Invariants:
-//! - Refusals have the words and the order of Socket.IO's own server (engine.io, `Server.verify` and
+//! - Refusals have the messages and the order of Socket.IO's own server (engine.io, `Server.verify` and
 //!   `Server.errorMessages`).
 //! - Everything on which other modules rely in a request's head is checked here.
 
@@ -16,20 +16,20 @@ use socketioxide::socket::Sid;
 use super::polling_id;
 use crate::packet::PATH;
 
-/// Marks a request that another node has passed on.
+/// Marks a request that another node has forwarded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Relayed;
 
-/// Mark on a WebSocket handshake that is not admitted. The engine answers it: see `client/engineio/handshake.rs`.
+/// Marks a WebSocket handshake that is not admitted. `client/engineio/handshake.rs` responds to it.
 #[derive(Clone, Copy)]
 pub(super) struct TurnedAway;
 
-/// Answer to a request that is refused: the JSON text of its body.
+/// Error response of Engine.IO to a refused request: the JSON text of its body.
 #[derive(PartialEq, Eq)]
 pub(super) struct RefusedRequest(&'static str);
 
 pub(super) const UNKNOWN_TRANSPORT: RefusedRequest = RefusedRequest(r#"{"code":0,"message":"Transport unknown"}"#);
-/// This answer makes a stock client open a new session and recover.
+/// This error makes a stock client open a new session and recover.
 pub(super) const UNKNOWN_SID: RefusedRequest = RefusedRequest(r#"{"code":1,"message":"Session ID unknown"}"#);
 pub(super) const BAD_METHOD: RefusedRequest = RefusedRequest(r#"{"code":2,"message":"Bad handshake method"}"#);
 pub(super) const BAD_REQUEST: RefusedRequest = RefusedRequest(r#"{"code":3,"message":"Bad request"}"#);
@@ -45,7 +45,7 @@ impl RefusedRequest {
     }
 }
 
-/// Operation that a request asks for.
+/// A parsed request: it opens a session, or is an operation on an existing one.
 pub(super) enum SessionRequest<'a> {
     Open { websocket: bool },
     Of { id: &'a str, node: u64, sid: Sid, what: Operation },
@@ -56,9 +56,10 @@ pub(super) enum Operation {
     Poll,
     Post,
     Upgrade,
-    /// Another node that relays requests of this session is leaving: see [`Relay::leave`](super::proxy::Relay::leave).
+    /// Another node that proxies requests of this session is draining: see
+    /// [`Proxy::drain`](super::proxy::Proxy::drain).
     Release,
-    /// Another node waits until the session takes requests again, after an upgrade in place of this node.
+    /// Another node waits until the session accepts requests again, after an upgrade in place of this node.
     Wait,
 }
 
@@ -88,7 +89,7 @@ pub(crate) fn names_transport_first(uri: &Uri) -> bool {
     names.into_iter().find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
 }
 
-/// Determines the operation that a request asks for, or returns the reason for refusing it.
+/// Determines the operation of a request, or returns the reason for refusing it.
 pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, RefusedRequest> {
     let websocket = match query(&parts.uri, "transport") {
         Some("polling") => false,
@@ -114,7 +115,7 @@ fn parse_open(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, Refu
         () if websocket && !is_upgrade(&parts.headers) => Err(BAD_REQUEST),
         // Version 4 is the one that stock clients have spoken since 2020.
         () if query(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL),
-        // Nodes relay only requests of existing sessions.
+        // Nodes forward only requests of existing sessions.
         () if parts.extensions.get::<Relayed>().is_some() => Err(BAD_REQUEST),
         () => Ok(SessionRequest::Open { websocket }),
     }

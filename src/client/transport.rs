@@ -5,9 +5,9 @@
 //! record of it.
 //!
 //! Invariants:
-//! * No packet goes out after `cut`. A poll that waits, and every later request, is answered with "session unknown".
-//! * `closed` comes true for every way in which a transport can end, and stays true: its WebSocket has ended, a poll
-//!   was given up halfway, socketioxide has dropped the session (no pong, no CONNECT in time), or it was cut.
+//! * No packet goes out after `cut`. A waiting poll, and every later request, gets "session unknown".
+//! * `closed` completes for every way in which a transport can end, and stays complete: its WebSocket has ended, a poll
+//!   was abandoned halfway, socketioxide has dropped the session (no pong, no CONNECT in time), or it was cut.
 //! * One poll and one post at a time are allowed, as with Socket.IO's own server. A second one ends the transport.
 //! * The transport is cut when a client disconnects from a poll for which socketioxide gave packets, because these
 //!   packets are lost.
@@ -59,8 +59,8 @@ use crate::{
     workarounds::outbound::OutboundEditor,
 };
 
-/// Largest size of a packet from a client that is in no namespace yet. A token and other data of a CONNECT need far less, and anybody
-/// may open connections.
+/// Largest size of a packet from an unauthenticated client, which is in no namespace yet. A token and other data of a
+/// CONNECT need far less, and anybody may open connections.
 const STRANGER_BYTES_MAX: usize = 64 << 10;
 
 /// Ends a session inside socketioxide. Needed for a session without a connection that could be cut.
@@ -76,21 +76,21 @@ struct TransportRecord {
     packet_max: usize,
     /// Length of the packet that has exceeded `packet_max`, or zero.
     too_long: AtomicU64,
-    /// Counts what the client sends, and limits its speed.
+    /// Counts what the client sends, and limits its rate.
     pace: ClientPace,
     editor: OutboundEditor,
     queue: QueuedBytes,
     work: ClientWork,
-    /// Wakes the tasks in [`Transport::until`].
+    /// Wakes the tasks in [`Transport::wait_until`].
     progress: Notify,
     /// Wakes the reader of the WebSocket, which may be waiting for a CONNECT reply or for another phase.
     reader: AtomicWaker,
     hangup: Hangup,
     state: Mutex<TransportState>,
-    /// True if the WebSocket comes through another node.
+    /// True if another node proxies the WebSocket.
     relayed: AtomicBool,
-    /// Ends a waiting poll with a noop, because the client is about to upgrade, or the node that it came through is
-    /// leaving.
+    /// Ends a waiting poll with a noop, because the client is about to upgrade, or the node that proxies it is
+    /// draining.
     released: Notify,
     closing: CancellationToken,
     closed: CancellationToken,
@@ -112,7 +112,7 @@ impl TransportRecord {
 pub(super) struct Ids {
     /// Id by which the client's requests name the session. Anybody who knows it can act as the client.
     pub secret: Sid,
-    /// socketioxide's id, which is no secret: a program's handlers see it, and may send it to others.
+    /// socketioxide's id, which is no secret: application handlers see it, and may send it to others.
     pub own: Sid,
 }
 
@@ -124,24 +124,24 @@ struct TransportState {
     ids: Option<Ids>,
     /// Weak, because the connection holds its transport.
     websocket: Option<WeakConnection>,
-    /// True while a poll is being answered.
+    /// True while a poll is in progress.
     polled: bool,
-    /// True while a post is being read or carried out.
+    /// True while a post is being read or handled.
     posted: bool,
     /// True while a WebSocket is offered that the client has not chosen yet.
     offered: bool,
-    /// True if the node that the WebSocket comes through is leaving.
+    /// True if the node that proxies the WebSocket is draining.
     leaving: bool,
-    /// Set while a session that polls moves to another process.
+    /// Set while a polling session moves to another process.
     rest: Option<Rest>,
     ended: bool,
     /// Packets that socketioxide gave for a poll, kept for the next poll.
     later: Bytes,
-    /// Place among the sessions that poll and have no namespace yet.
+    /// Permit of the quota for sessions that poll and have no namespace yet.
     newcomer: Option<Share>,
-    /// Place among the sessions of the client's address, held until the transport has ended.
+    /// Slot in the limit of the client's address, held until the transport has ended.
     place: Option<Place>,
-    /// Answer to a waiting poll when the transport ends. `None` stands for "session unknown".
+    /// Packet for a waiting poll when the transport ends. `None` stands for "session unknown".
     last_word: Option<&'static [u8]>,
 }
 
@@ -193,17 +193,17 @@ impl Transport {
         self.lock().peer
     }
 
-    /// Stores the transport's place among the sessions that poll and have no namespace yet.
+    /// Stores the permit of the quota for sessions that poll and have no namespace yet.
     pub(super) fn has_begun(&self, newcomer: Share) {
         self.lock().newcomer = Some(newcomer);
     }
 
-    /// Stores the transport's place among the sessions of the client's address.
+    /// Stores the transport's slot in the limit of the client's address.
     pub(super) fn has_place(&self, place: Option<Place>) {
         self.lock().place = place;
     }
 
-    /// Names the client's user, for the log.
+    /// Sets the client's user, for log lines.
     pub fn belongs_to(&self, user: &str) {
         self.lock().user = Some(user.into());
     }
@@ -241,13 +241,13 @@ impl Transport {
         self.lock().websocket.as_ref()?.upgrade()
     }
 
-    /// Notes that all events of the client in one namespace were carried out.
+    /// Notifies waiters that all events of the client in one namespace were handled.
     pub(crate) fn has_become_idle(&self) {
         self.0.progress.notify_waiters();
     }
 
-    /// Waits until `holds` is true, or the transport has ended. `holds` is asked again whenever packets were written,
-    /// and when the client's packets are all handled.
+    /// Waits until `condition` is true, or the transport has ended. `condition` is checked again whenever packets were
+    /// written, and when the client's packets are all handled.
     pub(crate) async fn until(&self, mut holds: impl FnMut() -> bool) {
         loop {
             let notified = self.0.progress.notified();
@@ -258,13 +258,13 @@ impl Transport {
         }
     }
 
-    /// True if the WebSocket comes through another node.
+    /// True if another node proxies the WebSocket.
     pub fn is_relayed(&self) -> bool {
         self.0.relayed.load(Relaxed)
     }
 
-    /// Ends the transport before this function returns, in a way after which a client reconnects: see the module. May
-    /// be called again.
+    /// Ends the transport before this function returns, in a way after which a client reconnects: see the module.
+    /// Idempotent.
     pub fn cut(&self) {
         let first = self.end();
         // Done even if another caller has begun to end the transport, because that one may not have come this far yet.
@@ -285,9 +285,9 @@ impl Transport {
     }
 
     /// Ends the transport after everything that it was given was written: with a WebSocket close (1012), or with
-    /// "session unknown" as the answer to a poll. Packets that the client sends meanwhile are ignored, because they
-    /// could not be answered. A client that does not read everything within [`CLOSE_TIMEOUT`] is cut. Dropping the
-    /// future cuts.
+    /// "session unknown" as the response to a poll. Packets that the client sends meanwhile are ignored, because they
+    /// could not be acked. A client that does not read everything within [`CLOSE_TIMEOUT`] is cut. Dropping the future
+    /// cuts the transport.
     pub async fn close_gently(&self) {
         let _cut = CutTransportOnDrop(self);
         match self.websocket() {
@@ -305,7 +305,7 @@ impl Transport {
         self.0.released.notify_waiters();
     }
 
-    /// The work of a team's program for this client.
+    /// The application's work in progress for this client.
     pub fn work(&self) -> &ClientWork {
         &self.0.work
     }
@@ -340,7 +340,7 @@ impl Transport {
         }
     }
 
-    /// Attaches the WebSocket of a client at `peer`, which may come through another node (`relayed`). The transport
+    /// Attaches the WebSocket of a client at `peer`, which may come through another node (`proxied`). The transport
     /// ends when the WebSocket ends. Returns false if there is a WebSocket already, or the transport has ended.
     pub(super) fn upgraded(&self, websocket: &Connection, peer: SocketAddr, relayed: bool) -> bool {
         {
@@ -356,7 +356,7 @@ impl Transport {
         true
     }
 
-    /// Notes that the node that the WebSocket comes through is leaving. Returns true only for the first caller.
+    /// Records that the node that proxies the WebSocket is draining. Returns true only for the first caller.
     pub(super) fn begin_leaving(&self) -> bool {
         !std::mem::replace(&mut self.lock().leaving, true)
     }
@@ -366,13 +366,13 @@ impl Transport {
         self.0.closing.cancelled().await;
     }
 
-    /// True if [`close_gently`](Self::close_gently) has begun, or the transport has ended. Everything that the client
-    /// sends is ignored then.
+    /// True if [`close_gracefully`](Self::close_gracefully) has begun, or the transport has ended. Everything that the
+    /// client sends is ignored then.
     pub(super) fn hears_nothing(&self) -> bool {
         self.0.closing.is_cancelled() || self.is_closed()
     }
 
-    /// Waits until [`hears_nothing`](Self::hears_nothing) is true.
+    /// Waits until [`is_ending`](Self::is_ending) is true.
     pub(super) async fn ends(&self) {
         tokio::select! {
             () = self.closed() => {}
@@ -384,7 +384,7 @@ impl Transport {
         self.0.released.notified().await;
     }
 
-    /// Notes that the transport has ended by itself. Nothing has to be cut then.
+    /// Records that the transport has ended by itself. Nothing has to be cut then.
     pub(super) fn ended(&self) {
         self.end();
     }

@@ -7,7 +7,7 @@ use crate::limits::seldom::Seldom;
 
 static CLIENTS: Seldom = Seldom::new(Duration::from_secs(3600));
 
-/// Reports a client that does not speak version 4 of Engine.IO.
+/// Warns of a client that does not speak version 4 of Engine.IO.
 pub(super) fn report_version(peer: SocketAddr) {
     if CLIENTS.is_due("version") {
         tracing::warn!(%peer, "a client's library is too old for this server: it needs socket.io-client 3 or later, or another \
@@ -15,7 +15,7 @@ pub(super) fn report_version(peer: SocketAddr) {
     }
 }
 
-/// Reports a client whose first packet is binary, which no packet of the default parser is.
+/// Warns of a client whose first packet is binary, which no packet of the default parser is.
 pub(super) fn report_parser(peer: SocketAddr) {
     if CLIENTS.is_due("parser") {
         tracing::warn!(%peer, "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: leave \
@@ -23,11 +23,11 @@ pub(super) fn report_parser(peer: SocketAddr) {
     }
 }
 
-/// Log lines about balancers that are not configured as this node is.
+/// Throttle for log lines about balancers whose configuration does not match this node's.
 pub(super) static BALANCERS: Seldom = Seldom::new(Duration::from_secs(60));
 
-/// Tells the operator if a connection begins with a PROXY header that is not expected. It is refused like everything that
-/// is no HTTP, and neither the balancer nor its clients could say why.
+/// Logs a warning if a connection begins with an unexpected PROXY header. The connection is refused like everything
+/// that is not HTTP, and neither the balancer nor its clients could show the reason.
 pub(super) fn report_header(peer: SocketAddr, first: &[u8]) {
     let is_header = first.starts_with(b"PROXY ") || first.starts_with(b"\r\n\r\n\0");
     if is_header && BALANCERS.is_due("header") {

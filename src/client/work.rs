@@ -15,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-/// A set of jobs. Cheap to clone.
+/// Tracks running jobs, so that others can wait for them. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Work(Arc<WorkInner>);
 
@@ -82,20 +82,20 @@ impl Drop for Job {
     }
 }
 
-/// The work of a team's program for one client.
+/// The application's work in progress for one client.
 #[derive(Default)]
 pub struct ClientWork {
     /// Events of the client until their handlers have returned, and acks that the client owes.
     pub handlers: Work,
-    /// Changes of its sockets that are not in the log yet. Packets that were emitted after one wait for it.
+    /// Changes of the client's sockets that are not in the log yet. Packets that were emitted after one wait for it.
     pub commits: Work,
-    /// Acks that the client owes, in the order of their time limits.
+    /// Acks that the client owes, in the order of their deadlines.
     acks: Mutex<Vec<(Instant, Job)>>,
     is_closing: AtomicBool,
 }
 
 impl ClientWork {
-    /// Notes that the client is asked for an ack.
+    /// Records that an ack is requested from the client.
     pub fn expect_ack(&self, within: Duration) {
         const DAY: Duration = Duration::from_secs(86_400);
         let now = Instant::now();
@@ -105,7 +105,8 @@ impl ClientWork {
         acks.insert(place, (until, self.handlers.begin()));
     }
 
-    /// Notes acks of the client. socketioxide alone knows their ids, so they count for those with the nearest time limits.
+    /// Records acks of the client. socketioxide alone knows their ids, so they count for those with the nearest
+    /// deadlines.
     pub(in crate::client) fn got_acks(&self, count: usize) {
         if count > 0 {
             self.expire_acks(Instant::now());
@@ -115,14 +116,14 @@ impl ClientWork {
         }
     }
 
-    /// Forgets the acks whose time limit is over.
+    /// Removes the acks whose deadline has passed.
     pub fn expire_acks(&self, now: Instant) {
         let mut acks = self.acks.lock();
         let over = acks.partition_point(|(until, _)| *until <= now);
         acks.drain(..over);
     }
 
-    /// Notes that the connection is about to be closed, so that no further event can be answered.
+    /// Records that the connection is about to be closed, so that no further event can be acked.
     pub fn close(&self) {
         self.is_closing.store(true, Release);
     }

@@ -45,7 +45,7 @@ impl Meter {
         spent.is_ok().then_some(wait)
     }
 
-    /// True if everything that was spent is allowed again.
+    /// True if the whole burst is available again.
     pub fn is_empty(&self, now: Instant) -> bool {
         self.0.load(Relaxed) <= now.saturating_duration_since(*START).as_nanos() as u64
     }

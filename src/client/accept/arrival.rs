@@ -1,9 +1,9 @@
 //! The start of a connection, before its first request: the PROXY header of a balancer, then TLS.
 //!
 //! If the setting `proxy-protocol` is on, each connection from a trusted balancer must begin with a PROXY header
-//! (version 1 or 2). The header names the client for which the balancer connects, or says that the balancer connects
-//! for itself (`LOCAL`, `UNKNOWN`). A connection without the header may only ask for the node's health, because
-//! balancers send their health checks with or without it.
+//! (version 1 or 2). The header names the client for which the balancer connects, or states that the balancer connects
+//! for itself (`LOCAL`, `UNKNOWN`). A connection without the header may only send health probes, because balancers send
+//! those with or without it.
 
 use std::{
     io::{self, ErrorKind::InvalidData},
@@ -30,9 +30,9 @@ const HEADER_BYTES_MAX: usize = 4096;
 pub(super) enum From {
     /// A client, or a balancer that connects for its clients.
     Client,
-    /// A trusted balancer that has not said for which client it connects, because it sent no PROXY header.
+    /// A trusted balancer that sent no PROXY header, so its client is unknown.
     Unnamed,
-    /// Another node, which passes its clients' requests on.
+    /// Another node, which forwards its clients' requests.
     Node,
 }
 
@@ -40,13 +40,13 @@ pub(super) enum From {
 pub(super) struct Arrived {
     pub stream: ClientStream,
     pub from: From,
-    /// Place of this connection in the limit of connections per client address.
+    /// Slot of this connection in the limit of connections per client address.
     pub place: Option<Place>,
-    /// Token that counts the connection as arriving until its first request is answered.
+    /// Token that counts the connection as new until its first request has a response.
     pub arriving: TaskTrackerToken,
 }
 
-/// Reads everything that comes before the first request, and takes the connection's place in the limit per address.
+/// Reads everything that comes before the first request, and acquires the connection's slot in the limit per address.
 ///
 /// # Errors
 /// Fails if the client has gone, sent something that cannot be read, or has too many connections.
@@ -85,8 +85,7 @@ pub(super) async fn arrive(
     Ok(Arrived { stream: ClientStream::new(wire, peer, read, slot)?, from, place, arriving })
 }
 
-/// Rejects a client that speaks plain HTTP on a port with TLS. The answer tells the client the reason, as other servers
-/// do.
+/// Rejects a client that speaks plain HTTP on a port with TLS. The response gives the reason, as other servers do.
 async fn must_be_tls(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
     let mut first = [0; 8];
     match read.first() {

@@ -1,7 +1,7 @@
-//! Load balancers in front of this node: measures how long they need to notice that the node is not ready.
+//! Load balancers in front of this node: measures how long they need to detect that the node is not ready.
 //!
-//! Any address that asks `GET /readyz` again and again counts as a balancer. Most balancers take a node out after the
-//! third bad answer (HAProxy: `inter 2s fall 3`). They send clients until then, so the node must keep accepting them.
+//! Any address that requests `GET /readyz` repeatedly counts as a balancer. Most balancers take a node out after the
+//! third failed probe (HAProxy: `inter 2s fall 3`). They send clients until then, so the node must keep accepting them.
 
 use std::{
     collections::HashMap,
@@ -12,32 +12,31 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Time after which a balancer takes a node out, in tenths of the pause between two of its requests: three bad answers,
-/// and a little more for the balancer to act.
+/// Time after which a balancer takes a node out, in tenths of its probe interval: three failed probes, and a little
+/// more for the balancer to act.
 const NOTICE_TENTHS: u32 = 31;
-/// Longest pause between two requests that counts as a balancer's. Waiting for three longer pauses would hold up every
-/// restart.
+/// Longest probe interval that counts as a balancer's. Waiting for three longer intervals would delay every restart.
 const PAUSE_MAX: Duration = Duration::from_millis(2300);
 /// Largest number of addresses that are remembered.
 const ADDRESSES_MAX: usize = 256;
 
-/// Time and pace of the requests for `/readyz`, by address. Cheap to clone.
+/// Time and interval of the requests for `/readyz`, by address. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Balancers(Arc<Mutex<HashMap<IpAddr, Probes>>>);
 
 struct Probes {
     last: Instant,
-    /// Longest recent pause between two requests.
+    /// Longest recent interval between two probes.
     pause: Duration,
 }
 
 impl Balancers {
-    /// Records that `from` asks whether this node is ready.
+    /// Records a readiness probe from the address `from`.
     pub(super) fn asks(&self, from: IpAddr) {
         self.asks_at(from, Instant::now());
     }
 
-    /// Time that all balancers need, from now on, to notice that this node is not ready.
+    /// Time that all balancers need, from now on, to detect that this node is not ready.
     pub fn notice(&self) -> Duration {
         self.notice_at(Instant::now())
     }
@@ -50,7 +49,7 @@ impl Balancers {
         if all.len() < ADDRESSES_MAX {
             let asked = all.entry(from).or_insert(Probes { last: now, pause: Duration::ZERO });
             let pause = now.saturating_duration_since(asked.last);
-            // A single long pause is forgotten after a few requests.
+            // A single long interval is forgotten after a few probes.
             asked.pause = if pause > PAUSE_MAX { Duration::ZERO } else { pause.max(asked.pause * 3 / 4) };
             asked.last = now;
         }

@@ -1,4 +1,5 @@
-//! Answers that the client port gives by itself: to health probes, and to clients that the node cannot take now.
+//! Admission control: responses that the client port gives by itself, to health probes and to clients that the node
+//! cannot admit now.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -9,7 +10,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, header::RETRY_AFTER}
 use super::balancers::Balancers;
 use crate::client::request::{TurnedAway, is_opening, is_upgrade};
 
-/// A check of the node: succeeds, or returns the reason against it in one word.
+/// A check of the node. Its error is the reason in one word.
 pub type NodeCheck = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
 
 /// Checks of the node that the client port needs.
@@ -22,19 +23,21 @@ pub struct Gate {
     pub ready: NodeCheck,
     /// `GET /livez`: succeeds unless the process should be restarted.
     pub live: NodeCheck,
-    /// True for a connection for which there is no room. It is answered one request: whether the node lives.
+    /// True for a connection beyond the node's capacity. It is served one request, and only a liveness probe can
+    /// succeed.
     pub is_full: bool,
-    /// Record of the balancers that ask for `/readyz`.
+    /// Record of the balancers that probe `/readyz`.
     pub balancers: Balancers,
 }
 
-/// True if a request asks for the node's health, as balancers do.
+/// True if a request is a liveness or readiness probe.
 pub(super) fn is_probe(uri: &Uri) -> bool {
     ["/livez", "/readyz"].contains(&uri.path())
 }
 
 impl Gate {
-    /// Answers health probes, and requests that may not open a session now. `None` means that the request goes on.
+    /// Responds to health probes, and to requests that may not open a session now. `None` means that the request
+    /// continues.
     pub(super) fn answer<B>(&self, request: &mut Request<B>, from: IpAddr) -> Option<Response<Body>> {
         match request.uri().path() {
             "/livez" => return Some(word((self.live)(), "live")),
@@ -50,12 +53,12 @@ impl Gate {
     }
 }
 
-/// Header of a balancer that passes a request on to the next node if this one answers 503. Such a balancer needs no health
+/// Header of a balancer that retries a request on the next node after status 503. Such a balancer needs no health
 /// checks.
 const PASSES_ON: &str = "x-moim-passes-on";
 
-/// Answers a client whose session cannot be opened now. A WebSocket handshake is only marked here, and the engine
-/// answers it, unless a balancer passes it on.
+/// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked here, and `engineio`
+/// responds to it, unless its balancer retries on the next node.
 pub(super) fn turned_away<B>(request: &mut Request<B>, why_not: &'static str) -> Option<Response<Body>> {
     if is_upgrade(request.headers()) && !request.headers().contains_key(PASSES_ON) {
         request.extensions_mut().insert(TurnedAway);

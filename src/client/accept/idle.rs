@@ -1,8 +1,8 @@
-//! Connections that are idle between two requests. They are closed to make room when a node fills up, or because the
-//! node takes no new clients.
+//! Connections that are idle between two requests. They are evicted to free capacity when a node fills up, or because
+//! the node admits no new clients.
 //!
 //! Balancers and browsers keep connections open for a request that may never come. Such connections cost nothing until
-//! new clients need the places. Once more than half of the node's places are taken, each new connection closes the one
+//! new clients need the slots. Once more than half of the node's slots are in use, each new connection evicts the one
 //! that has been idle longest.
 
 use std::{
@@ -33,13 +33,13 @@ struct IdleInner {
 }
 
 impl IdleConnections {
-    /// Closes the connection that has been idle longest, if that is at least `WAIT_MIN`.
+    /// Closes the connection that has been idle longest, if that is at least `IDLE_TIME_MIN`.
     pub fn close_one(&self) {
         self.close_one_at(Instant::now());
     }
 
-    /// Closes all idle connections, and from now on each one that becomes idle. `false` ends that. A client that has a
-    /// further request opens a new connection for it.
+    /// Closes all idle connections, and from now on each one that becomes idle. `false` switches that off. A client
+    /// that has a further request opens a new connection for it.
     pub fn close_all(&self, closes: bool) {
         let all = self.0.all.lock();
         self.0.closes_all.store(closes, Relaxed);
@@ -57,7 +57,7 @@ impl IdleConnections {
     }
 }
 
-/// Idle state of one connection, which is idle after each answer until its next request.
+/// Idle state of one connection, which is idle from each response until its next request.
 pub(super) struct Wait {
     idle: IdleConnections,
     turn: AtomicU64,
@@ -69,7 +69,7 @@ impl Wait {
         Self { idle, turn: AtomicU64::new(0), closes: Arc::default() }
     }
 
-    /// Marks the connection as idle after an answer.
+    /// Marks the connection as idle after a response.
     pub fn begin(&self) {
         let turn = self.idle.0.last.fetch_add(1, Relaxed) + 1;
         self.turn.store(turn, Relaxed);
@@ -90,7 +90,7 @@ impl Wait {
         self.idle.0.all.lock().remove(&self.turn.load(Relaxed));
     }
 
-    /// Completes when the connection has to close to make room.
+    /// Completes when the connection is evicted and has to close.
     pub async fn is_over(&self) {
         self.closes.notified().await;
     }

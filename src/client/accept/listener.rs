@@ -7,9 +7,9 @@
 //!   the header of each later one within [`PortLimits::idle_timeout`]. socketioxide's `connect_timeout` and its pings limit
 //!   the silence of a WebSocket.
 //!
-//! A tunnel is a connection on which another node passes on its clients' requests (see `relay`). Tunnels are served
-//! like other connections, but the client address that the other node reports is believed, and they have a timeout of
-//! their own between two requests.
+//! A tunnel is a connection on which another node forwards its clients' requests (see `proxy`). Tunnels are served like
+//! other connections, but the client address that the other node reports is trusted, and they have a separate idle
+//! timeout.
 
 use std::{convert::Infallible, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -45,26 +45,26 @@ use crate::{
 /// Limits and settings of the client port.
 #[derive(Clone, Debug)]
 pub struct PortLimits {
-    /// Room for connections, WebSockets included. One for which there is none is answered 503 and closed.
+    /// Capacity for connections, WebSockets included. A connection beyond it gets status 503 and is closed.
     pub room: Room,
-    /// Longest time from the start of a connection to the end of the first request's header. The connection is closed
-    /// after that.
+    /// Timeout from the start of a connection to the end of the first request's header. The connection is closed after
+    /// that.
     pub header_timeout: Duration,
-    /// Longest time from the end of a request to the end of the next one's header. Longer than load balancers keep an
-    /// unused connection: if this node closed it while a balancer sends the next request, the client would get a 502. Unused
-    /// connections make room when half of `connections` are open.
+    /// Timeout from the end of a request to the end of the next one's header. Longer than load balancers keep an idle
+    /// connection: if this node closed it while a balancer sends the next request, the client would get a 502. Idle
+    /// connections are evicted when half of the capacity is in use.
     pub idle_timeout: Duration,
-    /// Largest number of header fields in a request. A request with more is answered 431.
+    /// Largest number of header fields in a request. A request with more gets status 431.
     pub headers: usize,
-    /// Largest size of a request's header in bytes; less than 8 KiB counts as 8 KiB. A longer header is answered 431.
+    /// Largest size of a request's header in bytes; less than 8 KiB counts as 8 KiB. A longer header gets status 431.
     pub header_bytes: usize,
-    /// Longest time for which a client may take none of the bytes written to it. The kernel then resets the connection,
-    /// even one that is closed here already and still has bytes to send, so a client that does not read holds nothing
-    /// for longer. (Linux.)
+    /// Timeout for a client that takes none of the bytes written to it. The kernel then resets the connection, even one
+    /// that is closed here already and still has bytes to send, so a client that does not read holds nothing for
+    /// longer. (Linux.)
     pub stall_timeout: Duration,
     /// Origins whose pages may connect.
     pub origins: AllowedOrigins,
-    /// Balancers whose reports of a client's address are believed.
+    /// Balancers that are trusted to report a client's address.
     pub proxies: Proxies,
     /// Limit of connections per client address.
     pub places: Places,
@@ -89,13 +89,13 @@ impl Default for PortLimits {
     }
 }
 
-/// Longest time between two requests on a tunnel. Longer than the other node keeps a tunnel that it does not use.
+/// Timeout between two requests on a tunnel. Longer than the other node keeps an idle tunnel.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Number of connections that are read although there is no room. They are there for health probes: a supervisor must not
-/// restart a node because it is full.
+/// Largest number of connections that are read beyond the capacity. They are meant for health probes: a supervisor must
+/// not restart a node because it is full.
 const BEYOND: usize = 32;
-/// Longest time that such a connection gets for its request.
+/// Timeout for the request of a connection beyond the capacity.
 const BEYOND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sources of connections.
@@ -103,13 +103,13 @@ pub struct Sources {
     pub(crate) listener: Arc<TcpListener>,
     /// The same port on `::1`.
     pub(crate) localhost: Option<TcpListener>,
-    /// Connections that were accepted on the port of the process before this one, and have not been read yet.
+    /// Connections that were accepted on the predecessor's port, and have not been read yet.
     pub(crate) accepted: Vec<TcpStream>,
     pub(crate) accepts: Accepts,
     pub(crate) routes: OwnRoutes,
-    /// Connections on which other nodes pass on their clients' requests.
+    /// Connections on which other nodes forward their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
-    /// Connections of the process before this one.
+    /// Connections that are inherited from the predecessor in an upgrade in place.
     pub(crate) inherited: mpsc::Receiver<Serving>,
 }
 
@@ -129,25 +129,25 @@ impl Sources {
     }
 }
 
-/// Switch for new clients, and the clients that are just arriving.
+/// Switch for accepting new clients, and a count of the connections that were just accepted.
 pub(crate) struct Accepts {
     /// While this is false, new clients wait in the kernel's queue.
     pub now: watch::Receiver<bool>,
-    /// One token for each connection that was accepted, and whose first request is not answered yet.
+    /// One token for each connection that was accepted, and whose first request has no response yet.
     pub arriving: TaskTracker,
 }
 
-/// Requests to a team's own routes, which a planned stop waits for. Cheap to clone.
+/// Requests to the application's routes, which a planned stop waits for. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct OwnRoutes {
-    /// One job for each connection whose latest request is such a one. It ends with the connection, because only then is the whole
-    /// answer known to be written.
+    /// One job for each connection whose latest request is for the application. The job ends with the connection,
+    /// because only then is the whole response known to be written.
     pub(crate) requests: Work,
     /// Closes the port, and each connection as soon as it is idle.
     pub(crate) close: CancellationToken,
 }
 
-/// An inherited connection that waits for its share of the limits.
+/// An inherited connection that waits for its slots in the node's capacity and in the limit per address.
 pub(crate) struct Serving {
     pub client: IpAddr,
     /// Serves the connection until it ends.
@@ -173,7 +173,7 @@ pub async fn serve<S>(
     let of_clients = limits.clone();
     let of_exceptions = PortLimits { header_timeout: BEYOND_TIMEOUT, ..limits.clone() };
     let of_tunnels = PortLimits { header_timeout: TUNNEL_TIMEOUT, idle_timeout: TUNNEL_TIMEOUT, ..limits.clone() };
-    // Tunnels wait like clients until the sessions of the process before this one are known.
+    // Tunnels wait like clients until the predecessor's sessions are known.
     let mut has_opened = false;
     loop {
         let is_open = *accepts.now.borrow_and_update();
@@ -189,7 +189,7 @@ pub async fn serve<S>(
             tcp = accept(&listener, localhost.as_ref()), if is_open => (tcp, false),
             Some(tcp) = tunnels.recv(), if has_opened => (tcp, true),
             Some(Serving { client, serve }) = inherited.recv() => {
-                // A connection that gets no share is closed, and its client comes back like after any restart.
+                // A connection that gets no slots is closed, and its client reconnects like after any restart.
                 let share = (limits.room.slot(), limits.places.take(client, &limits.proxies));
                 if let (Some(slot), Ok(place)) = share {
                     tasks.spawn(token.clone().run_until_cancelled_owned(serve(slot, place)));
@@ -243,7 +243,7 @@ pub async fn serve<S>(
 }
 
 /// Accepts the next connection. An error that concerns a single connection is skipped. Any other error (no descriptors
-/// left, no memory) may last, so there is a pause before the next attempt.
+/// left, no memory) may persist, so the retry is delayed.
 async fn accept(listener: &TcpListener, localhost: Option<&TcpListener>) -> TcpStream {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     loop {
@@ -275,11 +275,11 @@ fn bound_stall(tcp: &TcpStream, time: Duration) {
     let _ = (tcp, time);
 }
 
-/// Answers 503 without reading the request, because there is no room to wait for it.
+/// Responds with status 503 without reading the request, because there is no capacity to wait for it.
 pub(super) fn turn_away(tcp: &TcpStream) {
     let answer =
         b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 4\r\n\r\nfull";
-    // The buffer of a new socket has room for this answer. If not, the client sees a closed connection, which says the
+    // This response fits into the buffer of a new socket. If not, the client sees a closed connection, which means the
     // same.
     tcp.try_write(answer).ok();
 }

@@ -1,10 +1,10 @@
 //! Origins: checks whether a web page may connect.
 //!
-//! A browser sends the `Origin` of a page with its requests, and lets the page read an answer only if the answer allows
-//! that origin (CORS). Browsers make no such check for a WebSocket, so the server refuses the upgrade itself. Clients
-//! that are not browsers send no `Origin`, or one of the server itself, and are allowed.
+//! A browser sends the `Origin` of a page with its requests, and lets the page read a response only if the response
+//! allows that origin (CORS). Browsers make no such check for a WebSocket, so the server refuses the upgrade itself.
+//! Clients that are not browsers send no `Origin`, or one of the server itself, and are allowed.
 //!
-//! | setting | answer to a page |
+//! | setting | response to a page |
 //! | --- | --- |
 //! | `*` | every page may read it, without credentials (cookies) |
 //! | a list | a page may read it, with credentials, if its origin is listed or is the server's own |
@@ -31,10 +31,10 @@ const SCHEMES: [&str; 10] = [
 /// Origin of files, as Electron and the WebSocket of ESP32 boards send it.
 const FILES: &str = "file://";
 
-/// Seconds for which a browser may remember the answer to a preflight.
+/// Seconds for which a browser may cache the response to a preflight.
 const REMEMBERED: &str = "600";
 
-/// Largest number of characters of an origin that the log has.
+/// Largest number of characters of an origin that are logged.
 const REPORTED_MAX: usize = 100;
 
 /// The setting `origins`.
@@ -49,18 +49,18 @@ pub enum AllowedOrigins {
 /// Result of the origin check of one request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Judged {
-    /// The request is allowed. These headers are added to its answer.
+    /// The request is allowed. These headers are added to its response.
     Allowed(HeaderMap),
     /// The page's origin may not connect.
     Refused,
 }
 
-/// Way of a request to this server.
+/// Facts about a request's connection that the same-origin check needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Way {
     /// True if a trusted balancer sent the headers. The host in its `X-Forwarded-Host` counts as the server's own, too.
     pub is_proxied: bool,
-    /// True if the connection ended TLS here.
+    /// True if this server terminates the connection's TLS.
     pub is_tls: bool,
 }
 
@@ -98,8 +98,8 @@ impl AllowedOrigins {
     }
 }
 
-/// Reads an origin as people write it, and returns it as browsers send it: in lower case, without a slash at its end, and
-/// without the port that its scheme has anyway.
+/// Normalizes a configured origin to the form that browsers send: in lower case, without a trailing slash, and without
+/// the default port of its scheme.
 fn read(text: &str) -> Result<String, String> {
     let lower = of_page(&text.to_ascii_lowercase());
     if lower.trim_end_matches('/') == FILES.trim_end_matches('/') {
@@ -119,8 +119,8 @@ fn read(text: &str) -> Result<String, String> {
     }
 }
 
-/// The same origin with the scheme of a page. Some clients that are not browsers write that of their WebSocket, such as
-/// Swift's.
+/// Replaces the scheme `ws` or `wss` by `http` or `https`. Some clients that are not browsers, such as Swift's, send
+/// the scheme of their WebSocket.
 fn of_page(origin: &str) -> String {
     match origin.strip_prefix("ws") {
         Some(rest) if rest.starts_with("://") || rest.starts_with("s://") => format!("http{rest}"),
@@ -128,7 +128,7 @@ fn of_page(origin: &str) -> String {
     }
 }
 
-/// True for a host, with a port or without one. Patterns are none.
+/// True for a host, with or without a port. False for a pattern.
 fn is_authority(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, port.parse::<u16>().is_ok()),
@@ -137,7 +137,7 @@ fn is_authority(text: &str) -> bool {
     port && !host.is_empty() && !host.contains(['/', '*', '?', '#', '@', ' '])
 }
 
-/// Takes the port away that a scheme has if none is named. Browsers leave it out, but people and proxies write it.
+/// Removes the default port of a scheme. Browsers leave it out, but people and proxies write it.
 fn without_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
     let port = match scheme {
         "https" => ":443",
@@ -148,7 +148,8 @@ fn without_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
 }
 
 /// True if a page comes from the host and port to which the request was sent. The scheme may differ, because a proxy
-/// may end TLS. If this server ends it, a page without TLS is another one, which somebody may have changed on its way.
+/// may terminate TLS. If this server terminates it, a page without TLS is cross-origin, because somebody may have
+/// changed it in transit.
 fn is_own(origin: &str, headers: &HeaderMap, way: Way) -> bool {
     let (scheme, authority) = origin.split_once("://").unwrap_or_default();
     if way.is_tls && !way.is_proxied && scheme != "https" {
@@ -159,7 +160,7 @@ fn is_own(origin: &str, headers: &HeaderMap, way: Way) -> bool {
     !authority.is_empty() && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(without_port(scheme, host)))
 }
 
-/// Tells the operator whose page was refused, because browsers do not tell the page's developer why.
+/// Logs the origin of a refused page, because browsers do not show the page's developer the reason.
 pub(super) fn report(headers: &HeaderMap) {
     static PAGES: Seldom = Seldom::new(Duration::from_secs(3600));
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default();
@@ -169,8 +170,8 @@ pub(super) fn report(headers: &HeaderMap) {
     }
 }
 
-/// The answer to a preflight, with which a browser asks for permission before it sends the real request. `None` for any
-/// other request.
+/// The response to a preflight, with which a browser requests permission before it sends the real request. `None` for
+/// any other request.
 pub fn preflight<B, A: Default>(request: &Request<B>) -> Option<Response<A>> {
     if request.method() != Method::OPTIONS || !request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
@@ -219,7 +220,7 @@ mod tests {
             // The web view of a phone app.
             ("capacitor://localhost", Some("capacitor://localhost true")),
             ("ionic://localhost", None),
-            // The page that the server itself serves, also behind a proxy that ends TLS.
+            // The page that the server itself serves, also behind a proxy that terminates TLS.
             ("https://chat.example:3000", Some("https://chat.example:3000 true")),
             ("https://chat.example", None),
             ("https://app.example.evil.example", None),

@@ -1,5 +1,5 @@
-//! The requests of one connection. Each is checked before it is answered: the client's address is determined, and the
-//! origin of its page must be allowed.
+//! Serves the HTTP requests of one connection. Each is checked before it is handled: the client's address is
+//! determined, and the origin of its page must be allowed.
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -36,17 +36,17 @@ use crate::{
     packet::PATH,
 };
 
-/// Log lines about headers that are too large.
+/// Throttle for log lines about headers that are too large.
 static TOO_LARGE: Seldom = Seldom::new(Duration::from_secs(60));
 
-/// A connection whose last request was answered. It may be a WebSocket now.
+/// A connection whose last request has its response. It may be a WebSocket now.
 pub(super) struct Served {
     connection: Connection,
     _place: Option<Place>,
 }
 
 impl Served {
-    /// Waits until the connection has ended. socketioxide or the relay has its stream if it was upgraded.
+    /// Waits until the connection has ended. socketioxide or the proxy has its stream if it was upgraded.
     pub async fn ended(&self) {
         tokio::select! {
             () = self.connection.closed() => {}
@@ -61,8 +61,8 @@ impl Drop for Served {
     }
 }
 
-/// Serves the requests of one connection. The header of the first one must arrive before `until`. The connection is cut
-/// when this future or its result is dropped.
+/// Serves the requests of one connection. The header of the first one must arrive before `deadline`. The connection is
+/// cut when this future or its result is dropped.
 pub(super) async fn serve<S>(
     Arrived { stream, from, place, arriving }: Arrived,
     until: Instant,
@@ -79,7 +79,8 @@ where
     let served = Served { connection: connection.clone(), _place: place };
     let service = TowerToHyperService::new(service);
     let of = connection.clone();
-    // Empty once the client has sent its first request. A poll may wait for long, and its client has arrived before.
+    // Empty once the client has sent its first request. A poll drops the token at once: it may wait for long, and its
+    // client is not new.
     let arriving = Arc::new(Mutex::new(Some(arriving)));
     let PortLimits { origins, proxies, places, tls, .. } = limits.clone();
     let (is_tls, is_full) = (tls.is_some(), gate.is_full);
@@ -96,7 +97,7 @@ where
         if from == From::Node {
             request.extensions_mut().insert(Relayed);
         }
-        // Requests from another node had their origin checked there. The other paths are a team's own, whose program
+        // Requests from another node had their origin checked there. The other paths belong to the application, which
         // decides what pages of other origins may do.
         let is_ours = request.uri().path().starts_with(PATH) || is_probe(request.uri());
         *own_request.lock() = (!is_ours).then(|| own_requests.begin());
@@ -137,7 +138,8 @@ where
             }
             if from != From::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 waits.begin();
-                // The client is told, because it would otherwise send its next poll on this connection at once.
+                // The header is needed, because the client would otherwise send its next poll on this connection at
+                // once.
                 if waits.closes_soon() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -165,7 +167,7 @@ where
         let ended = tokio::select! {
             ended = &mut http => ended,
             () = wait.is_over() => {
-                // A request that has arrived in the meantime is still answered.
+                // A request that has arrived in the meantime still gets its response.
                 http.as_mut().graceful_shutdown();
                 (&mut http).await
             }
@@ -175,7 +177,7 @@ where
                 if TOO_LARGE.is_due(&network(connection.peer().ip()).to_string()) {
                     tracing::warn!(
                         peer = %connection.peer(), max = limits.header_bytes,
-                        "a request was answered 431, because its header is too large. Many cookies are the usual cause"
+                        "a request got status 431, because its header is too large. Many cookies are the usual cause"
                     );
                 }
             }
@@ -190,8 +192,8 @@ where
     served
 }
 
-/// Takes a place among those of the client's address for a session that is opened through a balancer. Any other client
-/// already has a place for its connection.
+/// Acquires a slot of the client's address for a session that is opened through a balancer. Any other client already
+/// has a slot for its connection.
 fn take_place(
     request: &mut Request<Incoming>,
     client: SocketAddr,
@@ -212,7 +214,7 @@ fn take_place(
 }
 
 /// Determines the address from which a request comes. No other code does this. Another node sends the client's address
-/// in a header with each request that it passes on. The header is ignored and removed when anybody else sends it.
+/// in a header with each request that it forwards. The header is ignored and removed when anybody else sends it.
 fn client(from: From, peer: SocketAddr, proxies: &Proxies, headers: &mut HeaderMap) -> SocketAddr {
     let told = headers.remove(tunnel::CLIENT);
     match from {

@@ -1,9 +1,9 @@
-//! Answers WebSocket handshakes as Socket.IO's own server does. If a client cannot be taken now, its WebSocket is
-//! accepted and then closed at once.
+//! Responds to WebSocket handshakes as Socket.IO's own server does. If a client cannot be admitted now, its WebSocket
+//! is accepted and then closed at once.
 //!
 //! Reason for accepting it first: a stock client with `tryAllTransports` takes any other refusal for a network without
-//! WebSockets. The client then goes on with long-polling for as long as it is connected. A WebSocket that was open for
-//! a moment makes every client try again from the start, perhaps at another node.
+//! WebSockets. The client then continues with long-polling for as long as it is connected. A WebSocket that was open
+//! for a moment makes every client retry from the start, perhaps at another node.
 
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ use tungstenite::handshake::derive_accept_key;
 
 use crate::packet::frame::{CLOSE_RESTART, text};
 
-/// Longest time from the handshake to the client's own close.
+/// Timeout from the handshake until the client closes the connection.
 const GOODBYE: Duration = Duration::from_secs(5);
 /// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
 const OPEN: &[u8] = br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
 
-/// Builds the answer with status 101 and its headers. Returns `None` if the request has no key.
+/// Builds the response with status 101 and its headers. Returns `None` if the request has no key.
 pub(super) fn accept(request: &HeaderMap) -> Option<Response<Body>> {
     let key = derive_accept_key(request.get(SEC_WEBSOCKET_KEY)?.as_bytes());
     let mut response = Response::new(Body::empty());
@@ -40,7 +40,7 @@ pub(super) fn accept(request: &HeaderMap) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Chooses the first of the protocols that the client names, if any. Browsers close a connection without that answer.
+/// Chooses the first of the protocols that the client names, if any. Browsers close the connection if none is chosen.
 pub(super) fn choose_protocol(request: &HeaderMap, response: &mut HeaderMap) {
     let named = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
     let first = named.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
@@ -56,7 +56,7 @@ pub(super) async fn turn_away(upgrade: OnUpgrade) {
         io.write_all(&[&text(OPEN), &CLOSE_RESTART[..]].concat()).await.ok()?;
         io.shutdown().await.ok()?;
         // Bytes from the client are read and dropped until it closes. Closing earlier would reset the connection, and
-        // the client could lose the answer.
+        // the client could lose the response.
         copy(&mut io.take(1 << 20), &mut sink()).await.ok()
     };
     timeout(GOODBYE, goodbye).await.ok();

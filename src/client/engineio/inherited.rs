@@ -1,8 +1,8 @@
-//! WebSockets of the process before this one, after an upgrade in place: see [`handover`](crate::node::handover).
+//! WebSockets that are inherited from the predecessor in an [upgrade in place](crate::node::upgrade).
 //!
 //! socketioxide takes a WebSocket that is open already, but it begins a new session for it. So it gets a CONNECT for
-//! each namespace that the client is in, and the answers are removed on their way out. The client notices nothing.
-//! Nothing that the client sends is read before all of these CONNECTs are answered.
+//! each namespace that the client is in, and the replies are removed on their way out. The client notices nothing.
+//! Nothing that the client sends is read before all of these CONNECTs have their replies.
 
 mod polling;
 
@@ -27,23 +27,23 @@ use crate::{
     workarounds::{outbound::Substitution, synthetic_client::connect_packet},
 };
 
-/// Longest time until all CONNECTs are answered. Each waits for the log. The connection is cut if it takes longer, because
+/// Timeout for the replies to all CONNECTs. Each waits for the log. The connection is cut after the timeout, because
 /// another node can then serve the client sooner.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(7);
 
-/// A WebSocket that another process has opened.
+/// A WebSocket that the predecessor has opened.
 pub(crate) struct Inherited {
     pub tcp: TcpStream,
     /// Peer of the connection, and the address of the client, which may be behind a balancer.
     pub peer: SocketAddr,
     pub client: SocketAddr,
-    /// Bytes that the other process has read and not handled.
+    /// Bytes that the predecessor has read and not handled.
     pub unread: Vec<u8>,
     /// Namespaces that the client is in.
     pub namespaces: Vec<String>,
     /// The request that opened the client's session.
     pub request: Request<()>,
-    /// Id by which another node names the session, if the WebSocket comes through that node.
+    /// Id by which another node names the session, if that node proxies the WebSocket.
     pub relayed_as: Option<Sid>,
 }
 
@@ -51,11 +51,11 @@ impl<S> Engine<S>
 where
     S: Service<(ClientStream, Request<()>), Response = ()>,
 {
-    /// Serves the WebSocket until it ends. `slot` and `place` are its share of the limits. `then` is called when the
-    /// client is read again.
+    /// Serves the WebSocket until it ends. `slot` and `address_slot` count it against the limits. `on_resumed` is
+    /// called when reading from the client resumes.
     ///
     /// # Errors
-    /// When the connection is broken already, or not all CONNECTs were answered in time.
+    /// When the connection is broken already, or the CONNECT replies time out.
     pub(crate) async fn take_over(
         mut self,
         websocket: Inherited,
@@ -76,7 +76,7 @@ where
         connects.iter().for_each(|packet| _ = transport.editor().connects.hear(packet));
         transport.upgraded(&connection, client, relayed_as.is_some());
         if let Some(secret) = relayed_as {
-            // socketioxide's own id is not known here, and only a session that polls needs it.
+            // socketioxide's internal id is not known here, and only a polling session needs it.
             transport.name(Ids { secret, own: Sid::new() });
         }
         request.extensions_mut().insert(Opened::new(transport.clone()));

@@ -1,9 +1,9 @@
-//! Long-polling: the wait of a poll, and its end.
+//! Long-polling: waits for packets, and builds the response to a poll.
 //!
 //! Invariants:
 //! * A poll ends with packets, with a noop, or, when the transport ends, with "session unknown". If a post that was too
-//!   long has ended the transport, the poll gets the same answer as the post.
-//! * Packets that socketioxide gave for a poll reach the client's connection, or the transport ends ([`PollTurn`]).
+//!   long has ended the transport, the poll gets the same response as the post.
+//! * Packets that socketioxide gave for a poll reach the client's connection, or the transport ends ([`PollGuard`]).
 //!
 //! Engine.IO's close packet would also end a session, but python-socketio never reconnects after one. "Session unknown"
 //! makes every client open a new session, and recover if it can.
@@ -33,7 +33,7 @@ use crate::{
     workarounds::outbound::without_close,
 };
 
-/// Answers a poll with the response of `inner`, unless something else ends the wait first.
+/// Responds to a poll with the response of `inner`, unless something else ends the wait first.
 pub(super) async fn poll<B>(
     mut turn: PollTurn,
     connection: &Connection,
@@ -64,7 +64,7 @@ where
                     return closed(turn);
                 }
             }
-            // socketioxide ends a session with a close packet, or answers the poll with an empty body.
+            // socketioxide ends a session with a close packet, or with an empty body for the poll.
             match without_close(body).filter(|body| !body.is_empty()) {
                 Some(body) => packets(turn, body),
                 None => closed(turn),
@@ -86,20 +86,20 @@ fn packets(turn: PollTurn, body: Bytes) -> Response<Body> {
     response
 }
 
-/// Ends the transport, and returns the answer that tells the client.
+/// Cuts the transport, and returns the response that notifies the client.
 fn closed(mut turn: PollTurn) -> Response<Body> {
     turn.done();
     let transport = turn.transport();
     transport.cut();
     match (transport.too_long(), transport.last_word()) {
-        // The post and the poll are answered at the same moment, and a client reports the answer that comes first.
+        // The post and the poll get their responses at the same moment, and a client reports the first one.
         (Some(bytes), _) => Unread::TooLong(bytes).response(transport.packet_max()),
         (None, Some(word)) => text(Body::from(word), word.len()),
         (None, None) => UNKNOWN_SID.response(),
     }
 }
 
-/// The answer to a poll that socketioxide did not accept, because the session has become a WebSocket or has just ended.
+/// The response to a poll that socketioxide rejected, because the session has become a WebSocket or has just ended.
 fn refused(transport: &Transport) -> Response<Body> {
     match transport.is_websocket() {
         true => BAD_REQUEST.response(),
@@ -122,7 +122,7 @@ pub(super) fn text(body: Body, length: usize) -> Response<Body> {
     response
 }
 
-/// The body of the answer to a poll. The poll is done when hyper has taken the body.
+/// The body of the response to a poll. The poll is done when hyper has taken the body.
 struct PollBody {
     body: Option<Bytes>,
     turn: PollTurn,

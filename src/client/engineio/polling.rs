@@ -1,4 +1,4 @@
-//! Requests of a session that polls: its polls, its posts, and the offer of a WebSocket.
+//! Handles the requests of a polling session: its polls, its posts, and the upgrade to a WebSocket.
 
 use std::{convert::Infallible, net::SocketAddr};
 
@@ -46,7 +46,7 @@ where
             Err(NotNow::Unknown) => UNKNOWN_SID.response(),
             Err(NotNow::Upgraded) => BAD_REQUEST.response(),
             Err(NotNow::Resting) if relayed => empty(AGAIN),
-            // The connection is closed after this answer, so the client's next poll waits for the next process.
+            // The connection is closed after this response, so the client's next poll waits for the successor.
             Err(NotNow::Resting) => poll::text(Body::from(body::NOOP), body::NOOP.len()),
             Err(NotNow::Second) => {
                 transport.part_with(body::CLOSE);
@@ -58,7 +58,7 @@ where
 
     pub(super) async fn post(&mut self, transport: Transport, parts: Parts, body: Bytes) -> Response<Body> {
         if transport.hears_nothing() {
-            // A client that gets this answer never polls again, so the transport does not wait for another poll.
+            // A client that gets this response never polls again, so the transport does not wait for another poll.
             transport.cut();
             return UNKNOWN_SID.response();
         }
@@ -82,7 +82,7 @@ where
         }
         match response.status() {
             StatusCode::OK => {
-                // The client posts again only after this answer, so a late answer slows it down.
+                // Backpressure: the client posts again only after this response, so a delay slows it down.
                 if let Some(pause) = pause {
                     _ = timeout(pause, transport.closed()).await;
                 }

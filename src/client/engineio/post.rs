@@ -10,23 +10,23 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::packet::frame::too_large;
 
-/// Time limits for reading a post.
+/// Timeouts for reading a post.
 pub(super) struct PostPatience {
-    /// Longest wait for the next piece.
+    /// Timeout for the next chunk.
     pause: Duration,
-    /// Longest time from the header to the last byte.
+    /// Timeout from the header to the last byte.
     whole: Duration,
 }
 
-/// Time limits that are enough for a megabyte over a poor mobile connection.
+/// Timeouts that are enough for a megabyte over a poor mobile connection.
 pub(super) const PATIENCE: PostPatience =
     PostPatience { pause: Duration::from_secs(10), whole: Duration::from_secs(60) };
 
-/// Size up to which a post that is too long is still read, and thrown away. A client that is still writing does not
-/// read the answer.
+/// Size up to which a post that is too long is still read, and discarded. A client that is still writing does not read
+/// the response.
 const READ_BYTES_MAX: u64 = 16 << 20;
 
-/// Reason why there is no body.
+/// Reason why the body of a post could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unread {
     /// The body has at least this many bytes, which is more than allowed.
@@ -64,7 +64,7 @@ where
 }
 
 impl Unread {
-    /// The answer to the client, whose post could have up to `max` bytes.
+    /// The response to the client, whose post could have up to `max` bytes.
     pub fn response(&self, max: usize) -> Response<Body> {
         let (status, body) = match self {
             Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, too_long(max)),
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(read(body(1), 10, PATIENCE).await, Ok("0123456789".into()));
         assert_eq!(read(body(3), 30, PATIENCE).await, Ok("0123456789".repeat(3).into()));
         assert_eq!(read(body(3), 29, PATIENCE).await, Err(Unread::TooLong(30)));
-        assert_eq!(read(body(10), 29, PATIENCE).await, Err(Unread::TooLong(100)), "as it says to the operator");
+        assert_eq!(read(body(10), 29, PATIENCE).await, Err(Unread::TooLong(100)), "the length that is logged");
     }
 
     #[tokio::test]

@@ -1,23 +1,23 @@
-//! Upgrade from long-polling to a WebSocket. This module answers the probe, and socketioxide gets the WebSocket once
-//! the client has chosen it.
+//! Upgrade from long-polling to a WebSocket. This module responds to the probe, and socketioxide gets the WebSocket
+//! once the client has chosen it.
 //!
 //! ```text
-//! client  2probe ─▶   ◀─ 3probe   (its poll is let go, so that it can stop polling)   5 ─▶   from here on socketioxide
+//! client  2probe ─▶   ◀─ 3probe   (its poll is released, so it can stop polling)   5 ─▶   from here on socketioxide
 //! ```
 //!
-//! socketioxide alone would answer every poll with a noop from the moment when a WebSocket is offered, and would end
-//! the session if the upgrade failed. A client behind a proxy that lets the upgrade pass and swallows its frames would
-//! never receive anything. Therefore the session polls on as before until the client sends `5`, and a WebSocket that
-//! fails earlier costs nothing else.
+//! socketioxide alone would respond to every poll with a noop from the moment when a WebSocket is offered, and would
+//! end the session if the upgrade failed. A client behind a proxy that lets the upgrade pass and swallows its frames
+//! would never receive anything. Therefore the session continues to poll until the client sends `5`, and a WebSocket
+//! that fails earlier costs nothing else.
 //!
 //! There is one exception, in which the session loses its transport. The stock client waits for its poll to end once it
-//! has received our answer to the probe. If it loses the WebSocket while it waits, it neither polls nor sends until its
-//! ping times out, 45 s later. So the wait is kept short, and a poll that still waits when the WebSocket is lost ends
-//! with "session unknown": the client reconnects at once and recovers. A client that had not received our answer would
-//! have polled on, but it reconnects as well.
+//! has received `3probe`. If it loses the WebSocket while it waits, it neither polls nor sends until its ping times
+//! out, 45 s later. So the wait is kept short, and a poll that still waits when the WebSocket is lost ends with
+//! "session unknown": the client reconnects at once and recovers. A client that had not received `3probe` would have
+//! continued to poll, but it reconnects as well.
 //!
-//! The WebSocket stays open for a while when the session ends after our answer, for the same reason: the client may be
-//! waiting for the answer to a post, and can notice the end only after it has chosen.
+//! The WebSocket stays open for a while when the session ends after `3probe`, for the same reason: the client may be
+//! waiting for the response to a post, and can notice the end only after it has chosen.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -32,19 +32,19 @@ use crate::{
     workarounds::probe_replay::ProbedWebSocket,
 };
 
-/// Time limit from the offer to the client's choice. Socket.IO's own server waits as long.
+/// Timeout from the offer of the WebSocket to the client's choice. Socket.IO's own server waits as long.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before the client's poll is released again, while the client is about to choose. Each pause is twice as long
-/// as the one before.
+/// First delay before the client's poll is released again, while the client is about to choose. The backoff is
+/// exponential: each delay is twice the one before.
 const LET_GO_FIRST: Duration = Duration::from_millis(1);
-/// Longest of these pauses, so that a client that never receives our answer does not poll in circles.
+/// Largest delay of the backoff, which keeps a client that never receives `3probe` from polling in a busy loop.
 const LET_GO_MOST: Duration = Duration::from_millis(100);
 
 const PING: &[u8] = b"2probe";
 const PONG: &[u8] = b"3probe";
 const CHOICE: &[u8] = b"5";
 
-/// Waits for the client's choice. Returns the WebSocket as if nobody had read from it yet.
+/// Responds to the probe, and waits for the upgrade packet. Returns the WebSocket as if nobody had read from it yet.
 ///
 /// # Errors
 /// When the client sends something else, sends nothing for too long, or disconnects.
@@ -55,8 +55,8 @@ where
     let chosen = timeout(TIMEOUT, async {
         let asked = async {
             let ping = read(&mut io, PING).await?;
-            // The client polls on until it receives our answer, and perhaps not after that. So it must first poll all
-            // packets that are kept for it.
+            // The client polls until it receives `3probe`, and perhaps not after that. So it must first poll its whole
+            // backlog.
             transport.has_polled_all().await;
             io::Result::Ok(ping)
         };

@@ -1,4 +1,4 @@
-//! Probes of the nodes to which something is on its way. They find a node that hangs or is cut off.
+//! Liveness probes of the nodes to which something is in flight. They detect a node that hangs or is cut off.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::Relay;
 
-/// Pause between two probes of a node while something is on its way to it.
+/// Interval between two probes of a node while something is in flight to it.
 const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Time limit of one probe.
+/// Timeout of one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Number of failed probes in a row after which a node counts as gone. Two, because a busy machine was seen to miss
 /// one. A node that hangs is noticed within four seconds.
 const MISSES_MAX: u32 = 2;
 
 impl Relay {
-    /// Probes a node until `over` is cancelled. Cancels `over` itself if the node does not answer. A node whose process is
-    /// being replaced need not answer.
+    /// Probes a node until `watch_ended` is cancelled, and cancels that token itself if the node does not respond. A
+    /// node need not respond during its upgrade in place.
     pub(super) async fn watch(self, node: u64, over: CancellationToken) {
         let mut misses = 0;
         while over.run_until_cancelled(sleep(PROBE_EVERY)).await.is_some() {
@@ -34,7 +34,7 @@ impl Relay {
             if gone && !over.is_cancelled() {
                 tracing::info!(
                     node = %format_args!("{node:016x}"),
-                    "a node does not answer. Connections that pass through this node to it are closed"
+                    "a node does not respond. Connections that this node proxies to it are closed"
                 );
                 watched.remove(&node);
                 return over.cancel();

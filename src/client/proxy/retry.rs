@@ -1,10 +1,10 @@
-//! Requests for a node whose process is replaced in place. They wait here until their session takes requests again.
+//! Retries requests for a node during its upgrade in place. They wait here until their session accepts requests again.
 //!
-//! Invariant: a request is sent again only after its node has answered [`AGAIN`]. A request that has failed in any other way
-//! may have taken effect. So the relay first waits with a request that has no effect, and may be repeated.
+//! Invariant: a request is retried only after its node has responded with [`RETRY_STATUS`]. A request that has failed
+//! in any other way may have taken effect. So the proxy first waits with an idempotent request, which has no effect.
 //!
-//! The cluster declares the node down if its next process is slow to start. The relay waits all the same, because that process
-//! still takes the sessions over.
+//! The cluster declares the node down if its successor is slow to start. The proxy waits all the same, because the
+//! successor still takes the sessions over.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -17,10 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{Carries, PassingRequest, Relay};
 
-/// Answer to another node: the request was not carried out, because its session is moving to the next process.
+/// Status for another node: the request was not executed, because its session is moving to the successor.
 pub(in crate::client) const AGAIN: StatusCode = StatusCode::TOO_EARLY;
 
-/// Pause after the old process has ended a wait by its own end.
+/// Delay before a wait request is retried, after the predecessor's exit has ended it.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Largest number of times that one request is sent. It meets one upgrade, or two that follow each other at once.
 const TRIES: usize = 3;
@@ -28,7 +28,7 @@ const TRIES: usize = 3;
 pub(super) type IsReplaced = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
 impl Relay {
-    /// Sets the function that tells whether a node has said a moment ago that its process is replaced.
+    /// Sets the function that checks whether a node has just announced its upgrade in place.
     pub(crate) fn waiting_for(self, is_replaced: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
         self.0.is_replaced.get_or_init(|| Box::new(is_replaced));
         self
@@ -38,7 +38,7 @@ impl Relay {
         self.0.is_replaced.get().is_some_and(|is_replaced| is_replaced(node))
     }
 
-    /// Sends a request to the node `to` as soon as the session `id` takes it, and returns the answer.
+    /// Forwards a request to the node `to` as soon as the session `id` accepts it, and returns the response.
     pub(super) async fn exchange_when_taken(
         &self,
         to: u64,
@@ -51,7 +51,7 @@ impl Relay {
             let passing = self.enter(PassingRequest { to, id: id.to_owned(), carries: Carries::Request });
             if has_to_wait {
                 let waited = passing.over.run_until_cancelled(timeout(RESUMED_WITHIN, self.wait(to, id))).await;
-                waited.ok_or("its node does not answer")??;
+                waited.ok_or("its node does not respond")??;
             }
             let response = self.exchange(passing, request.clone(), client).await?;
             if response.status() != AGAIN {
@@ -62,7 +62,7 @@ impl Relay {
         Err("its node is upgraded again and again".into())
     }
 
-    /// Waits until the session takes requests, or has ended.
+    /// Waits until the session accepts requests, or has ended.
     async fn wait(&self, to: u64, id: &str) {
         while self.ask(Method::HEAD, to, id).await.is_err() {
             sleep(PAUSE).await;

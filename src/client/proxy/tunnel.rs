@@ -1,7 +1,7 @@
 //! Tunnels: connections to other nodes. Each carries one request at a time, or one WebSocket for life.
 //!
-//! Invariant: a tunnel is used again only after its last answer was read to the end. If an answer is given up, its
-//! tunnel is closed, which tells the other node that nobody waits any more.
+//! Invariant: a tunnel is reused only after its last response was read to the end. If a response is abandoned, its
+//! tunnel is closed, which shows the other node that nobody waits any more.
 
 use std::{
     collections::HashMap,
@@ -32,14 +32,14 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::limits::descriptors::is_reserved;
 
-/// Header that tells the other node the address of the client. Accepted from a tunnel only.
+/// Header with the address of the client, for the other node. Accepted from a tunnel only.
 pub(in crate::client) const CLIENT: HeaderName = HeaderName::from_static("moim-client");
 
-/// Time limit for opening a tunnel. A dead process refuses at once, but a busy machine takes its time.
+/// Timeout for opening a tunnel. A dead process refuses at once, but a busy machine takes its time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest number of idle tunnels to one node that are kept for the next request. More are closed.
 const IDLE_MAX: usize = 64;
-/// Time for which an idle tunnel is kept. Shorter than the time for which the other node waits for a request.
+/// Time for which an idle tunnel is kept. Shorter than the other node's timeout for the next request.
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// Makes a connection to a node's peer port.
@@ -50,7 +50,7 @@ pub(super) type Tunnel = SendRequest<Full<Bytes>>;
 /// Idle tunnels by node, with the time of their last use.
 type IdleTunnels = HashMap<u64, Vec<(Tunnel, Instant)>>;
 
-/// Opens tunnels, and keeps idle ones. Cheap to clone.
+/// Connection pool: opens tunnels, and keeps idle ones. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Tunnels {
     dial: Dial,
@@ -79,12 +79,12 @@ impl Tunnels {
         notice_death(&stream)?;
         let (tunnel, driver) = http1::handshake(TokioIo::new(stream)).await?;
         let stop = self.stop.clone();
-        // Errors of the driver are returned to the caller that waits for an answer.
+        // Errors of the driver are returned to the caller that waits for a response.
         self.tasks.spawn(async move { stop.run_until_cancelled(driver.with_upgrades()).await });
         Ok(tunnel)
     }
 
-    /// Takes back a tunnel that is idle now.
+    /// Returns an idle tunnel to the pool.
     pub fn keep(&self, to: u64, tunnel: Tunnel) {
         let mut idle = self.idle();
         let tunnels = idle.entry(to).or_default();
@@ -122,8 +122,8 @@ pub(super) fn outward(mut request: Request<Full<Bytes>>, client: SocketAddr) -> 
     request
 }
 
-/// Prepares the head of an answer for the client: removes the headers that belong to the tunnel, and the date, which is
-/// written anew.
+/// Prepares the head of a response for the client: removes the headers that belong to the tunnel, and the date, which
+/// is written anew.
 pub(super) fn inward(mut parts: http::response::Parts) -> http::response::Parts {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::DATE] {
         parts.headers.remove(name);
@@ -131,18 +131,19 @@ pub(super) fn inward(mut parts: http::response::Parts) -> http::response::Parts 
     parts
 }
 
-/// Probes an idle connection, so that a node that vanished without closing it is noticed within about three seconds.
+/// Enables TCP keepalive, so that a node that vanished without closing the connection is detected within about three
+/// seconds.
 fn notice_death(stream: &TcpStream) -> io::Result<()> {
     let second = Duration::from_secs(1);
     let probes = socket2::TcpKeepalive::new().with_time(second).with_interval(second).with_retries(2);
     socket2::SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
-/// The body of an answer. Its tunnel is free again when the whole body was read.
+/// The body of a response. Its tunnel returns to the pool when the whole body was read.
 pub(super) struct TunnelBody<P> {
     body: Incoming,
     back: Option<(Tunnels, u64, Tunnel)>,
-    /// Keeps the request in the relay's count until the answer is read.
+    /// Keeps the request in the proxy's count until the response is read.
     _passing: P,
 }
 

@@ -1,7 +1,7 @@
-//! A WebSocket that passes through this node: its bytes are carried between the client and the session's node.
+//! A proxied WebSocket: its bytes are copied between the client and the session's node.
 //!
-//! The relay does not read these bytes. So the WebSocket can stop anywhere for an upgrade in place, even within a frame,
-//! and the successor carries on with both connections.
+//! The proxy does not parse these bytes. So the WebSocket can stop anywhere for an upgrade in place, even within a
+//! frame, and the successor continues with both connections.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ use crate::client::transport::{
     tls_stream::Wire,
 };
 
-/// A relayed WebSocket outside of a relay. `C` is the connection of its client.
+/// A proxied WebSocket that no proxy serves now: it is detached or inherited. `C` is the connection of its client.
 pub(crate) struct RelayedWebSocket<C> {
     pub client: C,
     /// Peer of the client's connection.
@@ -49,7 +49,7 @@ impl RelayedWebSocket<MovedConnection> {
 }
 
 impl Relay {
-    /// Carries a WebSocket that hyper has upgraded on both sides.
+    /// Proxies a WebSocket that hyper has upgraded on both sides.
     pub(super) async fn carry_upgraded(&self, here: Upgraded, there: Upgraded, passing: RelayEntry) -> io::Result<()> {
         let (mut client, up) = take::<ClientStream>(here)?;
         let (mut tunnel, down) = take::<TcpStream>(there)?;
@@ -60,7 +60,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Carries a WebSocket of the process before this one until it ends. `slot` is its share of the limit.
+    /// Proxies an inherited WebSocket until it ends. `slot` counts it against the node's capacity.
     ///
     /// # Errors
     /// When the client's connection is broken already.
@@ -76,14 +76,14 @@ impl Relay {
         Ok(())
     }
 
-    /// Stops all WebSockets, and takes those without TLS out of this process. This cannot be undone. A WebSocket whose
-    /// bytes cannot be written within the time is left out.
+    /// Stops all WebSockets, and detaches those without TLS from this process. This cannot be undone. A WebSocket whose
+    /// bytes cannot be written before the timeout is left out.
     pub(crate) async fn move_out(&self, within: Duration) -> Vec<RelayedWebSocket<MovedConnection>> {
         let (collector, mut moved) = mpsc::unbounded_channel();
         let (mut all, count) = (Vec::new(), self.count(|carries| carries == Carries::PlainWebSocket));
         self.0.collector.get_or_init(|| collector);
         self.0.moving.cancel();
-        // The count is too high if a client leaves at this moment. The time limit ends the wait then.
+        // The count is too high if a client leaves at this moment. The timeout ends the wait then.
         _ = timeout(within, async { while all.len() < count && moved.recv_many(&mut all, count).await > 0 {} }).await;
         all
     }
@@ -111,8 +111,8 @@ fn take<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgraded) -> io::
     Ok((io.into_inner(), read_buf))
 }
 
-/// Carries bytes until one direction ends. The other direction then has `CLOSE_TIMEOUT` to finish. Returns true if `stop`
-/// has stopped both instead, and everything that was read is written.
+/// Copies bytes until one direction ends. The other direction then has `CLOSE_TIMEOUT` to finish. Returns true if
+/// `stop` has stopped both instead, and everything that was read is written.
 async fn flow(client: &mut ClientStream, tunnel: &mut TcpStream, stop: &CancellationToken) -> bool {
     let ((from_client, to_client), (from_node, to_node)) = (split(client), tunnel.split());
     let (mut up, mut down) = (pin!(one_way(from_client, to_node, stop)), pin!(one_way(from_node, to_client, stop)));

@@ -1,10 +1,10 @@
-//! A handle on one client connection: facts about it, and the two ways to end it (cut, close gently).
+//! A handle on one client connection: facts about it, and the two ways to end it (cut, close gracefully).
 //!
 //! Invariants:
 //! * The handle is cheap to clone, outlives the connection, and never keeps the descriptor open.
 //! * No byte goes out after `cut`, no matter who writes.
 //! * `closed` completes for every way in which a connection can end, and stays complete.
-//! * A connection that has moved to another process is never shut down by this one.
+//! * A connection that was detached for another process is never shut down by this one.
 
 mod migration;
 
@@ -26,7 +26,7 @@ pub(crate) use self::migration::MovedConnection;
 use super::{Transport, tls_stream::Wire};
 use crate::packet::frame::{CLOSE_RESTART, close_too_big};
 
-/// Longest time that `close_gently` waits for a peer that reads slowly, or not at all, before it cuts the connection.
+/// Timeout of `close_gracefully` for a peer that reads slowly, or not at all. The connection is cut after it.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle on a client connection, for all code except the connection's own stream.
@@ -63,7 +63,7 @@ pub(super) struct Out {
     /// Bytes that were accepted from the writer and not yet taken by the kernel. They always end at the end of a frame.
     pub(super) rest: Vec<u8>,
     pub(super) handshake: HandshakeProgress,
-    /// Set while the connection is at rest: the bytes that were read and not handled, because they belong to the next
+    /// Set while the connection is paused: the bytes that were read and not handled, because they belong to the next
     /// packet.
     pub(super) unread: Option<Vec<u8>>,
     /// True once the connection has ended, a moment before `closed` completes.
@@ -75,7 +75,7 @@ pub(super) enum Phase {
     Open,
     /// The same as `Open`, except that no further packet of the peer is read.
     Resting,
-    /// `rest` still goes out. New writes succeed but are dropped, and so is everything that the peer sends.
+    /// `unsent` still goes out. New writes succeed but are dropped, and so is everything that the peer sends.
     Closing,
     /// Nothing goes out any more, and reads return the end of the stream.
     Cut,
@@ -83,18 +83,19 @@ pub(super) enum Phase {
     Moved,
 }
 
-/// Progress of the answer to a WebSocket handshake that opens a session. The answer leaves together with the first frame.
+/// Progress of the response to a WebSocket handshake that opens a session. The response leaves together with the first
+/// frame.
 ///
 /// Reason: if the connection ended between the two, a stock client would wait for the first frame until its connection
-/// attempt times out, which takes 20 s. A client that gets no answer at all tries again at once.
+/// attempt times out, which takes 20 s. A client that gets no response at all retries at once.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum HandshakeProgress {
     /// Nothing is held back.
     #[default]
     Done,
-    /// The next write is the answer.
+    /// The next write is the response.
     Due,
-    /// `rest` is the answer, which waits for the first frame.
+    /// `unsent` is the response, which waits for the first frame.
     Held,
 }
 
@@ -132,7 +133,7 @@ impl Connection {
     }
 
     /// Ends the connection before this call returns: later writes are dropped, reads return the end of the stream, and
-    /// TCP is shut down. May be called again. The client sees a closed transport and reconnects.
+    /// TCP is shut down. Idempotent. The client sees a closed transport and reconnects.
     pub fn cut(&self) {
         {
             let mut out = self.lock();
@@ -152,7 +153,7 @@ impl Connection {
 
     /// Ends the connection after everything that its stream has accepted was written. A WebSocket also gets a close
     /// frame (1012). The call then waits for the peer to close too, and cuts the connection after [`CLOSE_TIMEOUT`].
-    /// Bytes that the peer sends meanwhile are dropped unread, because they could not be answered. Dropping the future
+    /// Bytes that the peer sends meanwhile are dropped unread, because they could get no response. Dropping the future
     /// cuts the connection.
     pub async fn close_gently(&self) {
         if self.begin_close(&CLOSE_RESTART) {
@@ -160,15 +161,16 @@ impl Connection {
         }
     }
 
-    /// Begins to close a WebSocket whose client has sent a packet of more than `max` bytes, with the close code for that
-    /// (1009). The task of the connection does the rest: see [`refused`](Self::refused).
+    /// Begins to close a WebSocket whose client has sent a packet of more than `max` bytes, with the close code for
+    /// that (1009). The task of the connection finishes the close: see
+    /// [`close_when_rejected`](Self::close_when_rejected).
     pub(super) fn refuse(&self, max: usize) {
         if self.begin_close(&close_too_big(max)) {
             self.0.refused.notify_one();
         }
     }
 
-    /// Waits until the connection is [refused](Self::refuse), and then ends it.
+    /// Waits until the connection is [rejected](Self::reject_oversized), and then ends it.
     pub(in crate::client) async fn refused(&self) {
         self.0.refused.notified().await;
         // Boxed, because otherwise every idle connection would reserve memory for this future.
@@ -283,7 +285,8 @@ impl Connection {
         }
     }
 
-    /// Holds the next write, which answers a WebSocket handshake, until the first frame follows: see [`HandshakeProgress`].
+    /// Holds the next write, the response to a WebSocket handshake, until the first frame follows: see
+    /// [`HandshakeProgress`].
     pub(in crate::client) fn answers_handshake(&self) {
         self.lock().handshake = HandshakeProgress::Due;
     }

@@ -1,4 +1,4 @@
-//! A session that polls, during an upgrade in place: it takes no requests while it moves to the next process.
+//! Pauses a polling session during an upgrade in place: it accepts no requests while it moves to the successor.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use tokio::time::sleep;
 
 use super::{Ids, Transport};
 
-/// Pause between two looks at whether the client's requests have ended.
+/// Interval between two checks of whether the client's requests have ended.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// Reason why a session takes no requests.
+/// Reason why a session accepts no requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::client) enum Rest {
-    /// The session leaves this process. Its requests are for the next one.
+    /// The session leaves this process. Its requests are for the successor.
     Leaving,
-    /// The session comes from the process before this one. Its requests wait.
+    /// The session is inherited from the predecessor. Its requests wait.
     Arriving,
 }
 
@@ -27,7 +27,8 @@ impl Transport {
         state.ids.filter(|_| state.websocket.is_none() && !state.offered).map(|ids| ids.secret)
     }
 
-    /// Takes no further request, ends the waiting poll with a noop, and waits for the answer to a post.
+    /// Accepts no further request, ends the waiting poll with a noop, and waits until a post in progress has its
+    /// response.
     pub(crate) async fn rest(&self) {
         self.lock().rest = Some(Rest::Leaving);
         let is_busy = || {
@@ -41,24 +42,24 @@ impl Transport {
         }
     }
 
-    /// Names a session of the process before this one. Its requests wait until it may [go on](Self::go_on).
+    /// Registers the ids of an inherited session. Its requests wait until it is [resumed](Self::resume).
     pub(in crate::client) fn arrive(&self, ids: Ids) {
         self.lock().rest = Some(Rest::Arriving);
         self.name(ids);
     }
 
-    /// Takes requests again.
+    /// Accepts requests again.
     pub(crate) fn go_on(&self) {
         self.lock().rest = None;
         self.0.progress.notify_waiters();
     }
 
-    /// Waits until a request can be answered: the session has arrived, and if `is_patient`, it is not leaving either.
+    /// Waits while the session is being restored. If `until_resumed` is true, also waits while it is detaching.
     pub(in crate::client) async fn takes_requests(&self, is_patient: bool) {
         self.until(|| self.lock().rest.is_none_or(|rest| rest == Rest::Leaving && !is_patient)).await;
     }
 
-    /// socketioxide's id of the session.
+    /// socketioxide's internal id of the session.
     pub(in crate::client) fn own_id(&self) -> Option<Sid> {
         self.lock().ids.map(|ids| ids.own)
     }

@@ -1,4 +1,4 @@
-//! Requests of a client that polls: its polls, its posts, and the upgrade to a WebSocket.
+//! State of a polling client's requests: its polls, its posts, and the upgrade to a WebSocket.
 
 use bytes::Bytes;
 use socketioxide::socket::Sid;
@@ -6,20 +6,20 @@ use socketioxide::socket::Sid;
 use super::{Transport, TransportState};
 use crate::{packet::body, workarounds::burst::Bursts};
 
-/// Largest number of packets in the answer to one poll. python-engineio accepts no more, and throws away a longer
-/// answer as a whole.
+/// Largest number of packets in the response to one poll. python-engineio accepts no more, and discards a longer
+/// response as a whole.
 const PACKETS_MAX: usize = 16;
 
-/// Reason why a poll or a post is not accepted.
+/// Reason why a poll, a post or an upgrade is not accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::client) enum NotNow {
     /// The transport has ended.
     Unknown,
-    /// Another one is in progress. Nobody can say which of two posts comes first.
+    /// Another request of the same kind is in progress. The order of two overlapping posts is unknown.
     Second,
     /// The transport is a WebSocket by now.
     Upgraded,
-    /// The session is moving to the next process.
+    /// The session is moving to the successor.
     Resting,
 }
 
@@ -31,15 +31,15 @@ impl Transport {
         begin(&mut state.offered).map(|()| Offer(self.clone()))
     }
 
-    /// Begins to answer a poll.
+    /// Begins a poll.
     pub(in crate::client) fn begin_poll(&self) -> Result<PollTurn, NotNow> {
         let mut state = self.lock();
         state.still_polls()?;
         begin(&mut state.polled).map(|()| PollTurn { transport: self.clone(), done: false })
     }
 
-    /// Returns as many packets of the answer to a poll as every client can read, and keeps the others for the next
-    /// poll. A client that is about to upgrade gets all of them, because it may not poll again.
+    /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
+    /// the next poll. A client that is about to upgrade gets all of them, because it may not poll again.
     pub(in crate::client) fn share(&self, body: Bytes) -> Bytes {
         let mut state = self.lock();
         if state.offered || state.ended {
@@ -50,29 +50,29 @@ impl Transport {
         now
     }
 
-    /// Takes the packets that are left from the last poll.
+    /// Takes the backlog: the packets that are left from the last poll.
     pub(in crate::client) fn take_later(&self) -> Option<Bytes> {
         let later = std::mem::take(&mut self.lock().later);
         self.0.progress.notify_waiters();
         Some(later).filter(|later| !later.is_empty())
     }
 
-    /// Waits until the client has polled all packets that were given for it, or the transport has ended.
+    /// Waits until the client has polled its whole backlog, or the transport has ended.
     pub(in crate::client) async fn has_polled_all(&self) {
         self.until(|| self.lock().later.is_empty()).await;
     }
 
-    /// True if a poll is waiting for its answer.
+    /// True if a poll is waiting for its response.
     pub fn is_polled(&self) -> bool {
         self.lock().polled
     }
 
-    /// Id by which requests name the session, if its WebSocket comes through another node. That node needs it when it stops.
+    /// Id by which requests name the session, if another node proxies its WebSocket. That node needs it when it stops.
     pub(crate) fn relayed_as(&self) -> Option<Sid> {
         self.lock().ids.filter(|_| self.is_relayed()).map(|ids| ids.secret)
     }
 
-    /// The place for this client's bursts. `None` as long as a poll may get the next packets.
+    /// Storage for this client's bursts. `None` as long as a poll may get the next packets.
     pub(crate) fn bursts(&self) -> Option<&Bursts> {
         let state = self.lock();
         (state.websocket.is_some() && !state.polled).then(|| &self.0.editor.bursts)
@@ -84,7 +84,7 @@ impl Transport {
         self.lock().last_word = Some(word);
     }
 
-    /// See [`part_with`](Self::part_with).
+    /// See [`set_final_packet`](Self::set_final_packet).
     pub(in crate::client) fn last_word(&self) -> Option<&'static [u8]> {
         self.lock().last_word
     }
@@ -100,7 +100,7 @@ impl Transport {
 }
 
 impl TransportState {
-    /// Checks that the session takes polls and the offer of a WebSocket.
+    /// Checks that the session accepts polls and an upgrade to a WebSocket.
     fn still_polls(&self) -> Result<(), NotNow> {
         match () {
             () if self.ended => Err(NotNow::Unknown),
@@ -116,8 +116,8 @@ fn begin(is_in_progress: &mut bool) -> Result<(), NotNow> {
     if std::mem::replace(is_in_progress, true) { Err(NotNow::Second) } else { Ok(()) }
 }
 
-/// The answer to one poll, from the poll's arrival until the body was taken. The transport is cut if this is dropped
-/// earlier, because the client has gone or has missed packets.
+/// Guard of one poll, from its arrival until the body of the response was taken. The transport is cut if this is
+/// dropped earlier, because the client has gone or has missed packets.
 pub(in crate::client) struct PollTurn {
     transport: Transport,
     done: bool,
@@ -128,7 +128,7 @@ impl PollTurn {
         &self.transport
     }
 
-    /// Notes that the poll is answered. Another one may begin.
+    /// Marks the poll as done. Another one may begin.
     pub fn done(&mut self) {
         if !std::mem::replace(&mut self.done, true) {
             self.transport.lock().polled = false;
@@ -144,7 +144,7 @@ impl Drop for PollTurn {
     }
 }
 
-/// A post in progress. Dropped when the post is answered or its client has gone.
+/// Guard of a post in progress. Dropped when the post has its response or its client has gone.
 pub(in crate::client) struct OpenPost(Transport);
 
 impl Drop for OpenPost {
@@ -153,7 +153,8 @@ impl Drop for OpenPost {
     }
 }
 
-/// A WebSocket that a client may choose. Another one can be offered after this is dropped.
+/// Guard of an upgrade to a WebSocket that the client has not chosen yet. Another upgrade can begin after this is
+/// dropped.
 pub(in crate::client) struct Offer(Transport);
 
 impl Drop for Offer {

@@ -9,7 +9,7 @@ use crate::workarounds::outbound::{OutboundEditor, Substitution};
 #[derive(Default)]
 pub(super) struct QueuedBytes {
     bytes: AtomicUsize,
-    /// Bytes that may wait beside the limit of the queue, until it is empty again.
+    /// Bytes that may wait beyond the limit of the queue, until it is empty again.
     extra: AtomicUsize,
 }
 
@@ -76,8 +76,8 @@ impl Transport {
         self.0.editor.connects.ended(ns);
     }
 
-    /// Sets the offset with which a client that can recover begins in a namespace. Must be called before its CONNECT reply is
-    /// written.
+    /// Sets the initial offset in a namespace, for a client that can recover. Must be called before its CONNECT reply
+    /// is written.
     pub fn begins_at(&self, ns: &str, offset: &str) {
         self.0.editor.offsets.begin(ns, offset);
     }

@@ -2,9 +2,9 @@
 //!
 //! Invariants:
 //! * A write is accepted as a whole or not at all. Bytes that the kernel does not take wait in a buffer, and until it
-//!   is empty, writes are `Pending`. tungstenite writes whole frames (its `write_out_buffer` hands over everything that
-//!   it has), so every write on a WebSocket begins at the start of a frame. Replacing a frame and closing between two
-//!   frames depend on that.
+//!   is empty, writes are `Pending` (backpressure). tungstenite writes whole frames (its `write_out_buffer` writes
+//!   everything that it has), so every write on a WebSocket begins at the start of a frame. Replacing a frame and
+//!   closing between two frames depend on that.
 //! * Bytes that need no replacement go to the kernel without a copy.
 //! * The descriptor is closed when the stream is dropped, even if somebody still holds a [`Connection`]. Only a
 //!   connection that moves to another process stays open.
@@ -40,15 +40,15 @@ pub struct ClientStream {
     is_new: bool,
     /// Bytes that the reader gets before anything else.
     ready: Bytes,
-    /// Pause in reading, because the client sends too fast.
+    /// Delay before the next read, because the client exceeds its rate limit.
     pause: Option<Pin<Box<Sleep>>>,
     /// Write that waits for the log.
     held: Option<HeldWrite>,
-    /// This connection's share of the listener's limit. Given back when the descriptor is closed.
+    /// This connection's slot in the listener's capacity. Released when the descriptor is closed.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Bytes that may leave when the [commits](crate::client::work::ClientWork::commits) before them are done.
+/// Bytes that may leave when the [commits](crate::client::job_tracker::ClientWork::commits) before them are done.
 struct HeldWrite {
     bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
@@ -80,8 +80,8 @@ impl ClientStream {
         })
     }
 
-    /// Takes over the WebSocket of a process before this one. The reader gets `packets`, and then nothing until the
-    /// connection may [go on](Connection::go_on). Then it gets `unread`, and after that what the client sends.
+    /// Takes over a WebSocket of the predecessor. The reader gets `packets`, and then nothing until the connection is
+    /// [resumed](Connection::resume). Then it gets `unread`, and after that what the client sends.
     pub(in crate::client) fn taken_over(
         wire: Wire,
         peer: SocketAddr,
@@ -109,14 +109,14 @@ impl ClientStream {
                     self.connection.wrote(taken);
                     return Poll::Ready(Ok(taken));
                 }
-                // The readiness was stale; asking again registers this task.
+                // The readiness was stale; polling again registers this task.
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => continue,
                 Err(e) => return Poll::Ready(Err(e)),
             }
         }
     }
 
-    /// Gives the kernel everything that waits, unless that is an answer which is [held back](HandshakeProgress).
+    /// Gives the kernel all unsent bytes, unless they are a handshake response that is [held back](HandshakeProgress).
     fn poll_drain(&self, cx: &mut Context<'_>, out: &mut Out) -> Poll<io::Result<()>> {
         if out.handshake == HandshakeProgress::Held {
             return Poll::Ready(Ok(()));

@@ -20,7 +20,7 @@ use crate::{
     limits::shares::{Share, Shares},
 };
 
-/// Largest number of sessions over long-polling that have not connected to a namespace yet. Enough for half of a
+/// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
 /// node's clients to arrive at once.
 const NEWCOMERS_MAX: usize = 10_000;
 
@@ -29,14 +29,14 @@ const NEWCOMERS_MAX: usize = 10_000;
 pub(in crate::client) enum Begins {
     WebSocket,
     Polling,
-    /// The session was opened in the process before this one.
+    /// The session was opened by the predecessor.
     Inherited,
 }
 
-/// Numbers of transports, for metrics. Those of an array are WebSockets first, then long-polling.
+/// Numbers of transports, for metrics. Each array has WebSockets first, then long-polling.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TransportCounts {
-    /// Transports that were opened since the node's start, by the way in which they began.
+    /// Transports that were opened since the node's start, by their initial kind.
     pub opened: [u64; 2],
     /// Transports that are open now. One that has upgraded is a WebSocket.
     pub open: [u64; 2],
@@ -48,11 +48,11 @@ pub struct TransportCounts {
 #[derive(Clone, Default)]
 pub struct Transports {
     tables: Arc<Mutex<TransportTables>>,
-    /// Upgrades in progress.
+    /// Upgrades to a WebSocket that are in progress.
     upgrades: TaskTracker,
     /// Rates at which each client may send.
     allowed: Allowed,
-    /// Places for sessions that poll and have no namespace yet. Such sessions have no connection that would count
+    /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
     /// against a limit.
     newcomers: Newcomers,
 }
@@ -71,8 +71,8 @@ pub(super) struct TransportTables {
     last: u64,
     opened: [u64; 2],
     all: HashMap<u64, Transport>,
-    /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with socketioxide's
-    /// own id.
+    /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with
+    /// socketioxide's internal id.
     by_secret: HashMap<Sid, (Sid, Transport)>,
 }
 
@@ -98,7 +98,7 @@ impl Transports {
         transport
     }
 
-    /// Takes a place for a session that begins with long-polling. `None` if there is no room for this client.
+    /// Acquires a permit for a session that begins with long-polling. `None` if the quota has none for this client.
     pub(in crate::client) fn newcomer(&self, client: IpAddr) -> Option<Share> {
         self.newcomers.0.take(client)
     }
@@ -139,7 +139,7 @@ impl Transports {
         counts
     }
 
-    /// Number of WebSockets that come to this node through another one.
+    /// Number of WebSockets that other nodes proxy to this one.
     pub fn relayed(&self) -> usize {
         self.lock().all.values().filter(|transport| transport.is_relayed()).count()
     }

@@ -1,8 +1,8 @@
-//! The bytes of a connection on their way from and to the kernel, with TLS or without.
+//! Non-blocking reads and writes on a TCP connection, with TLS or without.
 //!
 //! Reads and writes return at once, like the system's own non-blocking calls. `WouldBlock` means that the caller must
-//! wait until the TCP stream is ready, and then try again. So everybody who holds the connection can close it, without
-//! the task that reads and writes.
+//! wait until the TCP stream is ready, and then retry. So everybody who holds the connection can close it, without the
+//! task that reads and writes.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -58,7 +58,7 @@ impl Wire {
         Ok(Self { tcp, tls: Some(Box::new(Mutex::new(tls))) })
     }
 
-    /// True if the kernel has the same bytes as the layers above.
+    /// True if the connection has no TLS, so the kernel has the same bytes as the layers above.
     pub fn is_plain(&self) -> bool {
         self.tls.is_none()
     }
@@ -73,8 +73,8 @@ impl Wire {
                     buf.advance(length);
                     return Ok(());
                 }
-                // Many clients close without the goodbye of TLS. The layers above notice if that cuts off data, because
-                // frames and bodies have lengths.
+                // Many clients close without TLS's `close_notify`. The layers above notice if that truncates data,
+                // because frames and bodies have lengths.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
                 Err(_) => {}
@@ -124,7 +124,7 @@ impl Wire {
 /// Processes the TLS bytes that were read.
 fn take(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
     let taken = tls.process_new_packets();
-    // Sends an answer, or an alert that says what is wrong. If the kernel has no room now, it goes out with the next
+    // Sends a response, or an alert that names the error. If the kernel's buffer is full, it goes out with the next
     // bytes.
     match send(tls, tcp) {
         Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),

@@ -1,7 +1,8 @@
-//! Sessions that poll, from one process to the next.
+//! Moves polling sessions from the predecessor to the successor in an upgrade in place.
 //!
-//! Such a session has no connection to keep. The old process takes the packets that its client has not polled yet. The new
-//! one opens a session under the same id, connects it to its namespaces, and gives the client those packets first.
+//! Such a session has no connection to keep. The predecessor takes the packets that its client has not polled yet. The
+//! successor opens a session under the same id, connects it to its namespaces, and gives the client those packets
+//! first.
 
 use std::{convert::Infallible, io, net::SocketAddr};
 
@@ -27,7 +28,7 @@ use crate::{
     },
 };
 
-/// A session that polls, which another process has opened.
+/// A polling session that the predecessor has opened.
 pub(crate) struct InheritedPolling {
     /// Id by which the client's requests name the session.
     pub secret: Sid,
@@ -45,11 +46,11 @@ where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone,
     B: http_body::Body<Data = Bytes>,
 {
-    /// Takes all packets that the client of a [resting](Transport::rest) session has not polled yet, as one body. `None` if
-    /// the session has ended.
+    /// Takes all packets that the client of a [paused](Transport::pause) session has not polled yet, as one body.
+    /// `None` if the session has ended.
     pub(crate) fn unpolled(&self, transport: &Transport) -> Option<String> {
         let (mut engine, own) = (self.inner.clone(), transport.own_id()?);
-        // The poll has its answer at once if there are any packets.
+        // The poll completes at once if there are any packets.
         let queued =
             unconstrained(send_request(&mut engine, polling_request(Method::GET, own, Bytes::new()))).now_or_never();
         let bodies = [transport.take_later().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
@@ -58,10 +59,11 @@ where
         String::from_utf8(transport.edit_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
     }
 
-    /// Continues the session. `named` is called as soon as its requests find it; they wait until this function returns.
+    /// Resumes the session. `on_registered` is called as soon as its requests find it; they wait until this function
+    /// returns.
     ///
     /// # Errors
-    /// When the session has ended, or not all CONNECTs were answered in time.
+    /// When the session has ended, or the CONNECT replies time out.
     pub(crate) async fn take_over_polling(
         mut self,
         session: InheritedPolling,
@@ -98,7 +100,7 @@ where
         send_request(&mut self.inner, polling_request(Method::POST, own, connects.into())).await?;
         // An empty body would count as one packet.
         transport.queued(if unpolled.is_empty() { 0 } else { body::counted(unpolled.as_bytes()) });
-        // The answers to the CONNECTs are polled here, and become empty packets. Events may come with them.
+        // The CONNECT replies are polled here, and become empty packets. Events may come with them.
         let mut bodies = vec![unpolled.into_bytes()];
         while editor.is_pending() {
             let body = send_request(&mut self.inner, polling_request(Method::GET, own, Bytes::new())).await?;

@@ -1,5 +1,5 @@
-//! Moves a WebSocket to another process: the connection comes to rest between two packets, and then leaves this process.
-//! `client/session/inherited.rs` takes it over in the other one.
+//! Moves a WebSocket to another process: the connection pauses between two packets, and is then detached from this
+//! process. `client/engineio/inherited.rs` takes it over in the successor.
 
 use std::{
     os::fd::{AsFd, BorrowedFd},
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use super::{Connection, Out, Phase, Wire};
 
-/// A connection that was taken out of this process. The descriptor stays open as long as this value exists.
+/// A connection that was detached from this process. The descriptor stays open as long as this value exists.
 pub(crate) struct MovedConnection {
     wire: Arc<Wire>,
     /// Bytes that were read from the connection, and that its next owner has to handle first.
@@ -35,12 +35,12 @@ impl Connection {
         self.0.wire.upgrade().is_some_and(|wire| wire.is_plain())
     }
 
-    /// Lets the reader finish the packet that it is in, and then read no further. Writing goes on.
+    /// Lets the reader finish its current packet, and then read no further. Writing continues.
     pub(crate) fn rest(&self) {
         self.change(Phase::Open, Phase::Resting);
     }
 
-    /// Ends a [`rest`](Self::rest).
+    /// Ends a [`pause`](Self::pause).
     pub(crate) fn go_on(&self) {
         self.change(Phase::Resting, Phase::Open);
     }
@@ -55,18 +55,19 @@ impl Connection {
         }
     }
 
-    /// True if everything that was read is handled, and nothing more is read: see [`rest`](Self::rest).
+    /// True if a [`pause`](Self::pause) has taken effect: everything that was read is handled, and nothing more is
+    /// read.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.lock().unread.is_some()
     }
 
-    /// Takes the connection out of this process, unnoticed by the peer. `None` if it is not at rest, if bytes
-    /// still wait to be written, or if it is encrypted.
+    /// Detaches the connection from this process, unnoticed by the peer. `None` if it is not paused, if bytes still
+    /// wait to be written, or if it is encrypted.
     pub(crate) fn move_out(&self) -> Option<MovedConnection> {
         self.move_out_with(|out| if out.phase == Phase::Resting { out.unread.take() } else { None })
     }
 
-    /// The same as [`move_out`](Self::move_out), for a connection whose bytes are only passed on. It needs no rest, but
+    /// The same as [`detach`](Self::detach), for a connection whose bytes are only forwarded. It needs no pause, but
     /// nobody may read it any more.
     pub(crate) fn move_out_unread(&self) -> Option<MovedConnection> {
         self.move_out_with(|out| (out.phase == Phase::Open).then(Vec::new))

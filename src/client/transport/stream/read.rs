@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl ClientStream {
-    /// Reads and throws away everything until the peer closes.
+    /// Reads and discards everything until the peer closes.
     fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut thrown = [0; 4096];
         loop {
@@ -65,7 +65,7 @@ impl ClientStream {
         self.connection.lock().phase
     }
 
-    /// Waits until the client may be read again, or the connection is about to end.
+    /// Waits until the delay of the rate limit is over, or the connection is about to end.
     fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.pause.is_none() {
             return Poll::Ready(());
@@ -80,7 +80,7 @@ impl ClientStream {
         Poll::Ready(())
     }
 
-    /// Notes that the connection is at rest, and waits until it may go on. Returns at once if it may already.
+    /// Records that the connection has paused, and waits until it is resumed. Returns at once if it is resumed already.
     fn poll_rest(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.wakes(cx);
         let mut out = self.connection.lock();
@@ -95,7 +95,7 @@ impl ClientStream {
         Poll::Pending
     }
 
-    /// Lets the [`Connection`](super::Connection) wake the task that reads. Must be called before the task looks at the
+    /// Lets the [`Connection`](super::Connection) wake the task that reads. Must be called before the task checks the
     /// phase and sleeps, because the phase may change in between.
     fn wakes(&self, cx: &Context<'_>) {
         if let Some(transport) = self.connection.transport() {
@@ -103,7 +103,7 @@ impl ClientStream {
         }
     }
 
-    /// Gives the reader as many of the ready bytes as it takes.
+    /// Gives the reader as many of the buffered bytes as it takes.
     fn give(&mut self, buf: &mut ReadBuf<'_>) {
         let length = self.ready.len().min(buf.remaining());
         buf.put_slice(&self.ready.split_to(length));

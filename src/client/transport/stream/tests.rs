@@ -143,11 +143,11 @@ async fn a_gentle_close_writes_what_was_accepted_and_then_1012() {
     assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0, "and the end");
     client.write_all(b"too late").await.unwrap();
     drop(client);
-    assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0, "what came after is not heard");
+    assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0, "later bytes are discarded");
     closing.await.unwrap();
 }
 
-/// Reads until `wanted` has come, with room for more.
+/// Reads until `wanted` has come, with spare capacity for more.
 async fn reads(stream: &mut ClientStream, wanted: &[u8]) {
     let mut seen = Vec::with_capacity(1024);
     while seen.len() < wanted.len() {
@@ -172,7 +172,7 @@ async fn a_connection_moves_between_two_packets_and_loses_no_byte() {
     reads(&mut stream, &attachment).await;
     stream.write_all(&text(b"43[]")).await.unwrap();
     let moved = tokio::select! {
-        read = stream.read_u8() => panic!("it reads {read:?} while it rests"),
+        read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
         moved = async {
             loop {
                 let progress = transport.0.progress.notified();
@@ -200,7 +200,7 @@ async fn a_connection_moves_between_two_packets_and_loses_no_byte() {
     reads(&mut stream, &connects).await;
     client.write_all(&next[10..]).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
-    assert!(early.is_err(), "the client is read before its CONNECT is answered");
+    assert!(early.is_err(), "the client is read before its CONNECT has a reply");
     connection.go_on();
     reads(&mut stream, &next).await;
     stream.write_all(&text(b"42[3]")).await.unwrap();
@@ -217,7 +217,7 @@ async fn a_rest_that_is_ended_goes_on_with_what_was_held() {
     connection.rest();
     client.write_all(&masked(br#"42["a"]"#)).await.unwrap();
     tokio::select! {
-        read = stream.read_u8() => panic!("it reads {read:?} while it rests"),
+        read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
         () = transport.0.progress.notified() => {}
     }
     assert!(connection.is_at_rest());
