@@ -10,11 +10,11 @@ fn main() {
     println!("cargo::rerun-if-env-changed=MOIM_COMMIT");
     let named = env::var("MOIM_COMMIT").ok().filter(|commit| !commit.is_empty());
     let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    let commit = named.or_else(|| is_optimised.then(present_commit).flatten());
+    let commit = named.or_else(|| is_optimised.then(current_commit).flatten());
     println!("cargo::rustc-env=BUILD_METADATA={}", commit.map(|commit| format!("+{commit}")).unwrap_or_default());
 }
 
-fn present_commit() -> Option<String> {
+fn current_commit() -> Option<String> {
     // This file grows with each commit and each checkout.
     println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);
     git(&["rev-parse", "--short", "HEAD"])

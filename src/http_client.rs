@@ -20,7 +20,7 @@ use hyper_util::{
 };
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::tls::provider;
+use crate::tls::crypto_provider;
 
 /// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
 /// request on a connection that the server is closing is lost.
@@ -122,7 +122,7 @@ pub async fn read_response(response: Response<Incoming>, bytes_max: usize) -> Re
 
 /// A TLS configuration with the certificates that this machine trusts. They are read only for an `https://` address.
 fn machine_tls(uri: &Uri) -> Result<ClientConfig, String> {
-    let tls = ClientConfig::builder_with_provider(provider());
+    let tls = ClientConfig::builder_with_provider(crypto_provider());
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let tls = match uri.scheme() == Some(&Scheme::HTTPS) {
         true => tls.with_native_roots().map_err(|error| {

@@ -13,14 +13,15 @@ use serde_json::value::RawValue;
 
 /// Maximum nesting depth of arrays and objects. .NET reads 64 levels, and clients get a message nested in other values.
 pub const DEPTH_MAX: usize = 50;
-pub const TOO_DEEP: &str = "it has more than 50 arrays and objects inside each other, which some clients cannot read";
+pub const TOO_DEEP_MESSAGE: &str =
+    "it has more than 50 arrays and objects inside each other, which some clients cannot read";
 /// The largest integer that every JSON library reads exactly.
 const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// The members of a JSON object as raw JSON, in their original order.
-pub struct Object<'a>(Vec<(Cow<'a, str>, &'a str)>);
+pub struct RawObject<'a>(Vec<(Cow<'a, str>, &'a str)>);
 
-impl<'a> Object<'a> {
+impl<'a> RawObject<'a> {
     /// Reads a JSON object. Returns `None` for JSON of any other type.
     pub fn read(json: &'a str) -> Option<Self> {
         serde_json::from_str(json).ok()
@@ -33,7 +34,7 @@ impl<'a> Object<'a> {
     }
 
     /// JSON of the member `name`, as from `get`, but a member that is `null` counts as missing.
-    pub fn given(&self, name: &str) -> Option<&'a str> {
+    pub fn get_non_null(&self, name: &str) -> Option<&'a str> {
         self.get(name).filter(|json| *json != "null")
     }
 
@@ -43,31 +44,31 @@ impl<'a> Object<'a> {
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Object<'a> {
+impl<'de: 'a, 'a> Deserialize<'de> for RawObject<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Members;
+        struct MembersVisitor;
 
-        impl<'de> Visitor<'de> for Members {
-            type Value = Object<'de>;
+        impl<'de> Visitor<'de> for MembersVisitor {
+            type Value = RawObject<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object<'de>, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawObject<'de>, A::Error> {
                 let mut members = Vec::new();
                 while let Some((name, json)) = map.next_entry::<&RawValue, &RawValue>()? {
                     let name = match name.get().contains('\\') {
-                        true => Cow::Owned(unquoted(&shortest(name.get())).to_owned()),
+                        true => Cow::Owned(unquoted(&minify(name.get())).to_owned()),
                         false => Cow::Borrowed(unquoted(name.get())),
                     };
                     members.push((name, json.get()));
                 }
-                Ok(Object(members))
+                Ok(RawObject(members))
             }
         }
 
-        deserializer.deserialize_map(Members)
+        deserializer.deserialize_map(MembersVisitor)
     }
 }
 
@@ -81,7 +82,7 @@ fn unquoted(string: &str) -> &str {
 ///
 /// # Errors
 /// Names the type of the JSON if it cannot be a name.
-pub fn text(json: &str) -> Result<String, &'static str> {
+pub fn parse_name(json: &str) -> Result<String, &'static str> {
     match json.as_bytes().first() {
         Some(b'"') => serde_json::from_str(json).map_err(|_| "a string with half of a character in it"),
         Some(b'{') => Err("an object"),
@@ -99,7 +100,7 @@ pub fn text(json: &str) -> Result<String, &'static str> {
 /// Converts valid JSON to the form that `JSON.stringify` writes: without white space between values, and with only
 /// those escapes that JSON needs. Numbers stay as they are. A lone surrogate stays an escape, because UTF-8 text cannot
 /// hold it.
-pub fn shortest(json: &str) -> String {
+pub fn minify(json: &str) -> String {
     let mut short = String::with_capacity(json.len());
     let mut rest = json;
     while let Some(quote) = rest.find('"') {
@@ -130,8 +131,8 @@ pub fn is_too_deep(json: &str) -> bool {
 }
 
 /// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
-pub fn readable(json: &str) -> String {
-    let short = shortest(json);
+pub fn replace_lone_surrogates(json: &str) -> String {
+    let short = minify(json);
     let (mut readable, mut rest) = (String::with_capacity(short.len()), short.as_str());
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shortest_form_is_what_json_stringify_writes() {
+    fn minify_matches_json_stringify() {
         for (json, short) in [
             (r#""\ubc18\uc751""#, r#""반응""#),
             (r#""\ud83d\ude00 \u0041\/""#, r#""😀 A/""#),
@@ -202,13 +203,13 @@ mod tests {
             (r#"["\\", "\"", " "]"#, r#"["\\","\""," "]"#),
             ("true", "true"),
         ] {
-            assert_eq!(shortest(json), short, "{json}");
-            assert_eq!(shortest(short), short, "{json}, again");
+            assert_eq!(minify(json), short, "{json}");
+            assert_eq!(minify(short), short, "{json}, again");
         }
     }
 
     #[test]
-    fn a_value_has_a_depth_that_each_client_can_read() {
+    fn nesting_beyond_the_depth_limit_is_detected() {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
         assert!(!is_too_deep(&nested(DEPTH_MAX)) && is_too_deep(&nested(DEPTH_MAX + 1)));
         assert!(!is_too_deep(&format!("{:?}", "{\"".repeat(99))), "inside of a string");
@@ -216,33 +217,38 @@ mod tests {
     }
 
     #[test]
-    fn half_of_an_emoji_does_not_make_json_unreadable() {
+    fn lone_surrogates_are_replaced() {
         for (json, expected) in [
             (r#"{"text":"a\ud83d","b":"\ud83d\ude00"}"#, serde_json::json!({ "text": "a\u{fffd}", "b": "😀" })),
             (r#"["\\ud83d","\n"]"#, serde_json::json!(["\\ud83d", "\n"])),
         ] {
-            assert_eq!(serde_json::from_str::<serde_json::Value>(&readable(json)).unwrap(), expected, "{json}");
+            assert_eq!(
+                serde_json::from_str::<serde_json::Value>(&replace_lone_surrogates(json)).unwrap(),
+                expected,
+                "{json}"
+            );
         }
     }
 
     #[test]
-    fn members_stay_as_they_came() {
+    fn members_keep_their_order_and_raw_json() {
         let object =
-            Object::read(r#" {"z": 1.0, "\u0061" : {"deep": [ ]}, "\ud83d": "\ud83d", "z": 2, "n": null} "#).unwrap();
+            RawObject::read(r#" {"z": 1.0, "\u0061" : {"deep": [ ]}, "\ud83d": "\ud83d", "z": 2, "n": null} "#)
+                .unwrap();
         let members: Vec<_> = object.members().collect();
         assert_eq!(
             members,
             [("z", "1.0"), ("a", r#"{"deep": [ ]}"#), (r"\ud83d", r#""\ud83d""#), ("z", "2"), ("n", "null")]
         );
         assert_eq!((object.get("z"), object.get("a b"), object.get("n")), (Some("2"), None, Some("null")));
-        assert_eq!(object.given("n"), None);
+        assert_eq!(object.get_non_null("n"), None);
         for other in ["null", "[]", "\"text\"", "7", "{", ""] {
-            assert!(Object::read(other).is_none(), "{other}");
+            assert!(RawObject::read(other).is_none(), "{other}");
         }
     }
 
     #[test]
-    fn whole_numbers_are_text() {
+    fn safe_integers_are_accepted_as_names() {
         for (json, expected) in [
             ("42", "42"),
             ("-7", "-7"),
@@ -251,10 +257,10 @@ mod tests {
             (r#""42""#, "42"),
             ("-0", "0"),
         ] {
-            assert_eq!(text(json).as_deref(), Ok(expected));
+            assert_eq!(parse_name(json).as_deref(), Ok(expected));
         }
         for json in ["1.5", "9007199254740993", "1e400", "null", "true", "[1]", r#"{"a":1}"#, r#""\ud83d""#] {
-            assert!(text(json).is_err(), "{json}");
+            assert!(parse_name(json).is_err(), "{json}");
         }
     }
 }

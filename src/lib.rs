@@ -207,7 +207,7 @@ pub use self::{
 /// Types of handlers under the names of the first release. New programs take them from [`moim`](crate) itself.
 pub mod adapter {
     pub use crate::{
-        handlers::{SocketRef, released::SocketIo},
+        handlers::{SocketRef, compat::SocketIo},
         socketio::{AckSender, Hub, PeerAdapter, public_sid},
     };
 }

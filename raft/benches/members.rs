@@ -18,7 +18,7 @@ use futures_util::stream;
 use moim_raft::{
     checkpoint::Checkpoints,
     codec::{self, Kind},
-    command::{Batch, Command, Holder, Limits, Namespace, NodeInfo, Room, Sid, User},
+    command::{Batch, Command, Limits, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
     level,
     machine::Machine,
     net::SnapshotFile,
@@ -32,13 +32,13 @@ use openraft::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-const ROOMS_EACH: u64 = 10;
+const ROOMS_PER_USER: u64 = 10;
 /// Number of members in a room, roughly.
-const ROOM_MEMBERS: u64 = 10_000;
+const MEMBERS_PER_ROOM: u64 = 10_000;
 /// Number of users whose commands form one batch.
-const USERS_A_BATCH: u64 = 40;
+const USERS_PER_BATCH: u64 = 40;
 /// Id of the proposing node. The machine belongs to another node, which only applies.
-const PROPOSER: u64 = 1;
+const PROPOSER_ID: u64 = 1;
 
 /// See the reason in `Cargo.toml`.
 #[global_allocator]
@@ -53,38 +53,38 @@ fn main() -> ExitCode {
 
 async fn run(members: u64) -> ExitCode {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut report = Report { missed: false };
+    let mut report = Report { limit_missed: false };
     let mut node = Node::open(&dir.path().join("a"));
-    let mut script = Script::new(members);
+    let mut workload = Workload::new(members);
     let began = Instant::now();
-    let spent = cpu();
-    script.fill(&mut node).await;
-    let joins = members * ROOMS_EACH;
+    let spent = cpu_seconds();
+    workload.populate(&mut node).await;
+    let joins = members * ROOMS_PER_USER;
     println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
     // CPU time is printed, because the duration says little on a machine that is shared with others.
-    println!("a join, with its part of the checkpoints: {:.1} us of CPU", (cpu() - spent) * 1e6 / joins as f64);
-    report.least("joins a second through apply", rate(joins, script.applying), 60_000.0);
-    report.memory("filled");
+    println!("a join, with its part of the checkpoints: {:.1} us of CPU", (cpu_seconds() - spent) * 1e6 / joins as f64);
+    report.check_at_least("joins a second through apply", per_second(joins, workload.apply_time), 60_000.0);
+    report.check_memory("filled");
 
-    let (began, spent) = (Instant::now(), cpu());
+    let (began, spent) = (Instant::now(), cpu_seconds());
     let snapshot = node.snapshot().await;
-    report.most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
-    println!("  of CPU: {:.2} s", cpu() - spent);
+    report.check_at_most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
+    println!("  of CPU: {:.2} s", cpu_seconds() - spent);
     let (pairs, raw) = node.machine().replica().read(|state| {
         let raw = state.pairs().fold(0, |sum, (key, value)| sum + key.len() + value.len());
         (state.kv().sum().pairs, raw)
     });
     let file = fs::metadata(&snapshot.snapshot.path).expect("the snapshot").len();
-    println!("{pairs} pairs, {} MB of keys and values, snapshot of {} MB", mb(raw as u64), mb(file));
-    report.most("disk to raw bytes", size(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
-    report.memory("snapshot built");
+    println!("{pairs} pairs, {} MB of keys and values, snapshot of {} MB", megabytes(raw as u64), megabytes(file));
+    report.check_at_most("disk to raw bytes", folder_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
+    report.check_memory("snapshot built");
 
     let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
     node.close().await;
     let began = Instant::now();
     let mut node = Node::open(&dir.path().join("a"));
     let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
-    report.most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
+    report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
     assert!(same, "it is the state of before");
     let began = Instant::now();
     while !node.machine().health().is_verified() {
@@ -93,35 +93,39 @@ async fn run(members: u64) -> ExitCode {
     }
     println!("verified in the background: {:.1} s", began.elapsed().as_secs_f64());
 
-    let spent = cpu();
-    let (scattered, applying) = script.scatter(&mut node, members / 10).await;
-    let each = (cpu() - spent) * 1e6 / scattered as f64;
+    let spent = cpu_seconds();
+    let (scattered, applying) = workload.join_random_rooms(&mut node, members / 10).await;
+    let each = (cpu_seconds() - spent) * 1e6 / scattered as f64;
     println!(
         "joins a second in random rooms by random users: {:.0}, {each:.1} us of CPU each",
-        rate(scattered, applying)
+        per_second(scattered, applying)
     );
-    report.memory("after them");
+    report.check_memory("after them");
     node.close().await;
 
     let mut other = Node::open(&dir.path().join("b"));
     let received = dir.path().join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
-    let (began, spent) = (Instant::now(), cpu());
+    let (began, spent) = (Instant::now(), cpu_seconds());
     let installed = other.machine().install_snapshot(&snapshot.meta, SnapshotFile { path: received }).await;
     installed.expect("it is whole");
-    report.most("snapshot installed, s", began.elapsed().as_secs_f64(), 10.0);
-    println!("  of CPU: {:.2} s", cpu() - spent);
+    report.check_at_most("snapshot installed, s", began.elapsed().as_secs_f64(), 10.0);
+    println!("  of CPU: {:.2} s", cpu_seconds() - spent);
     assert!(other.machine().replica().read(|state| state.hash()) == hash, "it is the same state");
-    report.memory("installed");
-    report.most("disk to raw bytes, installed", size(&dir.path().join("b/state")) as f64 / raw as f64, 4.0);
+    report.check_memory("installed");
+    report.check_at_most(
+        "disk to raw bytes, installed",
+        folder_bytes(&dir.path().join("b/state")) as f64 / raw as f64,
+        4.0,
+    );
     other.close().await;
-    ExitCode::from(u8::from(report.missed))
+    ExitCode::from(u8::from(report.limit_missed))
 }
 
 /// The state machine of one node, without the node's other parts.
 struct Node {
     machine: Option<Machine>,
-    gone: oneshot::Receiver<()>,
+    closed: oneshot::Receiver<()>,
     index: u64,
 }
 
@@ -133,7 +137,7 @@ impl Node {
         let (feed, _nobody) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
         let opened = Machine::open(
-            PROPOSER + 1,
+            PROPOSER_ID + 1,
             level::KNOWN,
             checkpoints,
             found,
@@ -142,8 +146,8 @@ impl Node {
             feed,
             Default::default(),
         );
-        let (machine, gone) = opened.expect("what was found is usable");
-        Self { machine: Some(machine), gone, index }
+        let (machine, closed) = opened.expect("what was found is usable");
+        Self { machine: Some(machine), closed, index }
     }
 
     fn machine(&mut self) -> &mut Machine {
@@ -152,7 +156,7 @@ impl Node {
 
     async fn apply(&mut self, batch: &Batch) {
         self.index += 1;
-        let id = LogId::from(WireLogId { term: 1, node: PROPOSER, index: self.index });
+        let id = LogId::from(WireLogId { term: 1, node: PROPOSER_ID, index: self.index });
         let body = codec::encode(Kind::Batch, batch).expect("plain data");
         let entry = Entry::new(id, EntryPayload::Normal(Payload(body.into())));
         self.machine().apply(stream::iter([Ok((entry, None))])).await.expect("applied");
@@ -165,66 +169,67 @@ impl Node {
 
     async fn close(mut self) {
         self.machine = None;
-        _ = self.gone.await;
+        _ = self.closed.await;
     }
 }
 
 /// Generates the commands of one proposing node.
-struct Script {
+struct Workload {
     members: u64,
     rooms: u64,
     sequence: u64,
     /// Time that apply took for everything, with its waits.
-    applying: Duration,
+    apply_time: Duration,
 }
 
-impl Script {
+impl Workload {
     fn new(members: u64) -> Self {
-        let rooms = (members * ROOMS_EACH / ROOM_MEMBERS).max(ROOMS_EACH);
-        Self { members, rooms, sequence: 0, applying: Duration::ZERO }
+        let rooms = (members * ROOMS_PER_USER / MEMBERS_PER_ROOM).max(ROOMS_PER_USER);
+        Self { members, rooms, sequence: 0, apply_time: Duration::ZERO }
     }
 
-    async fn batch(&mut self, node: &mut Node, commands: Vec<Command>) {
+    async fn apply_batch(&mut self, node: &mut Node, commands: Vec<Command>) {
         self.sequence += 1;
-        let batch = Batch { node: PROPOSER, incarnation: 1, sequence: self.sequence, stamp: self.sequence, commands };
+        let batch =
+            Batch { node: PROPOSER_ID, incarnation: 1, sequence: self.sequence, stamp: self.sequence, commands };
         let began = Instant::now();
         node.apply(&batch).await;
-        self.applying += began.elapsed();
+        self.apply_time += began.elapsed();
     }
 
     /// Opens a session for every user, joins its rooms and closes it, in the order of the names.
-    async fn fill(&mut self, node: &mut Node) {
-        self.batch(node, vec![Command::Started(NodeInfo::default())]).await;
-        self.batch(node, vec![Command::SetLimits(Limits::default())]).await;
-        for first in (0..self.members).step_by(USERS_A_BATCH as usize) {
-            let users = first..(first + USERS_A_BATCH).min(self.members);
-            let commands =
-                users.flat_map(|user| self.visit(user, (0..ROOMS_EACH).map(move |nth| user * 7 + nth * 101)));
+    async fn populate(&mut self, node: &mut Node) {
+        self.apply_batch(node, vec![Command::Started(NodeInfo::default())]).await;
+        self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
+        for first in (0..self.members).step_by(USERS_PER_BATCH as usize) {
+            let users = first..(first + USERS_PER_BATCH).min(self.members);
+            let commands = users
+                .flat_map(|user| self.session_commands(user, (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101)));
             let commands = commands.collect();
-            self.batch(node, commands).await;
+            self.apply_batch(node, commands).await;
         }
     }
 
     /// Joins users to rooms in random order. Returns the number of joins and the time they took.
-    async fn scatter(&mut self, node: &mut Node, joins: u64) -> (u64, Duration) {
-        let before = self.applying;
-        let users = joins / ROOMS_EACH;
-        for first in (0..users).step_by(USERS_A_BATCH as usize) {
-            let users = (first..first + USERS_A_BATCH).map(|nth| nth * 7_919_777 % self.members);
-            let other = |user: u64| (0..ROOMS_EACH).map(move |nth| user * 7 + nth * 101 + 50);
-            let commands = users.flat_map(|user| self.visit(user, other(user))).collect();
-            self.batch(node, commands).await;
+    async fn join_random_rooms(&mut self, node: &mut Node, joins: u64) -> (u64, Duration) {
+        let before = self.apply_time;
+        let users = joins / ROOMS_PER_USER;
+        for first in (0..users).step_by(USERS_PER_BATCH as usize) {
+            let users = (first..first + USERS_PER_BATCH).map(|nth| nth * 7_919_777 % self.members);
+            let other = |user: u64| (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101 + 50);
+            let commands = users.flat_map(|user| self.session_commands(user, other(user))).collect();
+            self.apply_batch(node, commands).await;
         }
-        (users * ROOMS_EACH, self.applying - before)
+        (users * ROOMS_PER_USER, self.apply_time - before)
     }
 
-    fn visit(&self, user: u64, rooms: impl Iterator<Item = u64>) -> Vec<Command> {
+    fn session_commands(&self, user: u64, rooms: impl Iterator<Item = u64>) -> Vec<Command> {
         let ns = Namespace::new("/").expect("a name");
         let mut random = [0; 16];
         random[..8].copy_from_slice(&user.to_be_bytes());
         let mut pid = [0; 32];
         pid[..8].copy_from_slice(&user.to_be_bytes());
-        let by = Holder { sid: Sid::from_random(random), generation: 1 };
+        let by = SessionEpoch { sid: Sid::from_random(random), generation: 1 };
         let name = User::new(format!("member-{user:07}")).expect("a name");
         let mut commands = vec![Command::Open { sid: by.sid.clone(), ns, user: name, guest: false, pid }];
         let room = |n: u64| Room::new(format!("room-{:04}", n % self.rooms)).expect("a name");
@@ -235,52 +240,52 @@ impl Script {
 }
 
 struct Report {
-    missed: bool,
+    limit_missed: bool,
 }
 
 impl Report {
-    fn most(&mut self, what: &str, is: f64, bound: f64) {
-        self.line(what, is, bound, is <= bound, "at most");
+    fn check_at_most(&mut self, what: &str, value: f64, bound: f64) {
+        self.print_figure(what, value, bound, value <= bound, "at most");
     }
 
-    fn least(&mut self, what: &str, is: f64, bound: f64) {
-        self.line(what, is, bound, is >= bound, "at least");
+    fn check_at_least(&mut self, what: &str, value: f64, bound: f64) {
+        self.print_figure(what, value, bound, value >= bound, "at least");
     }
 
-    fn line(&mut self, what: &str, is: f64, bound: f64, holds: bool, word: &str) {
+    fn print_figure(&mut self, what: &str, value: f64, bound: f64, holds: bool, word: &str) {
         let verdict = if holds { "" } else { "   MISSED" };
-        println!("{what}: {is:.2} ({word} {bound}){verdict}");
-        self.missed |= !holds;
+        println!("{what}: {value:.2} ({word} {bound}){verdict}");
+        self.limit_missed |= !holds;
     }
 
     /// Prints the peak of the memory so far.
-    fn memory(&mut self, when: &str) {
+    fn check_memory(&mut self, when: &str) {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let field =
             |name: &str| status.lines().find(|line| line.starts_with(name))?.split_whitespace().nth(1)?.parse().ok();
         let gib = |kib: Option<u64>| kib.unwrap_or(0) as f64 / (1 << 20) as f64;
         println!("resident, {when}: {:.2} GiB", gib(field("VmRSS")));
-        self.most("  at its peak until then, GiB", gib(field("VmHWM")), 1.5);
+        self.check_at_most("  at its peak until then, GiB", gib(field("VmHWM")), 1.5);
     }
 }
 
 /// CPU seconds of all threads of this process.
-fn cpu() -> f64 {
+fn cpu_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     // The fields count hundredths of a second.
     fields.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-fn rate(count: u64, time: Duration) -> f64 {
+fn per_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64()
 }
 
-fn mb(bytes: u64) -> u64 {
+fn megabytes(bytes: u64) -> u64 {
     bytes / 1_000_000
 }
 
-fn size(path: &Path) -> u64 {
+fn folder_bytes(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return fs::metadata(path).map_or(0, |file| file.len()) };
-    entries.flatten().map(|entry| size(&entry.path())).sum()
+    entries.flatten().map(|entry| folder_bytes(&entry.path())).sum()
 }

@@ -21,7 +21,7 @@ pub const HEADER_BYTES: usize = 10;
 pub const BODY_BYTES_MAX: usize = 32 << 20;
 
 /// Initial capacity of a buffer for a body. Most bodies are shorter.
-const USUAL_BYTES: usize = 128;
+const INITIAL_CAPACITY: usize = 128;
 
 /// Kind of a body. The numbers are stored, so new ones may be added, but none changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,24 +37,24 @@ pub enum Kind {
     Backup = 8,
 }
 
-fn config() -> Configuration<BigEndian, Varint, Limit<BODY_BYTES_MAX>> {
+fn bincode_config() -> Configuration<BigEndian, Varint, Limit<BODY_BYTES_MAX>> {
     bincode::config::standard().with_big_endian().with_limit::<BODY_BYTES_MAX>()
 }
 
 /// Encodes a bare body, for callers that add their own length and checksum.
 pub fn body<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    body_behind(Vec::with_capacity(USUAL_BYTES), value)
+    append_body(Vec::with_capacity(INITIAL_CAPACITY), value)
 }
 
 /// Appends a body to `start`.
-pub fn body_behind<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
-    let done = bincode::serde::encode_into_std_write(value, &mut start, config());
+pub fn append_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
+    let done = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());
     done.map(|_| start).map_err(|e| Error::refused(format!("cannot encode: {e}")))
 }
 
 /// Decodes a bare body. Every byte must be used.
 pub fn from_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    match bincode::serde::decode_from_slice(bytes, config()) {
+    match bincode::serde::decode_from_slice(bytes, bincode_config()) {
         Ok((value, used)) if used == bytes.len() => Ok(value),
         Ok((_, used)) => Err(Error::refused(format!("{} bytes too many", bytes.len() - used))),
         Err(e) => Err(Error::refused(format!("cannot decode: {e}"))),
@@ -62,16 +62,16 @@ pub fn from_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 /// Decodes the first fields of a bare body, and leaves the rest unread.
-pub fn from_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    let decoded = bincode::serde::decode_from_slice(bytes, config());
+pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    let decoded = bincode::serde::decode_from_slice(bytes, bincode_config());
     decoded.map(|(value, _)| value).map_err(|e| Error::refused(format!("cannot decode: {e}")))
 }
 
 /// Encodes a value with its envelope.
 pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>> {
-    let mut start = Vec::with_capacity(HEADER_BYTES + USUAL_BYTES);
+    let mut start = Vec::with_capacity(HEADER_BYTES + INITIAL_CAPACITY);
     start.resize(HEADER_BYTES, 0);
-    let mut out = body_behind(start, value)?;
+    let mut out = append_body(start, value)?;
     let (header, body) = out.split_at_mut(HEADER_BYTES);
     if body.len() > BODY_BYTES_MAX {
         return Err(Error::refused(format!("{kind:?} of {} bytes is over the bound of {BODY_BYTES_MAX}", body.len())));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_longer_envelope_is_refused() {
+    fn a_truncated_or_extended_envelope_is_refused() {
         let whole = encode(Kind::Value, &7_u8).unwrap();
         assert!((0..whole.len()).all(|n| decode::<u8>(Kind::Value, &whole[..n]).is_err()));
         assert!(decode::<u8>(Kind::Value, &[&whole[..], &[0]].concat()).is_err());

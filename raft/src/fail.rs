@@ -49,9 +49,9 @@ mod armed {
         "peer-send",
     ];
 
-    type Act = Box<dyn FnOnce() -> io::Result<()> + Send>;
+    type FailAction = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-    static ARMED: Mutex<Option<HashMap<&str, (u64, Act)>>> = Mutex::new(None);
+    static ARMED_POINTS: Mutex<Option<HashMap<&str, (u64, FailAction)>>> = Mutex::new(None);
 
     /// Runs `act` once, when this process reaches the point `name` for the `nth` time from now on (1: the next time).
     ///
@@ -59,7 +59,7 @@ mod armed {
     /// If there is no such point.
     pub fn arm(name: &str, nth: u64, act: impl FnOnce() -> io::Result<()> + Send + 'static) {
         let known = POINTS.into_iter().find(|known| *known == name).expect("a known point");
-        let mut armed = ARMED.lock();
+        let mut armed = ARMED_POINTS.lock();
         armed.get_or_insert_default().insert(known, (nth.max(1), Box::new(act)));
     }
 
@@ -71,7 +71,7 @@ mod armed {
     /// Like [`point`], for callers that need the kind of the I/O error.
     pub(crate) fn io(name: &'static str) -> io::Result<()> {
         debug_assert!(POINTS.contains(&name), "{name} is not in the list");
-        let mut armed = ARMED.lock();
+        let mut armed = ARMED_POINTS.lock();
         let Some((left, _)) = armed.as_mut().and_then(|armed| armed.get_mut(name)) else { return Ok(()) };
         *left -= 1;
         if *left > 0 {

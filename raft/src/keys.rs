@@ -55,18 +55,18 @@
 //! | broadcasts | position | [`crate::state::StoredBroadcast`] |
 //! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
 
-mod parts;
+mod parsing;
 
 use sha2::{Digest, Sha256};
 
-pub use self::parts::*;
+pub use self::parsing::*;
 use crate::{
     command::{Incarnation, Namespace, NodeId, PidHash, Position, Room, Sid, Stamp, User},
     disk::kv::KeyBytes,
 };
 
 /// Byte that ends a text.
-const END: u8 = 0;
+const TERMINATOR: u8 = 0;
 
 /// The tables, by the first byte of their keys.
 #[derive(Clone, Copy)]
@@ -76,49 +76,49 @@ pub enum Table {
     Nodes = 0x02,
     Sessions = 0x10,
     Pids = 0x11,
-    OfUser = 0x12,
-    OfNode = 0x13,
-    Lost = 0x14,
-    Taken = 0x15,
-    Silences = 0x16,
-    Notes = 0x17,
-    Awaited = 0x18,
-    Ends = 0x19,
-    ReturnsOf = 0x1a,
+    UserSessions = 0x12,
+    NodeSessions = 0x13,
+    LostSessions = 0x14,
+    Takeovers = 0x15,
+    SessionSilences = 0x16,
+    SessionNotes = 0x17,
+    AwaitedEnds = 0x18,
+    EndedSessions = 0x19,
+    SessionRejoins = 0x1a,
     Members = 0x20,
-    Left = 0x21,
-    Past = 0x22,
+    FormerMembers = 0x21,
+    LeaveIndex = 0x22,
     Rooms = 0x23,
-    Entered = 0x24,
-    Dropped = 0x25,
-    Joined = 0x26,
-    Silenced = 0x27,
-    Granted = 0x28,
-    Marks = 0x29,
-    Pairs = 0x2a,
+    EnteredSessions = 0x24,
+    DroppedSpans = 0x25,
+    JoinedRooms = 0x26,
+    SilencedSessions = 0x27,
+    GrantedRooms = 0x28,
+    ReadMarks = 0x29,
+    UserPairs = 0x2a,
     Conversations = 0x2b,
-    ConversationsOf = 0x2c,
+    UserConversations = 0x2c,
     Blocks = 0x2d,
-    Returns = 0x2e,
+    RejoinRights = 0x2e,
     History = 0x30,
     MemberEvents = 0x31,
-    MemberEventsOf = 0x32,
-    Changed = 0x33,
-    Changes = 0x34,
-    ChangesOf = 0x35,
+    MemberEventCounts = 0x32,
+    MessageChanges = 0x33,
+    ChangeIndex = 0x34,
+    RoomChanges = 0x35,
     Deletions = 0x36,
     Mids = 0x40,
     MidOrder = 0x41,
-    MidsOf = 0x42,
-    Present = 0x50,
+    MidSummaries = 0x42,
+    Presence = 0x50,
     Profiles = 0x51,
     Bans = 0x60,
-    BanEnds = 0x61,
+    BanExpiries = 0x61,
     Sockets = 0x70,
     SocketRooms = 0x71,
     Audiences = 0x72,
     Broadcasts = 0x73,
-    BroadcastsTo = 0x74,
+    AudienceIndex = 0x74,
 }
 
 /// Builder of a key.
@@ -129,239 +129,239 @@ impl TableKey {
         Self(KeyBytes::from_slice(&[table as u8]))
     }
 
-    fn text(mut self, text: &str) -> Self {
+    fn push_text(mut self, text: &str) -> Self {
         // Names, sids and the names of meta rows contain no zero byte.
-        debug_assert!(!text.as_bytes().contains(&END));
+        debug_assert!(!text.as_bytes().contains(&TERMINATOR));
         self.0.extend_from_slice(text.as_bytes());
-        self.0.push(END);
+        self.0.push(TERMINATOR);
         self
     }
 
-    fn number(mut self, number: u64) -> Self {
+    fn push_number(mut self, number: u64) -> Self {
         self.0.extend_from_slice(&number.to_be_bytes());
         self
     }
 
     /// Adds 16 bytes that stand for a socket room, whose name may be long and contain any byte. `None` stands for all sockets.
-    fn digest(mut self, room: Option<&str>) -> Self {
+    fn push_digest(mut self, room: Option<&str>) -> Self {
         self.0.extend_from_slice(&room.map(Sha256::digest).unwrap_or_default()[..16]);
         self
     }
 
-    pub fn done(self) -> KeyBytes {
+    pub fn finish(self) -> KeyBytes {
         self.0
     }
 }
 
 pub fn meta(name: &str) -> KeyBytes {
-    TableKey::new(Table::Meta).text(name).done()
+    TableKey::new(Table::Meta).push_text(name).finish()
 }
 
 pub fn node(node: NodeId) -> KeyBytes {
-    TableKey::new(Table::Nodes).number(node).done()
+    TableKey::new(Table::Nodes).push_number(node).finish()
 }
 
 pub fn session(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Sessions).text(sid.as_str()).done()
+    TableKey::new(Table::Sessions).push_text(sid.as_str()).finish()
 }
 
 pub fn pid(hash: &PidHash) -> KeyBytes {
     let mut key = TableKey::new(Table::Pids);
     key.0.extend_from_slice(hash);
-    key.done()
+    key.finish()
 }
 
 /// Prefix of all rows of a namespace, for tables whose keys begin with the namespace.
-pub fn in_namespace(table: Table, ns: &Namespace) -> KeyBytes {
-    TableKey::new(table).text(ns.as_str()).done()
+pub fn namespace_prefix(table: Table, ns: &Namespace) -> KeyBytes {
+    TableKey::new(table).push_text(ns.as_str()).finish()
 }
 
-pub fn of_user(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::OfUser, ns, user)
+pub fn user_sessions(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user(Table::UserSessions, ns, user)
 }
 
-pub fn of_incarnation_prefix(node: NodeId, incarnation: Incarnation) -> KeyBytes {
-    TableKey::new(Table::OfNode).number(node).number(incarnation).done()
+pub fn node_sessions_prefix(node: NodeId, incarnation: Incarnation) -> KeyBytes {
+    TableKey::new(Table::NodeSessions).push_number(node).push_number(incarnation).finish()
 }
 
-pub fn of_incarnation(node: NodeId, incarnation: Incarnation, sid: &Sid) -> KeyBytes {
-    TableKey(of_incarnation_prefix(node, incarnation)).text(sid.as_str()).done()
+pub fn node_session(node: NodeId, incarnation: Incarnation, sid: &Sid) -> KeyBytes {
+    TableKey(node_sessions_prefix(node, incarnation)).push_text(sid.as_str()).finish()
 }
 
-pub fn lost(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Lost).text(sid.as_str()).done()
+pub fn lost_session(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::LostSessions).push_text(sid.as_str()).finish()
 }
 
-pub fn taken(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Taken).text(sid.as_str()).done()
+pub fn takeovers(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::Takeovers).push_text(sid.as_str()).finish()
 }
 
-pub fn note(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Notes).text(sid.as_str()).done()
+pub fn session_note(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::SessionNotes).push_text(sid.as_str()).finish()
 }
 
-pub fn awaited(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Awaited).text(sid.as_str()).done()
+pub fn awaited_end(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::AwaitedEnds).push_text(sid.as_str()).finish()
 }
 
-pub fn end(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Ends).text(sid.as_str()).done()
+pub fn ended_session(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::EndedSessions).push_text(sid.as_str()).finish()
 }
 
 pub fn members_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
-    in_room(Table::Members, ns, room)
+    per_room(Table::Members, ns, room)
 }
 
 pub fn member(ns: &Namespace, room: &Room, user: &User) -> KeyBytes {
-    TableKey(members_prefix(ns, room)).text(user.as_str()).done()
+    TableKey(members_prefix(ns, room)).push_text(user.as_str()).finish()
 }
 
-pub fn joined(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::Joined, ns, user)
+pub fn joined_rooms(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user(Table::JoinedRooms, ns, user)
 }
 
-pub fn left_prefix(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::Left, ns, user)
+pub fn former_member_prefix(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user(Table::FormerMembers, ns, user)
 }
 
-pub fn left(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
-    TableKey(left_prefix(ns, user)).text(room.as_str()).done()
+pub fn former_member(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKey(former_member_prefix(ns, user)).push_text(room.as_str()).finish()
 }
 
-pub fn past(ns: &Namespace, room: &Room, left: Position) -> KeyBytes {
-    TableKey(in_room(Table::Past, ns, room)).number(left.0).done()
+pub fn leave_index(ns: &Namespace, room: &Room, left: Position) -> KeyBytes {
+    TableKey(per_room(Table::LeaveIndex, ns, room)).push_number(left.0).finish()
 }
 
 pub fn rooms_prefix(ns: &Namespace) -> KeyBytes {
-    TableKey::new(Table::Rooms).text(ns.as_str()).done()
+    TableKey::new(Table::Rooms).push_text(ns.as_str()).finish()
 }
 
 pub fn room(ns: &Namespace, room: &Room) -> KeyBytes {
-    in_room(Table::Rooms, ns, room)
+    per_room(Table::Rooms, ns, room)
 }
 
 pub fn entered_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
-    in_room(Table::Entered, ns, room)
+    per_room(Table::EnteredSessions, ns, room)
 }
 
-pub fn entered(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    sid_in_room(Table::Entered, ns, room, sid)
+pub fn entered_session(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    sid_in_room(Table::EnteredSessions, ns, room, sid)
 }
 
-pub fn silences(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Silences).text(sid.as_str()).done()
+pub fn session_silences(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::SessionSilences).push_text(sid.as_str()).finish()
 }
 
 pub fn silenced_prefix(ns: &Namespace, room: &Room) -> KeyBytes {
-    in_room(Table::Silenced, ns, room)
+    per_room(Table::SilencedSessions, ns, room)
 }
 
-pub fn silenced(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    sid_in_room(Table::Silenced, ns, room, sid)
+pub fn silenced_session(ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
+    sid_in_room(Table::SilencedSessions, ns, room, sid)
 }
 
-pub fn dropped(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::Dropped, ns, user)
+pub fn dropped_spans(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user(Table::DroppedSpans, ns, user)
 }
 
 /// Prefix of all rows of a room, for tables whose keys continue with a position.
-pub fn entries(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
-    in_room(table, ns, room)
+pub fn entries_prefix(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room(table, ns, room)
 }
 
 pub fn entry(table: Table, ns: &Namespace, room: &Room, position: Position) -> KeyBytes {
-    TableKey(in_room(table, ns, room)).number(position.0).done()
+    TableKey(per_room(table, ns, room)).push_number(position.0).finish()
 }
 
-pub fn member_events_of(ns: &Namespace, room: &Room) -> KeyBytes {
-    in_room(Table::MemberEventsOf, ns, room)
+pub fn member_event_counts(ns: &Namespace, room: &Room) -> KeyBytes {
+    per_room(Table::MemberEventCounts, ns, room)
 }
 
 /// The `mid` comes last and unchanged, because a client may use any characters in it.
 pub fn mid(user: &User, mid: &str) -> KeyBytes {
-    let mut key = TableKey::new(Table::Mids).text(user.as_str());
+    let mut key = TableKey::new(Table::Mids).push_text(user.as_str());
     key.0.extend_from_slice(mid.as_bytes());
-    key.done()
+    key.finish()
 }
 
 pub fn mid_order_prefix(user: &User) -> KeyBytes {
-    TableKey::new(Table::MidOrder).text(user.as_str()).done()
+    TableKey::new(Table::MidOrder).push_text(user.as_str()).finish()
 }
 
 pub fn mid_order(user: &User, position: Position) -> KeyBytes {
-    TableKey(mid_order_prefix(user)).number(position.0).done()
+    TableKey(mid_order_prefix(user)).push_number(position.0).finish()
 }
 
-pub fn mids_of(user: &User) -> KeyBytes {
-    TableKey::new(Table::MidsOf).text(user.as_str()).done()
+pub fn mid_summary(user: &User) -> KeyBytes {
+    TableKey::new(Table::MidSummaries).push_text(user.as_str()).finish()
 }
 
-pub fn present(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::Present, ns, user)
+pub fn presence(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user(Table::Presence, ns, user)
 }
 
-pub fn granted(ns: &Namespace, user: &User) -> KeyBytes {
-    per_user(Table::Granted, ns, user)
+pub fn granted_rooms(ns: &Namespace, user: &User) -> KeyBytes {
+    per_user(Table::GrantedRooms, ns, user)
 }
 
 pub fn ban(user: &User) -> KeyBytes {
-    TableKey::new(Table::Bans).text(user.as_str()).done()
+    TableKey::new(Table::Bans).push_text(user.as_str()).finish()
 }
 
-pub fn ban_end(until: Stamp, user: &User) -> KeyBytes {
-    TableKey::new(Table::BanEnds).number(until).text(user.as_str()).done()
+pub fn ban_expiry(until: Stamp, user: &User) -> KeyBytes {
+    TableKey::new(Table::BanExpiries).push_number(until).push_text(user.as_str()).finish()
 }
 
 pub fn socket(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::Sockets).text(sid.as_str()).done()
+    TableKey::new(Table::Sockets).push_text(sid.as_str()).finish()
 }
 
 pub fn socket_rooms_prefix(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::SocketRooms).text(sid.as_str()).done()
+    TableKey::new(Table::SocketRooms).push_text(sid.as_str()).finish()
 }
 
 pub fn socket_room(sid: &Sid, room: &str) -> KeyBytes {
-    TableKey(socket_rooms_prefix(sid)).digest(Some(room)).done()
+    TableKey(socket_rooms_prefix(sid)).push_digest(Some(room)).finish()
 }
 
 pub fn audience(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
-    TableKey::new(Table::Audiences).text(ns.as_str()).digest(audience).done()
+    TableKey::new(Table::Audiences).push_text(ns.as_str()).push_digest(audience).finish()
 }
 
 pub fn broadcast(position: Position) -> KeyBytes {
-    TableKey::new(Table::Broadcasts).number(position.0).done()
+    TableKey::new(Table::Broadcasts).push_number(position.0).finish()
 }
 
-pub fn broadcasts_to_prefix(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
-    TableKey::new(Table::BroadcastsTo).text(ns.as_str()).digest(audience).done()
+pub fn audience_index_prefix(ns: &Namespace, audience: Option<&str>) -> KeyBytes {
+    TableKey::new(Table::AudienceIndex).push_text(ns.as_str()).push_digest(audience).finish()
 }
 
-pub fn broadcast_to(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
-    TableKey(broadcasts_to_prefix(ns, audience)).number(position.0).done()
+pub fn audience_index(ns: &Namespace, audience: Option<&str>, position: Position) -> KeyBytes {
+    TableKey(audience_index_prefix(ns, audience)).push_number(position.0).finish()
 }
 
 /// Key of a room's row, or prefix of its rows.
-pub fn in_room(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
-    TableKey::new(table).text(ns.as_str()).text(room.as_str()).done()
+pub fn per_room(table: Table, ns: &Namespace, room: &Room) -> KeyBytes {
+    TableKey::new(table).push_text(ns.as_str()).push_text(room.as_str()).finish()
 }
 
 /// Key of a user's row, or prefix of its rows.
 pub fn per_user(table: Table, ns: &Namespace, user: &User) -> KeyBytes {
-    TableKey::new(table).text(ns.as_str()).text(user.as_str()).done()
+    TableKey::new(table).push_text(ns.as_str()).push_text(user.as_str()).finish()
 }
 
 pub fn sid_in_room(table: Table, ns: &Namespace, room: &Room, sid: &Sid) -> KeyBytes {
-    TableKey(in_room(table, ns, room)).text(sid.as_str()).done()
+    TableKey(per_room(table, ns, room)).push_text(sid.as_str()).finish()
 }
 
-pub fn mark(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
-    TableKey(per_user(Table::Marks, ns, user)).text(room.as_str()).done()
+pub fn read_mark(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
+    TableKey(per_user(Table::ReadMarks, ns, user)).push_text(room.as_str()).finish()
 }
 
-pub fn pair(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
-    TableKey(per_user(Table::Pairs, ns, user)).text(other.as_str()).done()
+pub fn user_pair(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
+    TableKey(per_user(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
 }
 
-pub fn returns_of(sid: &Sid) -> KeyBytes {
-    TableKey::new(Table::ReturnsOf).text(sid.as_str()).done()
+pub fn session_rejoins(sid: &Sid) -> KeyBytes {
+    TableKey::new(Table::SessionRejoins).push_text(sid.as_str()).finish()
 }

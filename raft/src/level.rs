@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_outside_of_the_range_is_refused_with_what_to_do() {
+    fn a_level_outside_of_the_range_is_refused_with_advice() {
         let range = Levels { min: 2, max: 3 };
         assert!(range.check(2, "n1").is_ok() && range.check(3, "n1").is_ok());
         let why = |level| range.check(level, "n1").unwrap_err().to_string();

@@ -95,7 +95,7 @@ pub mod raft;
 pub mod state;
 pub mod store;
 #[cfg(test)]
-#[path = "../tests/cluster/cluster.rs"]
+#[path = "../tests/cluster/harness.rs"]
 mod test_cluster;
 pub mod user_file;
 pub mod wire;
@@ -103,7 +103,7 @@ pub mod wire;
 /// Paths of earlier versions. Programs that use them still compile.
 #[doc(hidden)]
 pub use {
-    cluster::{clock, divergence, form, limits},
+    cluster::{clock, divergence, formation, limits},
     disk::{checkpoint, identity, kv, log, marker, snapshot, space, wal},
 };
 #[doc(hidden)]
@@ -113,11 +113,11 @@ pub mod base {
 
 pub use error::{Error, Result};
 pub use machine::Play;
-pub use net::{Certificates, Change, Member, Secret, Signs};
+pub use net::{Certificates, Change, Liveness, Member, Secret};
 pub use observe::{Observation, Observer};
 pub use propose::Ticket;
 pub use raft::NodeId;
-pub use store::{Config, Feeds, Measures, Status, Store};
+pub use store::{Config, Feeds, Status, Store, StoreGauges};
 
 /// Directives for tracing's filter, to be put before those of an operator. openraft reports an absent peer ten times a
 /// second and a failed disk four times. This crate reports each of them once, in its own words.

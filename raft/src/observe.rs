@@ -26,28 +26,28 @@ pub type Observer = Box<dyn Fn(Observation) + Send + Sync>;
 
 /// Passes observations to the observer, once there is one. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Observed(Arc<OnceLock<Observer>>);
+pub(crate) struct ObserverHandle(Arc<OnceLock<Observer>>);
 
-impl Observed {
-    pub fn by(&self, observer: Observer) {
+impl ObserverHandle {
+    pub fn set(&self, observer: Observer) {
         if self.0.set(observer).is_err() {
             tracing::error!("a second observer was ignored (a bug)");
         }
     }
 
-    pub fn tell(&self, observation: Observation) {
+    pub fn notify(&self, observation: Observation) {
         if let Some(observer) = self.0.get() {
             observer(observation);
         }
     }
 
     /// Makes the log measure each sync.
-    pub fn syncs(&self, options: wal::Options) -> wal::Options {
-        let (observed, sync) = (self.clone(), options.sync);
+    pub fn measure_syncs(&self, options: wal::Options) -> wal::Options {
+        let (handle, sync) = (self.clone(), options.sync);
         let timed = move |file: &File| {
             let began = Instant::now();
             let done = sync(file);
-            observed.tell(Observation::Sync(began.elapsed()));
+            handle.notify(Observation::Sync(began.elapsed()));
             done
         };
         wal::Options { sync: Arc::new(timed), ..options }

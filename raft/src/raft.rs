@@ -45,9 +45,9 @@ impl fmt::Display for Peer {
 
 /// openraft's response type for an applied entry: nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Done;
+pub struct EmptyResponse;
 
-impl fmt::Display for Done {
+impl fmt::Display for EmptyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("done")
     }
@@ -57,7 +57,7 @@ openraft::declare_raft_types!(
     /// The types, chosen once.
     pub TypeConfig:
         D = Payload,
-        R = Done,
+        R = EmptyResponse,
         NodeId = NodeId,
         Node = Peer,
         // The standard rule of Raft: at most one leader per term. openraft's default allows several, ordered by their

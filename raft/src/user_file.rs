@@ -10,23 +10,23 @@
 //! A [`FileWatcher`] reloads the files that may change while a node runs.
 
 mod pem;
-mod value;
+mod secret;
 mod watcher;
 
 use std::{fs::File, io::Read, path::Path};
 
 pub use self::{
     pem::pem,
-    value::{unquoted, value},
+    secret::{secret_value, unquoted},
     watcher::{Content, FileWatcher},
 };
 
 /// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
-const BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Shortest text that [`redacted_path`] may hide.
-const HIDDEN_MIN: usize = 32;
+const REDACTED_LEN_MIN: usize = 32;
 /// Byte-order mark that some editors put before a text.
-pub const MARK: &str = "\u{feff}";
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// Returns the content of a file.
 ///
@@ -35,9 +35,9 @@ pub const MARK: &str = "\u{feff}";
 pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     // Devices and pipes have no size that could be compared before.
-    let opened = File::open(file).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut content));
+    let opened = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content));
     match opened {
-        Ok(_) if content.len() as u64 > BYTES_MAX => {
+        Ok(_) if content.len() as u64 > FILE_BYTES_MAX => {
             Err("it has more than 1 MB: another file is probably meant".into())
         }
         Ok(_) => Ok(content),
@@ -50,32 +50,32 @@ pub fn read(file: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the content.
 pub fn text(content: &[u8]) -> Result<String, String> {
-    if let Some(binary) = binary(content) {
+    if let Some(binary) = der_conversion_hint(content) {
         return Err(binary.to_owned());
     }
     let text = match content {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        [_, 0, ..] => utf16(content, u16::from_le_bytes)?,
-        [0, _, ..] => utf16(content, u16::from_be_bytes)?,
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
+        [_, 0, ..] => decode_utf16(content, u16::from_le_bytes)?,
+        [0, _, ..] => decode_utf16(content, u16::from_be_bytes)?,
         _ => String::from_utf8(content.to_vec()).map_err(|error| {
             let before = &content[..error.utf8_error().valid_up_to()];
             let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
             format!("line {line} has a character that is not UTF-8; save the file as UTF-8")
         })?,
     };
-    Ok(text.strip_prefix(MARK).map(str::to_owned).unwrap_or(text))
+    Ok(text.strip_prefix(BYTE_ORDER_MARK).map(str::to_owned).unwrap_or(text))
 }
 
-fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn decode_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (units, rest) = content.as_chunks::<2>();
     let text = String::from_utf16(&units.iter().map(|bytes| unit(*bytes)).collect::<Vec<_>>()).ok();
     text.filter(|_| rest.is_empty()).ok_or_else(|| "it is damaged UTF-16; save the file as UTF-8".to_owned())
 }
 
 /// Names the command that writes a binary certificate or key as text. `None` if the content is neither.
-fn binary(content: &[u8]) -> Option<&'static str> {
-    match Der::of(content)? {
+fn der_conversion_hint(content: &[u8]) -> Option<&'static str> {
+    match Der::detect(content)? {
         Der::Certificate => {
             Some("it is a binary certificate: write it as text with \"openssl x509 -inform DER -in FILE -out NEW\"")
         }
@@ -102,7 +102,7 @@ pub enum Der {
 
 impl Der {
     /// Recognizes the kind by the first bytes, so the rest may be missing.
-    pub fn of(content: &[u8]) -> Option<Self> {
+    pub fn detect(content: &[u8]) -> Option<Self> {
         let inner = match content {
             [0x30, 0x81, _, inner @ ..] | [0x30, 0x82, _, _, inner @ ..] | [0x30, 0..=0x7f, inner @ ..] => inner,
             _ => return None,
@@ -123,10 +123,10 @@ impl Der {
 
 /// The path of a file with secrets, as errors show it. People sometimes give the secret itself instead of a path, and
 /// no error may repeat that. So a long text is redacted if none of the folders in it exists.
-pub fn shown(file: &Path) -> String {
+pub fn redacted_path(file: &Path) -> String {
     let text = file.to_string_lossy();
     let mut folders = file.ancestors().filter(|folder| folder.parent().is_some());
-    if text.len() < HIDDEN_MIN || folders.any(Path::exists) {
+    if text.len() < REDACTED_LEN_MIN || folders.any(Path::exists) {
         return text.into_owned();
     }
     let length = text.chars().count();
@@ -143,7 +143,7 @@ mod tests {
     fn a_text_is_the_same_in_each_encoding() {
         let plain = "auth = \"open\"\r\n# é 모임 🙂\n";
         let units = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-        let marked = format!("{MARK}{plain}");
+        let marked = format!("{BYTE_ORDER_MARK}{plain}");
         for content in [
             plain.as_bytes().to_vec(),
             marked.as_bytes().to_vec(),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_an_end_is_refused() {
+    fn an_endless_file_is_refused() {
         assert!(read(Path::new("/dev/zero")).unwrap_err().contains("more than 1 MB"));
         assert!(read(Path::new("/no/such/file")).unwrap_err().contains("No such file"));
     }

@@ -191,7 +191,7 @@ mod tests {
         Peer { name: name.into(), addr: "127.0.0.1:1".into() }
     }
 
-    fn there_and_back(payload: WirePayload) {
+    fn assert_round_trip(payload: WirePayload) {
         let wire = WireEntry { id: ID, payload };
         let read: WireEntry = codec::from_body(&codec::body(&wire).unwrap()).unwrap();
         let entry = Entry::try_from(read).unwrap();
@@ -199,19 +199,19 @@ mod tests {
     }
 
     #[test]
-    fn every_payload_comes_back_equal() {
+    fn every_payload_round_trips() {
         let joint = WireMembership {
             voters: vec![vec![1, 2], vec![2, 3]],
             nodes: vec![(1, peer("a")), (2, peer("b")), (3, peer("c")), (4, peer("learner"))],
         };
-        there_and_back(WirePayload::Blank);
-        there_and_back(WirePayload::Normal(Bytes::from_static(b"\0batch")));
-        there_and_back(WirePayload::Membership(joint));
-        there_and_back(WirePayload::Membership(WireMembership { voters: vec![], nodes: vec![] }));
+        assert_round_trip(WirePayload::Blank);
+        assert_round_trip(WirePayload::Normal(Bytes::from_static(b"\0batch")));
+        assert_round_trip(WirePayload::Membership(joint));
+        assert_round_trip(WirePayload::Membership(WireMembership { voters: vec![], nodes: vec![] }));
     }
 
     #[test]
-    fn votes_and_snapshot_metas_come_back_equal() {
+    fn votes_and_snapshot_metas_round_trip() {
         let vote = WireVote { term: 9, node: 4, committed: true };
         assert_eq!(WireVote::from(&Vote::from(vote)), vote);
         let membership = WireMembership { voters: vec![vec![1]], nodes: vec![(1, peer("a"))] };

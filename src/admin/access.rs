@@ -14,14 +14,14 @@ use axum::{
 };
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{answer::AdminFailure, change::Detail, local, page, routes};
+use super::{dashboard, loopback_guard, mutation::AuditDetail, request_response::AdminFailure, routes};
 use crate::{
     auth::operators::{Operator, Role},
     node::Node,
 };
 
 /// Name in the audit log of a caller that needed no token.
-const NO_TOKEN: &str = "(no token)";
+const NO_TOKEN_NAME: &str = "(no token)";
 
 /// Sender of a request.
 #[derive(Clone)]
@@ -29,12 +29,12 @@ pub enum Caller {
     /// A tool on this machine, while no tokens are configured. It may do everything.
     Local,
     Operator(Operator),
-    Nobody,
+    Unauthenticated,
 }
 
 impl Caller {
     /// Refuses a caller whose role is insufficient.
-    pub fn must_be(&self, needed: Role) -> Result<(), AdminFailure> {
+    pub fn require_role(&self, needed: Role) -> Result<(), AdminFailure> {
         match self {
             Self::Local => Ok(()),
             Self::Operator(operator) if operator.role >= needed => Ok(()),
@@ -43,15 +43,15 @@ impl Caller {
                     format!("this token has the role {}, and the role {needed} is needed for this", operator.role);
                 Err(AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why))
             }
-            Self::Nobody => Err(AdminFailure::unauthorized()),
+            Self::Unauthenticated => Err(AdminFailure::unauthorized()),
         }
     }
 
     /// True as long as the caller's token is valid. An endless response checks this again before each chunk.
     pub fn is_valid(&self, node: &Node) -> bool {
         match self {
-            Self::Operator(operator) => node.operators.have(operator),
-            Self::Local | Self::Nobody => true,
+            Self::Operator(operator) => node.operators.contains(operator),
+            Self::Local | Self::Unauthenticated => true,
         }
     }
 
@@ -59,41 +59,41 @@ impl Caller {
     pub fn role(&self) -> Role {
         match self {
             Self::Operator(operator) => operator.role,
-            Self::Local | Self::Nobody => Role::Operate,
+            Self::Local | Self::Unauthenticated => Role::Operate,
         }
     }
 
     fn name(&self) -> &str {
         match self {
             Self::Operator(operator) => &operator.name,
-            Self::Local | Self::Nobody => NO_TOKEN,
+            Self::Local | Self::Unauthenticated => NO_TOKEN_NAME,
         }
     }
 }
 
 /// Middleware that checks every request before its handler runs, also a request whose path matches no route.
-pub async fn guard(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
+pub async fn authorize(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
-    let needed = routes::needed(request.method(), path);
-    let origin = page::origin_in_cluster(&node, request.headers());
-    let caller = match caller(&node, &request, origin.is_some()) {
+    let needed = routes::required_role(request.method(), path);
+    let origin = dashboard::origin_in_cluster(&node, request.headers());
+    let caller = match identify_caller(&node, &request, origin.is_some()) {
         Ok(caller) => caller,
         Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
     };
-    if let Some(origin) = origin.clone().filter(|_| page::is_preflight(request.method(), request.headers())) {
-        return page::preflight(origin);
+    if let Some(origin) = origin.clone().filter(|_| dashboard::is_preflight(request.method(), request.headers())) {
+        return dashboard::preflight_response(origin);
     }
-    let allowed = needed.map_or(Ok(()), |role| caller.must_be(role));
-    let change = ChangeRequest::of(&request).filter(|_| !matches!(caller, Caller::Nobody));
+    let allowed = needed.map_or(Ok(()), |role| caller.require_role(role));
+    let change = AuditedRequest::of(&request).filter(|_| !matches!(caller, Caller::Unauthenticated));
     let mut response = match allowed {
         Ok(()) => {
             request.extensions_mut().insert(caller.clone());
             next.run(request).await
         }
         Err(refused) => {
-            node.chat.metrics.operator_refused(match caller {
-                Caller::Nobody if bearer(request.headers()).is_none() => "no_token",
-                Caller::Nobody => "unknown_token",
+            node.chat.metrics.count_refused_operator(match caller {
+                Caller::Unauthenticated if bearer_token(request.headers()).is_none() => "no_token",
+                Caller::Unauthenticated => "unknown_token",
                 Caller::Local | Caller::Operator(_) => "role",
             });
             refused.into_response()
@@ -103,35 +103,35 @@ pub async fn guard(State(node): State<Arc<Node>>, mut request: Request, next: Ne
         change.log(&caller, &response);
     }
     if let Some(origin) = origin {
-        page::allow(&mut response, origin);
+        dashboard::allow_origin(&mut response, origin);
     }
     response
 }
 
 /// Identifies the sender of a request. `is_page` is true if the sender is a page of this cluster's dashboard.
-fn caller(node: &Node, request: &Request, is_page: bool) -> Result<Caller, &'static str> {
-    if !node.operators.are_named() {
-        return local::check(request.uri(), request.headers(), is_page).map(|()| Caller::Local);
+fn identify_caller(node: &Node, request: &Request, is_page: bool) -> Result<Caller, &'static str> {
+    if !node.operators.is_token_required() {
+        return loopback_guard::check_request(request.uri(), request.headers(), is_page).map(|()| Caller::Local);
     }
-    let operator = bearer(request.headers()).and_then(|token| node.operators.find(token));
-    Ok(operator.map_or(Caller::Nobody, Caller::Operator))
+    let operator = bearer_token(request.headers()).and_then(|token| node.operators.find(token));
+    Ok(operator.map_or(Caller::Unauthenticated, Caller::Operator))
 }
 
 /// The token of `Authorization: Bearer TOKEN`.
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// A request that changes something, as the audit log records it.
-struct ChangeRequest {
+struct AuditedRequest {
     method: Method,
     path: String,
     query: String,
     from: Option<SocketAddr>,
 }
 
-impl ChangeRequest {
+impl AuditedRequest {
     fn of(request: &Request) -> Option<Self> {
         if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
             return None;
@@ -146,7 +146,7 @@ impl ChangeRequest {
         let status = response.status();
         let from = self.from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         let query = if status.is_success() { &*self.query } else { "" };
-        let detail = response.extensions().get::<Detail>().map_or("", |detail| &*detail.0);
+        let detail = response.extensions().get::<AuditDetail>().map_or("", |detail| &*detail.0);
         let (by, method, path, status) = (caller.name(), self.method, self.path, status.as_u16());
         tracing::info!(target: "moim::audit", by, %from, %method, path, query, detail, status, "an operator's change");
     }
@@ -157,27 +157,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_any_request_that_is_no_read() {
+    fn every_request_except_reads_is_audited() {
         let from: SocketAddr = "10.0.0.9:4000".parse().expect("an address");
-        let ask = |method: Method| {
+        let audited = |method: Method| {
             let request = Request::builder().method(method).uri("/v1/drain?force=true").extension(ConnectInfo(from));
-            ChangeRequest::of(&request.body(axum::body::Body::empty()).expect("a request"))
+            AuditedRequest::of(&request.body(axum::body::Body::empty()).expect("a request"))
         };
-        let change = ask(Method::POST).expect("it changes something");
+        let change = audited(Method::POST).expect("it changes something");
         assert_eq!((&*change.path, &*change.query, change.from), ("/v1/drain", "force=true", Some(from)));
-        assert!(ask(Method::DELETE).is_some() && ask(Method::PUT).is_some());
-        assert!(ask(Method::GET).is_none() && ask(Method::HEAD).is_none());
+        assert!(audited(Method::DELETE).is_some() && audited(Method::PUT).is_some());
+        assert!(audited(Method::GET).is_none() && audited(Method::HEAD).is_none());
     }
 
     #[test]
-    fn a_token_stands_behind_the_word_bearer() {
+    fn token_is_parsed_from_the_bearer_scheme_only() {
         let read = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value.parse().expect("a header"));
-            bearer(&headers).map(str::to_owned)
+            bearer_token(&headers).map(str::to_owned)
         };
         assert_eq!((read("Bearer abc"), read("bearer  abc")), (Some("abc".to_owned()), Some("abc".to_owned())));
         assert_eq!((read("Basic abc"), read("abc"), read("Bearer")), (None, None, None));
-        assert_eq!(bearer(&HeaderMap::new()), None);
+        assert_eq!(bearer_token(&HeaderMap::new()), None);
     }
 }

@@ -11,31 +11,34 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use schemars::SchemaGenerator;
 
 use super::{
-    answer::{AdminFailure, Params},
-    typed::{Content, Gives},
-    written,
+    request_response::{AdminFailure, QueryParams},
+    streaming_body,
+    typed_handler::{ContentSpec, HandlerResponse},
 };
 use crate::node::Node;
 
-const MEDIA: &str = "application/octet-stream";
+const MEDIA_TYPE: &str = "application/octet-stream";
 
 /// Response with the backup file.
-pub struct Sent(Response);
+pub struct BackupResponse(Response);
 
-impl IntoResponse for Sent {
+impl IntoResponse for BackupResponse {
     fn into_response(self) -> Response {
         self.0
     }
 }
 
-impl Gives for Sent {
-    fn content(_: &mut SchemaGenerator) -> Content {
-        Content { media: MEDIA, schema: None, example: None }
+impl HandlerResponse for BackupResponse {
+    fn content(_: &mut SchemaGenerator) -> ContentSpec {
+        ContentSpec { media_type: MEDIA_TYPE, schema: None, example: None }
     }
 }
 
 /// `GET /v1/backup?stale=`
-pub async fn backup(State(node): State<Arc<Node>>, params: Params) -> Result<Sent, AdminFailure> {
+pub async fn download_backup(
+    State(node): State<Arc<Node>>,
+    params: QueryParams,
+) -> Result<BackupResponse, AdminFailure> {
     let taken = match params.flag("stale")? {
         true => node.store.stale_backup(crate::VERSION).await,
         false => node.store.backup(crate::VERSION).await,
@@ -44,7 +47,7 @@ pub async fn backup(State(node): State<Arc<Node>>, params: Params) -> Result<Sen
     let about = &taken.about;
     tracing::info!(position = %about.position, messages = about.counts.messages, "a backup is sent");
     let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
-    let body = written::body("a backup", move |out| taken.write(out).map_err(io::Error::from));
-    let headers = [(CONTENT_TYPE, MEDIA.to_owned()), (CONTENT_DISPOSITION, name)];
-    Ok(Sent((headers, body).into_response()))
+    let body = streaming_body::from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
+    let headers = [(CONTENT_TYPE, MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
+    Ok(BackupResponse((headers, body).into_response()))
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use super::{
-    answer::{AdminFailure, must_be_served},
-    change::{Body, Done, RequestBody},
+    mutation::{Done, JsonBody, RequestBody},
+    request_response::{AdminFailure, require_served},
 };
 use crate::{
     chat::external::emit::{Emit, Emitted},
@@ -21,9 +21,12 @@ impl RequestBody for Emit {
 }
 
 /// `POST /v1/emit`: responds with the number of sockets that the event was sent to, and the nodes that did not respond.
-pub async fn emit(State(node): State<Arc<Node>>, Body(emit): Body<Emit>) -> Result<Done<Emitted>, AdminFailure> {
+pub async fn emit(
+    State(node): State<Arc<Node>>,
+    JsonBody(emit): JsonBody<Emit>,
+) -> Result<Done<Emitted>, AdminFailure> {
     // An invalid request is refused before its namespace is checked.
     emit.check()?;
-    must_be_served(&node, emit.ns())?;
+    require_served(&node, emit.ns())?;
     Ok(Done::new(emit.send(&node.chat).await?))
 }

@@ -11,7 +11,7 @@ use futures_util::stream::unfold;
 use http::{HeaderMap, StatusCode, header};
 use moim_raft::{
     NodeId,
-    command::{MessageChange, Position, RoomEntry, Unseated, What as Entry},
+    command::{EntryBody as Entry, MessageChange, Position, RoomEntry, UnseatReason},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -21,49 +21,49 @@ use tokio::{
 
 use super::{
     access::Caller,
-    answer::{AdminFailure, Params},
-    typed::EventStream,
+    request_response::{AdminFailure, QueryParams},
+    typed_handler::EventStream,
 };
 use crate::{
     chat::wire::server_events,
     node::Node,
     observe::{
         events,
-        events::{ClusterEvent, Cursor, Happening, Scope},
+        events::{ClusterEvent, Cursor, EventKind, EventScope},
     },
 };
 
 /// Number of events that are encoded at once.
-const CHUNK: usize = 256;
+const ENCODE_BATCH: usize = 256;
 /// Idle time after which the reader is sent its current cursor, which also keeps the connection open.
-const SILENCE: Duration = Duration::from_secs(10);
-const ID: &str = "last-event-id";
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const LAST_EVENT_ID: &str = "last-event-id";
 
 /// State of one event stream, with its cursor.
 struct EventReader {
     node: Arc<Node>,
     caller: Caller,
-    news: watch::Receiver<u64>,
-    place: Cursor,
+    new_events: watch::Receiver<u64>,
+    cursor: Cursor,
     types: Vec<String>,
     /// False if the response ends after the events that are known now.
     follow: bool,
     /// Written before anything else.
-    first: Option<String>,
+    preamble: Option<String>,
     _permit: OwnedSemaphorePermit,
 }
 
 /// `GET /v1/events?type=&after=&follow=`, with the header `Last-Event-ID`
-pub async fn events(
+pub async fn stream_events(
     State(node): State<Arc<Node>>,
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
-    params: Params,
+    params: QueryParams,
 ) -> Result<EventStream, AdminFailure> {
-    let types = types(params.get("type"))?;
-    let scope = Scope::of(&types);
+    let types = parse_types(params.get("type"))?;
+    let scope = EventScope::for_types(&types);
     let follow = params.get("follow").is_none() || params.flag("follow")?;
-    let asked = match headers.get(ID) {
+    let last_id = match headers.get(LAST_EVENT_ID) {
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
     };
@@ -77,23 +77,24 @@ pub async fn events(
     if !node.records.events.has_begun() {
         return Err(AdminFailure::unavailable("this node is starting, and knows no events yet; use another one"));
     }
-    let news = node.records.events.news();
-    let (place, missed) = match asked {
-        None | Some("") if follow => (node.records.events.now(scope), false),
-        None | Some("") => (node.records.events.oldest(scope), false),
+    let new_events = node.records.events.changes();
+    let (cursor, missed) = match last_id {
+        None | Some("") if follow => (node.records.events.cursor_at_end(scope), false),
+        None | Some("") => (node.records.events.cursor_at_start(scope), false),
         Some(id) => {
             let position = id.parse::<Position>().map_err(|()| {
                 AdminFailure::bad_request(format!("{id:?} is no id of an event; it has 11 digits and small letters"))
             })?;
-            place_after(&node, scope, position).await
+            cursor_after(&node, scope, position).await
         }
     };
-    let mut first = format!("retry: 1000\nid: {}\n\n", place.after);
+    let mut preamble = format!("retry: 1000\nid: {}\n\n", cursor.after);
     if missed {
-        first.insert_str(0, GAP);
+        preamble.insert_str(0, GAP_EVENT);
     }
-    let reader = EventReader { node, caller, news, place, types, follow, first: Some(first), _permit: permit };
-    let body = Body::from_stream(unfold(reader, EventReader::next));
+    let reader =
+        EventReader { node, caller, new_events, cursor, types, follow, preamble: Some(preamble), _permit: permit };
+    let body = Body::from_stream(unfold(reader, EventReader::next_chunk));
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
@@ -103,15 +104,17 @@ pub async fn events(
     Ok(EventStream((headers, body).into_response()))
 }
 
-const GAP: &str = "event: gap\ndata: {\"why\":\"events between the last one and the next are not kept any more\"}\n\n";
+const GAP_EVENT: &str =
+    "event: gap\ndata: {\"why\":\"events between the last one and the next are not kept any more\"}\n\n";
 
-fn types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
+fn parse_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
     let wanted: Vec<String> =
         wanted.unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    match wanted.iter().find(|name| !events::NAMES.contains(&&***name)) {
-        Some(other) => {
-            Err(AdminFailure::bad_request(format!("there is no type {other:?}, but {}", events::NAMES.join(", "))))
-        }
+    match wanted.iter().find(|name| !events::EVENT_TYPES.contains(&&***name)) {
+        Some(other) => Err(AdminFailure::bad_request(format!(
+            "there is no type {other:?}, but {}",
+            events::EVENT_TYPES.join(", ")
+        ))),
         None => Ok(wanted),
     }
 }
@@ -119,29 +122,29 @@ fn types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
 /// Returns the cursor after a position, and whether events were missed. This node may lag behind the one that the
 /// reader comes from. A position that is ahead of the whole cluster belongs to another cluster, so the reader gets only
 /// new events.
-async fn place_after(node: &Node, scope: Scope, position: Position) -> (Cursor, bool) {
+async fn cursor_after(node: &Node, scope: EventScope, position: Position) -> (Cursor, bool) {
     let known = || node.store.read(|state| state.position());
     if position > known() && node.store.linearizable().await.is_ok() && position > known() {
-        return (node.records.events.now(scope), true);
+        return (node.records.events.cursor_at_end(scope), true);
     }
-    match node.records.events.after(scope, position) {
-        (_, true) => (node.records.events.oldest(scope), true),
+    match node.records.events.cursor_after(scope, position) {
+        (_, true) => (node.records.events.cursor_at_start(scope), true),
         found => found,
     }
 }
 
 impl EventReader {
     /// Waits for the next events and encodes them. Ends when the node stops, or the caller's token is no longer valid.
-    async fn next(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
-        if let Some(first) = self.first.take() {
-            return Some((Ok(first.into()), self));
+    async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
+        if let Some(preamble) = self.preamble.take() {
+            return Some((Ok(preamble.into()), self));
         }
         loop {
-            self.news.mark_unchanged();
+            self.new_events.mark_unchanged();
             if !self.caller.is_valid(&self.node) {
                 return None;
             }
-            let read = self.node.records.events.read(&mut self.place, CHUNK);
+            let read = self.node.records.events.read(&mut self.cursor, ENCODE_BATCH);
             let text = self.encode(&read);
             if !text.is_empty() {
                 return Some((Ok(text.into()), self));
@@ -155,93 +158,95 @@ impl EventReader {
             let stopping = self.node.chat.stopping.clone();
             let woken = async {
                 tokio::select! {
-                    _ = self.news.changed() => {}
+                    _ = self.new_events.changed() => {}
                     () = self.node.operators.changed() => {}
                 }
             };
-            match stopping.run_until_cancelled(timeout(SILENCE, woken)).await? {
+            match stopping.run_until_cancelled(timeout(KEEPALIVE_INTERVAL, woken)).await? {
                 Ok(()) => {}
-                Err(_) => return Some((Ok(format!("id: {}\n\n", self.place.after).into()), self)),
+                Err(_) => return Some((Ok(format!("id: {}\n\n", self.cursor.after).into()), self)),
             }
         }
     }
 
-    fn encode(&self, read: &events::ReadEvents) -> String {
-        let mut text = if read.missed { GAP.to_owned() } else { String::new() };
+    fn encode(&self, read: &events::EventBatch) -> String {
+        let mut text = if read.missed { GAP_EVENT.to_owned() } else { String::new() };
         let is_wanted = |event: &&Arc<ClusterEvent>| {
-            self.types.is_empty() || self.types.iter().any(|name| name == event.what.name())
+            self.types.is_empty() || self.types.iter().any(|name| name == event.kind.name())
         };
         let wanted: Vec<&Arc<ClusterEvent>> = read.events.iter().filter(is_wanted).collect();
         if wanted.is_empty() {
             return text;
         }
-        let names = self.names();
+        let names = self.node_names();
         for (i, event) in wanted.iter().enumerate() {
             if wanted.get(i + 1).is_none_or(|next| next.position != event.position) {
                 writeln!(text, "id: {}", event.position).expect("a text can grow");
             }
             // Users' JSON may have line breaks between its values, and a line break would end the data.
-            let data = data(event, &names).replace(['\n', '\r'], " ");
-            write!(text, "event: {}\ndata: {data}\n\n", event.what.name()).expect("a text can grow");
+            let data = event_json(event, &names).replace(['\n', '\r'], " ");
+            write!(text, "event: {}\ndata: {data}\n\n", event.kind.name()).expect("a text can grow");
         }
         text
     }
 
-    fn names(&self) -> HashMap<NodeId, String> {
+    fn node_names(&self) -> HashMap<NodeId, String> {
         let nodes = self.node.store.read(|state| state.nodes());
         nodes.into_iter().map(|node| (node.id, node.info.name)).collect()
     }
 }
 
 /// The event's data, as JSON.
-fn data(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
+fn event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.to_string());
     let at = event.at;
     // Messages and their changes have the form in which clients get them, with the namespace in front.
     let in_ns = |ns, body: &str| format!("{{\"ns\":{},{}", json!(ns), body.trim_start_matches('{'));
-    match &event.what {
-        Happening::Entry { ns, room, entry } if entry.what.message().is_some() => {
-            in_ns(ns, server_events::message(room, entry).get())
+    match &event.kind {
+        EventKind::Entry { ns, room, entry } if entry.what.message().is_some() => {
+            in_ns(ns, server_events::message_json(room, entry).get())
         }
-        Happening::Changed { ns, room, change } => match (&**change, server_events::change(room, change, false).1) {
-            (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
-            (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
-        },
-        Happening::Entry { ns, room, entry: RoomEntry { what: Entry::Deleted { message }, .. } } => {
+        EventKind::Changed { ns, room, change } => {
+            match (&**change, server_events::change_event(room, change, false).1) {
+                (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
+                (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
+            }
+        }
+        EventKind::Entry { ns, room, entry: RoomEntry { what: Entry::Deleted { message }, .. } } => {
             json!({ "at": at, "ns": ns, "room": room, "id": message.to_string() }).to_string()
         }
-        Happening::Entry { ns, room, entry: RoomEntry { position, user, .. } } => {
+        EventKind::Entry { ns, room, entry: RoomEntry { position, user, .. } } => {
             json!({ "at": at, "ns": ns, "room": room, "user": user, "id": position.to_string() }).to_string()
         }
-        Happening::Attached { ns, user, sid, node, resumed, gap_ms } => {
+        EventKind::Attached { ns, user, sid, node, resumed, gap_ms } => {
             let mut data = json!({ "at": at, "ns": ns, "user": user, "sid": sid, "node": name(node) });
             if *resumed {
                 data["gap_ms"] = json!(gap_ms);
             }
             data.to_string()
         }
-        Happening::Detached { ns, user, sid, why } => {
+        EventKind::Detached { ns, user, sid, why } => {
             let mut data = json!({ "at": at, "ns": ns, "user": user, "sid": sid });
-            if let Some(why) = ended_by(*why) {
+            if let Some(why) = closed_by(*why) {
                 data["by"] = Value::from(why);
             }
             data.to_string()
         }
-        Happening::Up(node) | Happening::Down(node) | Happening::Draining(node, _) => {
+        EventKind::Up(node) | EventKind::Down(node) | EventKind::Draining(node, _) => {
             json!({ "at": at, "node": name(node) }).to_string()
         }
-        Happening::Leader { term, node } => {
+        EventKind::Leader { term, node } => {
             json!({ "at": at, "node": node.as_ref().map(name), "term": term }).to_string()
         }
     }
 }
 
 /// Party that closed a session, for the field `by`. `None` if the session was not closed.
-fn ended_by(why: Unseated) -> Option<&'static str> {
+fn closed_by(why: UnseatReason) -> Option<&'static str> {
     match why {
-        Unseated::Closed => Some("client"),
-        Unseated::Disconnected => Some("operator"),
-        Unseated::Evicted => Some("server"),
-        Unseated::Lost | Unseated::Resumed | Unseated::Expired => None,
+        UnseatReason::Closed => Some("client"),
+        UnseatReason::Disconnected => Some("operator"),
+        UnseatReason::Evicted => Some("server"),
+        UnseatReason::Lost | UnseatReason::Resumed | UnseatReason::Expired => None,
     }
 }

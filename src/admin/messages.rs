@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::State;
 use moim_raft::{
-    command::{Command, Namespace, Position, Reactions, Room, RoomEntry, Stamp, User, What},
+    command::{Command, EntryBody, Namespace, Position, Reactions, Room, RoomEntry, Stamp, User},
     state::{State as Replicated, read::EntryKind},
 };
 use schemars::JsonSchema;
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    answer::{AdminFailure, NameInPath, Params, ReadRequest},
-    change::{Body, Done, Nothing, RequestBody, carry_out},
-    inspect::FoundAnswer,
-    users::{room, user},
+    mutation::{Done, JsonBody, Nothing, RequestBody, execute_command},
+    request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest},
+    room_queries::ReadResult,
+    user_actions::{resolve_room, resolve_user},
 };
 use crate::{
     chat::{
-        external::post::Posted,
-        wire::{names::SentName, refusal::Refused},
+        external::post::ExternalMessage,
+        wire::{names::SentName, refusal::ChatRefusal},
     },
     node::Node,
 };
@@ -71,10 +71,10 @@ fn with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: RoomEn
 impl From<(RoomEntry, Reactions)> for Entry {
     fn from((entry, Reactions { counts, .. }): (RoomEntry, Reactions)) -> Self {
         let (what, deleted) = match entry.what {
-            What::Message { .. } | What::Object { .. } | What::Changed { .. } => ("message", None),
-            What::Joined => ("joined", None),
-            What::Left => ("left", None),
-            What::Deleted { message } => ("deleted", Some(message.to_string())),
+            EntryBody::Message { .. } | EntryBody::Object { .. } | EntryBody::Changed { .. } => ("message", None),
+            EntryBody::Joined => ("joined", None),
+            EntryBody::Left => ("left", None),
+            EntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
         };
         let said = entry.what.message();
         let json = |text: String| RawValue::from_string(text).ok();
@@ -88,23 +88,23 @@ impl From<(RoomEntry, Reactions)> for Entry {
             user: Some(entry.user).filter(|user| *user != User::SERVER),
             what,
             deleted,
-            edited: entry.what.edited(),
+            edited: entry.what.edited_at(),
             reactions: Some(counts.into_iter().collect::<BTreeMap<_, _>>()).filter(|counts| !counts.is_empty()),
         }
     }
 }
 
 /// Expected format of a message's id, for error messages.
-const ID: &str = "the id of a message";
+const ID_FORMAT: &str = "the id of a message";
 
 /// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=`: the room's history, oldest first, including joins and
 /// leaves.
-pub async fn list(NameInPath(name): NameInPath, read: ReadRequest) -> FoundAnswer<History> {
+pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<History> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
     let id = |text: &str| text.parse::<Position>().ok();
-    let (after, before) = (read.params.parsed("after", ID, id)?, read.params.parsed("before", ID, id)?);
-    let entries = read.found("room", |state| {
-        let room = state.room_meant(&ns, Room::new(name)?);
+    let (after, before) = (read.params.parsed("after", ID_FORMAT, id)?, read.params.parsed("before", ID_FORMAT, id)?);
+    let entries = read.read_or_not_found("room", |state| {
+        let room = state.resolve_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
         let (entries, more) = state.history(&ns, &room, after, before, limit, EntryKind::Any);
         Some((entries.into_iter().map(|entry| with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(), more))
@@ -117,11 +117,11 @@ pub async fn list(NameInPath(name): NameInPath, read: ReadRequest) -> FoundAnswe
 }
 
 /// `GET /v1/rooms/{room}/messages/{id}?ns=`
-pub async fn one(NameInPath((name, id)): NameInPath<(String, String)>, read: ReadRequest) -> FoundAnswer<Entry> {
-    let (ns, id) = (read.ns()?, position(&id)?);
-    let room = room(&read.node, &ns, &name)?;
+pub async fn get_message(NameInPath((name, id)): NameInPath<(String, String)>, read: ReadRequest) -> ReadResult<Entry> {
+    let (ns, id) = (read.ns()?, parse_message_id(&id)?);
+    let room = resolve_room(&read.node, &ns, &name)?;
     Ok(read
-        .found("message", |state| Some(with_reactions(state, &ns, &room, state.message(&ns, &room, id)?)))?
+        .read_or_not_found("message", |state| Some(with_reactions(state, &ns, &room, state.message(&ns, &room, id)?)))?
         .map(Entry::from))
 }
 
@@ -151,25 +151,25 @@ pub struct PostMade {
 }
 
 /// `POST /v1/rooms/{room}/messages?ns=`: a message like those of clients. The room need not exist yet.
-pub async fn post(
+pub async fn post_message(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
-    params: Params,
-    Body(asked): Body<Post>,
+    params: QueryParams,
+    JsonBody(body): JsonBody<Post>,
 ) -> Result<Done<PostMade>, AdminFailure> {
     let ns = params.served_ns(&node)?;
-    let room = room(&node, &ns, &name)?;
-    let user = asked.user.map_or(Ok(User::SERVER), |SentName(name)| user(&node, &name))?;
+    let room = resolve_room(&node, &ns, &name)?;
+    let user = body.user.map_or(Ok(User::SERVER), |SentName(name)| resolve_user(&node, &name))?;
     let detail = format!("user: {}", user.name().unwrap_or("(server)"));
-    let fields = asked.fields.as_deref().map(RawValue::get);
-    let posted = Posted { ns, room, user, text: asked.text.get(), fields, mid: asked.mid };
-    let command = posted.command(node.chat.settings.text_bytes_max)?;
-    let (position, at) = node.chat.post(command, "(admin port)").await?;
-    Ok(Done::new(PostMade { id: position.to_string(), at }).detail(detail))
+    let fields = body.fields.as_deref().map(RawValue::get);
+    let posted = ExternalMessage { ns, room, user, text: body.text.get(), fields, mid: body.mid };
+    let command = posted.into_command(node.chat.settings.text_bytes_max)?;
+    let (position, at) = node.chat.post_message(command, "(admin port)").await?;
+    Ok(Done::new(PostMade { id: position.to_string(), at }).with_detail(detail))
 }
 
-impl From<Refused> for AdminFailure {
-    fn from(refused: Refused) -> Self {
+impl From<ChatRefusal> for AdminFailure {
+    fn from(refused: ChatRefusal) -> Self {
         let status = match refused.code {
             "too_large" => http::StatusCode::PAYLOAD_TOO_LARGE,
             _ => http::StatusCode::BAD_REQUEST,
@@ -180,23 +180,23 @@ impl From<Refused> for AdminFailure {
 
 /// `DELETE /v1/rooms/{room}/messages/{id}?ns=`: clients that show the message are notified, also those that are
 /// disconnected now.
-pub async fn delete(
+pub async fn delete_message(
     State(node): State<Arc<Node>>,
     NameInPath((name, id)): NameInPath<(String, String)>,
-    params: Params,
+    params: QueryParams,
 ) -> Result<Done, AdminFailure> {
-    let (ns, id) = (params.served_ns(&node)?, position(&id)?);
-    let room = room(&node, &ns, &name)?;
+    let (ns, id) = (params.served_ns(&node)?, parse_message_id(&id)?);
+    let room = resolve_room(&node, &ns, &name)?;
     // The same id may be that of a join, which this command would delete too.
     node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
     if node.store.read(|state| state.message(&ns, &room, id)).is_none() {
         return Err(AdminFailure::not_found("there is no such message"));
     }
-    carry_out(&node, Command::DeleteEntries { ns, room, entries: vec![id] }).await?;
+    execute_command(&node, Command::DeleteEntries { ns, room, entries: vec![id] }).await?;
     Ok(Done::new(Nothing {}))
 }
 
-fn position(id: &str) -> Result<Position, AdminFailure> {
+fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {
     let wrong = || AdminFailure::bad_request(format!("{id:?} is no id of a message, such as 000000000mk"));
     id.parse().map_err(|()| wrong())
 }

@@ -8,41 +8,41 @@
 #![doc = include_str!("README.md")]
 
 mod access;
-mod act;
-mod answer;
 mod backup;
-mod callers;
-mod change;
-mod delete;
-mod deploy;
-pub mod description;
+mod connection_limit;
+mod dashboard;
+mod deletion;
+mod deploy_summary;
 mod emit;
 mod events;
-mod inspect;
-mod local;
+mod listener;
+mod loopback_guard;
 mod messages;
+mod mutation;
+mod node_actions;
 mod nodes;
 mod openapi;
-mod page;
-mod path;
+mod path_rewrite;
 mod peer;
-mod query;
+mod query_guard;
+mod request_response;
+mod room_queries;
 mod routes;
-mod serve;
+mod session_queries;
 mod snapshot;
+mod state_dump;
 mod status;
+pub mod status_types;
+mod streaming_body;
 mod timeline;
-mod typed;
-mod users;
-mod who;
-mod whole;
-mod written;
+mod typed_handler;
+mod user_actions;
 
 pub use self::{
-    peer::answer_peer,
+    listener::serve,
+    peer::respond_to_peer,
     routes::{ROUTES, Route},
-    serve::serve,
-    timeline::watch_clients,
+    timeline::record_timeline,
 };
 pub use crate::auth::operators::{Operator, Operators, Role};
 

@@ -9,25 +9,25 @@ use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
     Change, Error, Member, NodeId,
-    limits::{READY_WITHIN, UP_WITHIN},
+    limits::{NODE_UP_TIMEOUT, READINESS_TIMEOUT},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    answer::{AdminFailure, Answer, NameInPath, ReadRequest},
-    change::{Body, Done, RequestBody, refused},
-    description::{ListedNode, NodeList},
+    mutation::{Done, JsonBody, RequestBody, refused},
+    request_response::{AdminFailure, Answer, NameInPath, ReadRequest},
+    status_types::{ListedNode, NodeList},
 };
 use crate::{node::Node, observe::health};
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `GET /v1/nodes`
-pub async fn list(read: ReadRequest) -> Answer<NodeList> {
-    let (rows, voters) = rows(&read.node).await;
-    read.state(|state| state.expected_voters()).map(|expected| NodeList { expected, voters, nodes: rows })
+pub async fn list_nodes(read: ReadRequest) -> Answer<NodeList> {
+    let (rows, voters) = node_rows(&read.node).await;
+    read.read_state(|state| state.expected_voters()).map(|expected| NodeList { expected, voters, nodes: rows })
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -37,30 +37,30 @@ pub struct OneNode {
 }
 
 /// `GET /v1/nodes/{name}`: one node of the list, by its name or id.
-pub async fn one(NameInPath(name): NameInPath, read: ReadRequest) -> Result<Answer<OneNode>, AdminFailure> {
-    let (mut rows, _) = rows(&read.node).await;
+pub async fn get_node(NameInPath(name): NameInPath, read: ReadRequest) -> Result<Answer<OneNode>, AdminFailure> {
+    let (mut rows, _) = node_rows(&read.node).await;
     rows.retain(|row| row.name == name || row.id == name);
     match (rows.pop(), rows.is_empty()) {
-        (Some(row), true) => Ok(read.state(|_| OneNode { row })),
+        (Some(row), true) => Ok(read.read_state(|_| OneNode { row })),
         (Some(_), false) => {
-            Err(ambiguous(format!("more than one node has the name {name:?}; use its id: GET /v1/nodes")))
+            Err(ambiguous_name(format!("more than one node has the name {name:?}; use its id: GET /v1/nodes")))
         }
-        (None, _) => Err(unknown(&name)),
+        (None, _) => Err(unknown_node(&name)),
     }
 }
 
 /// All members by name, and the number of voters among them.
-async fn rows(node: &Node) -> (Vec<ListedNode>, usize) {
-    let (members, leader) = members(node).await;
-    let led = leader.is_some();
-    let draining = node.store.read(|state| state.drain()).map(|held| held.node);
+async fn node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
+    let (members, leader) = members_and_leader(node).await;
+    let has_leader = leader.is_some();
+    let draining = node.store.read(|state| state.drain_token()).map(|held| held.node);
     let row = |member: Member| ListedNode {
         id: member.node.to_string(),
         leader: leader == Some(member.node),
         role: role(&member).into(),
         draining: draining == Some(member.node),
-        up: led.then_some(is_up(&member)),
-        silent_ms: led.then_some(member.silent_ms),
+        up: has_leader.then_some(is_up(&member)),
+        silent_ms: has_leader.then_some(member.silent_ms),
         name: member.peer.name,
         peer: member.peer.addr,
         lag: member.lag,
@@ -77,15 +77,15 @@ fn role(member: &Member) -> &'static str {
 }
 
 fn is_up(member: &Member) -> bool {
-    u128::from(member.silent_ms) < UP_WITHIN.as_millis()
+    u128::from(member.silent_ms) < NODE_UP_TIMEOUT.as_millis()
 }
 
 /// Returns the members as the leader sees them, and the leader's id. Returns them as this node knows them if no leader
 /// has a quorum.
-async fn members(node: &Node) -> (Vec<Member>, Option<NodeId>) {
-    let asked = node.store.members().await;
+async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
+    let from_leader = node.store.members().await;
     let status = node.store.status();
-    if let (Ok(members), Some(leader)) = (asked, health::leader(&status)) {
+    if let (Ok(members), Some(leader)) = (from_leader, health::live_leader(&status)) {
         return (members, Some(leader));
     }
     let known = status.peers.into_iter().map(|(id, peer)| {
@@ -97,13 +97,13 @@ async fn members(node: &Node) -> (Vec<Member>, Option<NodeId>) {
 
 /// Returns the members as the leader sees them, for a request that changes them. Waits for an election if there is no
 /// leader. That wait and the change together stay below the CLI's timeout.
-async fn led(node: &Node) -> Result<Vec<Member>, AdminFailure> {
-    let until = Instant::now() + READY_WITHIN;
+async fn members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
+    let deadline = Instant::now() + READINESS_TIMEOUT;
     loop {
-        match members(node).await {
+        match members_and_leader(node).await {
             (members, Some(_)) => return Ok(members),
-            _ if Instant::now() >= until => return Err(AdminFailure::no_leader()),
-            _ => sleep(LOOK).await,
+            _ if Instant::now() >= deadline => return Err(AdminFailure::no_leader()),
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -114,7 +114,7 @@ async fn led(node: &Node) -> Result<Vec<Member>, AdminFailure> {
 pub struct Wanted {
     name: Option<String>,
     id: Option<String>,
-    #[serde(default = "voter")]
+    #[serde(default = "default_role")]
     role: String,
     replace: Option<String>,
 }
@@ -123,7 +123,7 @@ impl RequestBody for Wanted {
     const EXAMPLE: &'static str = r#"{ "name": "node4", "role": "voter", "replace": "node3" }"#;
 }
 
-fn voter() -> String {
+fn default_role() -> String {
     "voter".to_owned()
 }
 
@@ -145,7 +145,10 @@ impl Changed {
 
 /// `POST /v1/nodes`, with `{ name | id, role?: "voter", replace?: name or id }`: promotes a node to voter. Nodes join
 /// by themselves, as learners.
-pub async fn post(State(node): State<Arc<Node>>, Body(wanted): Body<Wanted>) -> Result<Done<Changed>, AdminFailure> {
+pub async fn promote_node(
+    State(node): State<Arc<Node>>,
+    JsonBody(wanted): JsonBody<Wanted>,
+) -> Result<Done<Changed>, AdminFailure> {
     let new = match (&wanted.name, &wanted.id) {
         (Some(one), None) | (None, Some(one)) => one,
         _ => return Err(AdminFailure::bad_request("give either the name or the id")),
@@ -155,48 +158,48 @@ pub async fn post(State(node): State<Arc<Node>>, Body(wanted): Body<Wanted>) -> 
             "role is \"voter\": a node is a learner when it joins, and a voter that is to learn is removed and joins again",
         ));
     }
-    let members = led(&node).await?;
+    let members = members_from_leader(&node).await?;
     let learner = match &wanted.replace {
-        Some(old) if old == new => newcomer(&members, new)?,
-        _ => find(&members, new, |member| !member.voter)?,
+        Some(old) if old == new => find_replacement(&members, new)?,
+        _ => find_member(&members, new, |member| !member.voter)?,
     };
     let change = match &wanted.replace {
         // The new node may have the same name, so it is left out of the search for the old one.
         Some(old) => {
             let others: Vec<Member> = members.iter().filter(|member| member.node != learner.node).cloned().collect();
-            Change::Replace { old: find(&others, old, |member| member.voter)?.node, new: learner.node }
+            Change::Replace { old: find_member(&others, old, |member| member.voter)?.node, new: learner.node }
         }
         None => Change::Promote { node: learner.node },
     };
-    carry_out(&node, &change).await?;
-    Ok(Done::new(Changed::of(learner, Some("voter"))).detail(format!("{wanted:?}")))
+    change_membership(&node, &change).await?;
+    Ok(Done::new(Changed::of(learner, Some("voter"))).with_detail(format!("{wanted:?}")))
 }
 
 /// `DELETE /v1/nodes/{name}`: removes a node permanently. Its id is never used again.
-pub async fn remove(
+pub async fn remove_node(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
 ) -> Result<Done<Changed>, AdminFailure> {
-    let members = led(&node).await?;
-    let gone = find(&members, &name, |_| true)?;
-    carry_out(&node, &Change::Remove { node: gone.node }).await?;
+    let members = members_from_leader(&node).await?;
+    let gone = find_member(&members, &name, |_| true)?;
+    change_membership(&node, &Change::Remove { node: gone.node }).await?;
     Ok(Done::new(Changed::of(gone, None)))
 }
 
-async fn carry_out(node: &Node, change: &Change) -> Result<(), AdminFailure> {
-    node.store.change(change).await.map_err(|e| match e {
+async fn change_membership(node: &Node, change: &Change) -> Result<(), AdminFailure> {
+    node.store.change_members(change).await.map_err(|e| match e {
         Error::Refused(why) => refused(why),
         e => AdminFailure::unavailable(format!("{}; GET /v1/nodes shows how far it came", e.why())),
     })
 }
 
 /// Finds the learner that has the same name as the node that it replaces. An earlier one with that name may be dead.
-fn newcomer<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
+fn find_replacement<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
     let mut alive = members.iter().filter(|member| member.peer.name == name && !member.voter && is_up(member));
     if let (Some(only), None) = (alive.next(), alive.next()) {
         return Ok(only);
     }
-    match find(members, name, |member| !member.voter) {
+    match find_member(members, name, |member| !member.voter) {
         Ok(found) if !found.voter => Ok(found),
         Err(e) if e.status == StatusCode::CONFLICT => Err(e),
         _ => Err(refused(format!(
@@ -207,7 +210,11 @@ fn newcomer<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFa
 }
 
 /// Finds a member by its id or name. If several have the name, exactly one of them must be `likely`.
-fn find<'a>(members: &'a [Member], text: &str, likely: impl Fn(&Member) -> bool) -> Result<&'a Member, AdminFailure> {
+fn find_member<'a>(
+    members: &'a [Member],
+    text: &str,
+    likely: impl Fn(&Member) -> bool,
+) -> Result<&'a Member, AdminFailure> {
     let id: Option<NodeId> = text.parse().ok();
     if let Some(member) = members.iter().find(|member| Some(member.node) == id) {
         return Ok(member);
@@ -215,7 +222,7 @@ fn find<'a>(members: &'a [Member], text: &str, likely: impl Fn(&Member) -> bool)
     let named: Vec<&Member> = members.iter().filter(|member| member.peer.name == text).collect();
     let probable: Vec<&Member> = named.iter().copied().filter(|member| likely(member)).collect();
     match (named.as_slice(), probable.as_slice()) {
-        ([], _) => Err(unknown(text)),
+        ([], _) => Err(unknown_node(text)),
         ([one], _) | (_, [one]) => Ok(one),
         _ => {
             let of = |member: &&Member| {
@@ -223,17 +230,17 @@ fn find<'a>(members: &'a [Member], text: &str, likely: impl Fn(&Member) -> bool)
             };
             let all: Vec<String> = named.iter().map(of).collect();
             let why = format!("more than one node has the name {text:?}; give the id: {}", all.join(", "));
-            Err(ambiguous(why))
+            Err(ambiguous_name(why))
         }
     }
 }
 
-fn unknown(name: &str) -> AdminFailure {
+fn unknown_node(name: &str) -> AdminFailure {
     let hint = "a new one joins by itself when it is started with --join";
     AdminFailure::not_found(format!("there is no node {name:?} in this cluster; {hint}"))
 }
 
-fn ambiguous(why: String) -> AdminFailure {
+fn ambiguous_name(why: String) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "ambiguous", why)
 }
 
@@ -249,21 +256,22 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_two_have_is_the_likely_one_or_none() {
+    fn shared_name_resolves_to_the_only_likely_member_or_fails() {
         let members = [member(1, "a", true), member(2, "b", true), member(3, "b", false)];
-        let found =
-            |text: &str, voter: bool| find(&members, text, |member| member.voter == voter).map(|found| found.node);
+        let found = |text: &str, voter: bool| {
+            find_member(&members, text, |member| member.voter == voter).map(|found| found.node)
+        };
         assert_eq!(found("a", false).unwrap(), 1, "it is the only one of its name");
         assert_eq!((found("b", true).unwrap(), found("b", false).unwrap()), (2, 3));
         assert_eq!(found("3", true).unwrap(), 3);
         assert_eq!(found("c", true).unwrap_err().status, StatusCode::NOT_FOUND);
-        assert_eq!(newcomer(&members, "b").unwrap().node, 3);
-        let none = newcomer(&members, "a").unwrap_err();
+        assert_eq!(find_replacement(&members, "b").unwrap().node, 3);
+        let none = find_replacement(&members, "a").unwrap_err();
         assert!(none.status == StatusCode::CONFLICT && none.message.contains("empty data folder"), "{none:?}");
         let dead = Member { silent_ms: 60_000, ..member(4, "b", false) };
         let again = [&members[..], &[dead]].concat();
-        assert_eq!(newcomer(&again, "b").unwrap().node, 3, "the other new one is down");
-        let both = find(&members, "b", |_| true).unwrap_err();
+        assert_eq!(find_replacement(&again, "b").unwrap().node, 3, "the other new one is down");
+        let both = find_member(&members, "b", |_| true).unwrap_err();
         assert!(
             both.status == StatusCode::CONFLICT && both.message.contains("2 (voter, up), 3 (learner, up)"),
             "{both:?}"

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     routes::{ROUTES, Route},
-    typed::{Content, Gives},
+    typed_handler::{ContentSpec, HandlerResponse},
 };
 use crate::auth::operators::Role;
 
@@ -26,7 +26,7 @@ use crate::auth::operators::Role;
 const MANUAL: &str = include_str!("README.md");
 
 /// Path parameters: name, example and description.
-const NAMES: [(&str, &str, &str); 5] = [
+const PATH_PARAMS: [(&str, &str, &str); 5] = [
     ("room", "lobby", "A room. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
     ("user", "ada", "A user. Any name can be given, percent-encoded. For `.` and `..` write `-` and add `?name=..`."),
     ("sid", "b0HnAqZ4tKcWx1_R", "Id of a session, as `socket.id` has it."),
@@ -35,7 +35,7 @@ const NAMES: [(&str, &str, &str); 5] = [
 ];
 
 /// Query parameters: name, type and description.
-const KEYS: [(&str, &str, &str); 14] = [
+const QUERY_PARAMS: [(&str, &str, &str); 14] = [
     ("after", "string", "The list continues after this name, sid, id or position: `next` of the previous page."),
     ("before", "string", "Only entries before the message with this id."),
     ("consistency", "string", "`linearizable` waits until the response is as new as everything acknowledged before."),
@@ -56,30 +56,35 @@ const KEYS: [(&str, &str, &str); 14] = [
 struct CommonError {
     status: &'static str,
     codes: &'static [&'static str],
-    about: &'static str,
+    description: &'static str,
     applies: fn(&Route) -> bool,
 }
 
-const ERRORS: [CommonError; 7] = [
-    CommonError { status: "400", codes: &["bad_request"], about: "The request cannot be read.", applies: |_| true },
+const COMMON_ERRORS: [CommonError; 7] = [
+    CommonError {
+        status: "400",
+        codes: &["bad_request"],
+        description: "The request cannot be read.",
+        applies: |_| true,
+    },
     CommonError {
         status: "401",
         codes: &["unauthorized"],
-        about: "There is no token, or a wrong one.",
+        description: "There is no token, or a wrong one.",
         applies: |_| true,
     },
     CommonError {
         status: "403",
         codes: &["forbidden"],
-        about: "The token's role may not do this. Without tokens: the request comes from another site.",
+        description: "The token's role may not do this. Without tokens: the request comes from another site.",
         applies: |_| true,
     },
     CommonError {
         status: "404",
         codes: &["not_found"],
-        about: "There is no such thing.",
+        description: "There is no such thing.",
         applies: |route| {
-            let names = route.path.contains('{') || route.keys().iter().any(|key| ["ns", "index"].contains(key));
+            let names = route.path.contains('{') || route.query_keys().iter().any(|key| ["ns", "index"].contains(key));
             // A change may name a node or a namespace in its body.
             names || route.role == Some(Role::Operate)
         },
@@ -87,46 +92,46 @@ const ERRORS: [CommonError; 7] = [
     CommonError {
         status: "409",
         codes: &["refused", "needs_restart", "ambiguous", "mid_reused"],
-        about: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, two nodes have \
+        description: "It would not be safe or is not possible now, a node can be restarted but not upgraded in place, two nodes have \
                 the name, or the `mid` belongs to another message. The message says what to do.",
         applies: |route| route.role == Some(Role::Operate) || route.path.contains("{name}"),
     },
     CommonError {
         status: "413",
         codes: &["too_large"],
-        about: "The request's body is too large.",
+        description: "The request's body is too large.",
         applies: |route| route.role == Some(Role::Operate),
     },
     CommonError {
         status: "503",
         codes: &["unavailable"],
-        about: "There is no quorum, or a node does not respond. A retry may succeed.",
-        applies: |route| route.role == Some(Role::Operate) || route.keys().contains(&"consistency"),
+        description: "There is no quorum, or a node does not respond. A retry may succeed.",
+        applies: |route| route.role == Some(Role::Operate) || route.query_keys().contains(&"consistency"),
     },
 ];
 
 /// Response with the OpenAPI document.
-pub struct Description(Response);
+pub struct OpenApiResponse(Response);
 
-impl IntoResponse for Description {
+impl IntoResponse for OpenApiResponse {
     fn into_response(self) -> Response {
         self.0
     }
 }
 
-impl Gives for Description {
-    fn content(schemas: &mut SchemaGenerator) -> Content {
+impl HandlerResponse for OpenApiResponse {
+    fn content(schemas: &mut SchemaGenerator) -> ContentSpec {
         axum::Json::<Map<String, Value>>::content(schemas)
     }
 }
 
 /// `GET /openapi.json`
-pub async fn openapi() -> Description {
-    static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
-    Description(([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response())
+pub async fn openapi() -> OpenApiResponse {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| build_document().to_string());
+    OpenApiResponse(([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response())
 }
 
-fn document() -> Value {
+fn build_document() -> Value {
     let settings = |contract, inline| {
         let settings = SchemaSettings::draft2020_12().with(|settings| {
             settings.definitions_path = "/components/schemas".into();
@@ -137,14 +142,16 @@ fn document() -> Value {
         settings.into_generator()
     };
     // A field may be optional in a request and always present in a response, so the two share no schemas.
-    let (mut requests, mut answers) = (settings(Contract::Deserialize, true), settings(Contract::Serialize, false));
+    let (mut request_schemas, mut response_schemas) =
+        (settings(Contract::Deserialize, true), settings(Contract::Serialize, false));
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
-        let operation = operation(route, &mut requests, &mut answers);
+        let operation = operation(route, &mut request_schemas, &mut response_schemas);
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation;
     }
-    let errors: Map<String, Value> = ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
+    let errors: Map<String, Value> =
+        COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
     let about = "Every node serves the whole cluster on its admin port. Each response to a read has `applied`, the log \
                  index that it is at least as new as, and `consistency`.";
     json!({
@@ -152,7 +159,7 @@ fn document() -> Value {
         "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": license() },
         "paths": paths,
         "components": {
-            "schemas": answers.take_definitions(true),
+            "schemas": response_schemas.take_definitions(true),
             "responses": errors,
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
         },
@@ -163,25 +170,25 @@ fn license() -> Value {
     json!({ "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") })
 }
 
-fn operation(route: &Route, requests: &mut SchemaGenerator, answers: &mut SchemaGenerator) -> Value {
+fn operation(route: &Route, request_schemas: &mut SchemaGenerator, response_schemas: &mut SchemaGenerator) -> Value {
     let typed = route.handler();
-    let answer = (typed.answer)(answers);
-    let mut content = content(&answer);
-    if answer.schema.is_some()
-        && let Some(example) = examples().find(|example| example.is_of(route))
+    let response = (typed.response)(response_schemas);
+    let mut content = content_object(&response);
+    if response.schema.is_some()
+        && let Some(example) = manual_examples().find(|example| example.matches_route(route))
     {
-        content[answer.media]["example"] = example.answer;
+        content[response.media_type]["example"] = example.response;
     }
     let mut responses = json!({ "200": { "description": "It is done, or found.", "content": content } });
-    for error in ERRORS.iter().filter(|error| (error.applies)(route)) {
+    for error in COMMON_ERRORS.iter().filter(|error| (error.applies)(route)) {
         responses[error.status] = json!({ "$ref": format!("#/components/responses/{}", error.status) });
     }
     if route.role.is_none() {
         responses["503"] = json!({ "description": "Not now. The text says why.", "content": content });
     }
     let mut operation = json!({
-        "operationId": id(route),
-        "summary": route.about,
+        "operationId": operation_id(route),
+        "summary": route.summary,
         "tags": [tag(route)],
         "parameters": parameters(route),
         "responses": responses,
@@ -191,18 +198,18 @@ fn operation(route: &Route, requests: &mut SchemaGenerator, answers: &mut Schema
         operation["security"] = json!([{ "token": [] }, {}]);
         operation["description"] = json!(format!("Needs a token with the role `{role}`, if the node has tokens."));
     }
-    if let Some(body) = (typed.body)(requests) {
+    if let Some(body) = (typed.body)(request_schemas) {
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
-        let mut content = self::content(&body);
-        content[body.media]["example"] = json!(example);
+        let mut content = self::content_object(&body);
+        content[body.media_type]["example"] = json!(example);
         operation["requestBody"] = json!({ "content": content });
     }
     operation
 }
 
-fn content(content: &Content) -> Value {
+fn content_object(content: &ContentSpec) -> Value {
     let schema = content.schema.clone().map_or_else(|| json!({ "type": "string" }), schemars::Schema::to_value);
-    json!({ content.media: { "schema": schema } })
+    json!({ content.media_type: { "schema": schema } })
 }
 
 impl CommonError {
@@ -213,34 +220,34 @@ impl CommonError {
             "required": ["code", "message"],
         });
         let schema = json!({ "type": "object", "properties": { "error": error }, "required": ["error"] });
-        json!({ "description": self.about, "content": { "application/json": { "schema": schema } } })
+        json!({ "description": self.description, "content": { "application/json": { "schema": schema } } })
     }
 }
 
 /// Segments of a route's path, without the version.
-fn parts(route: &Route) -> impl Iterator<Item = &str> {
+fn path_segments(route: &Route) -> impl Iterator<Item = &str> {
     route.path.split(['/', '.']).filter(|part| !["", "v1"].contains(part))
 }
 
 /// Name of the function in generated clients, such as `get_rooms_room_messages`.
-fn id(route: &Route) -> String {
+fn operation_id(route: &Route) -> String {
     let method = route.method.as_str().to_ascii_lowercase();
-    let words = parts(route).map(|part| part.trim_matches(['{', '}']));
+    let words = path_segments(route).map(|part| part.trim_matches(['{', '}']));
     std::iter::once(&*method).chain(words).collect::<Vec<_>>().join("_")
 }
 
 fn tag(route: &Route) -> &str {
-    if route.path.starts_with("/v1/") { parts(route).next().unwrap_or_default() } else { "node" }
+    if route.path.starts_with("/v1/") { path_segments(route).next().unwrap_or_default() } else { "node" }
 }
 
 fn parameters(route: &Route) -> Vec<Value> {
-    let names = parts(route).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let names = names.filter_map(|name| NAMES.iter().find(|(known, ..)| *known == name));
+    let names = path_segments(route).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let names = names.filter_map(|name| PATH_PARAMS.iter().find(|(known, ..)| *known == name));
     let in_path = names.map(|(name, example, about)| {
         let schema = json!({ "type": "string" });
         json!({ "name": name, "in": "path", "required": true, "schema": schema, "example": example, "description": about })
     });
-    let keys = route.keys().iter().filter_map(|key| KEYS.iter().find(|(known, ..)| known == key));
+    let keys = route.query_keys().iter().filter_map(|key| QUERY_PARAMS.iter().find(|(known, ..)| known == key));
     let in_query = keys.map(
         |(name, kind, about)| json!({ "name": name, "in": "query", "schema": { "type": kind }, "description": about }),
     );
@@ -248,25 +255,25 @@ fn parameters(route: &Route) -> Vec<Value> {
 }
 
 /// An example response from the manual.
-struct Example {
+struct ResponseExample {
     method: &'static str,
     path: &'static str,
-    answer: Value,
+    response: Value,
 }
 
 /// Reads the examples of the manual: each is a block of HTTP, followed by a block of JSON.
-fn examples() -> impl Iterator<Item = Example> {
+fn manual_examples() -> impl Iterator<Item = ResponseExample> {
     MANUAL.split("```http\n").skip(1).filter_map(|text| {
         let (request, rest) = text.split_once("```")?;
         let (method, target) = request.lines().next()?.split_once(' ')?;
         let json = rest.trim_start().strip_prefix("```json\n")?.split_once("```")?.0;
         let path = target.split_once('?').map_or(target, |(path, _)| path);
-        Some(Example { method, path, answer: serde_json::from_str(json).ok()? })
+        Some(ResponseExample { method, path, response: serde_json::from_str(json).ok()? })
     })
 }
 
-impl Example {
-    fn is_of(&self, route: &Route) -> bool {
+impl ResponseExample {
+    fn matches_route(&self, route: &Route) -> bool {
         let (parts, pattern) = (self.path.split('/'), route.path.split('/'));
         self.method == route.method.as_str()
             && parts.clone().count() == pattern.clone().count()
@@ -281,20 +288,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_and_key_is_described() {
+    fn every_path_and_query_parameter_is_described() {
         for route in ROUTES {
             let names = route.path.matches('{').count();
-            assert_eq!(parameters(route).len(), names + route.keys().len(), "{}: see NAMES and KEYS", route.path);
-            assert!(route.about.ends_with('.'), "{}: a sentence says what it is for", route.path);
+            assert_eq!(parameters(route).len(), names + route.query_keys().len(), "{}: see NAMES and KEYS", route.path);
+            assert!(route.summary.ends_with('.'), "{}: a sentence says what it is for", route.path);
         }
     }
 
     #[test]
-    fn every_answer_in_json_has_an_example_in_the_manual() {
-        let mut answers = SchemaGenerator::default();
+    fn every_json_response_has_an_example_in_the_manual() {
+        let mut response_schemas = SchemaGenerator::default();
         for route in ROUTES.iter().filter(|route| route.path != "/openapi.json") {
-            let is_json = (route.handler().answer)(&mut answers).schema.is_some();
-            let has_example = examples().any(|example| example.is_of(route));
+            let is_json = (route.handler().response)(&mut response_schemas).schema.is_some();
+            let has_example = manual_examples().any(|example| example.matches_route(route));
             // Changes of nodes are shown as commands, because they cannot be tried on a single node.
             let is_shown = has_example || route.role == Some(Role::Operate);
             assert!(!is_json || is_shown, "{} {} is not in src/admin/README.md", route.method, route.path);
@@ -302,8 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn functions_have_names_of_their_own() {
-        let mut ids: Vec<String> = ROUTES.iter().map(id).collect();
+    fn operation_ids_are_unique() {
+        let mut ids: Vec<String> = ROUTES.iter().map(operation_id).collect();
         ids.sort();
         assert!(ids.windows(2).all(|pair| pair[0] != pair[1]), "{ids:?}");
         assert!(ids.contains(&"get_rooms_room_messages".to_owned()), "{ids:?}");

@@ -10,28 +10,28 @@ use moim_raft::{NodeId, Status, command::Incarnation};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::act;
+use super::node_actions;
 use crate::{
     chat::external::emit::Emit,
-    node::{Node, handover::Outcome},
+    node::{Node, upgrade::Outcome},
     observe::{metrics::PortCertificate, vitals},
     peer,
     peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
 };
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
-const ACT: Duration = Duration::from_millis(2500);
+const ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Timeout for an upgrade to begin. It covers checking the new program and pausing every client.
-const UPGRADE: Duration = Duration::from_secs(9);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Timeout of a request with which an operator acts on a node.
 pub fn action_timeout(request: &PeerRequest) -> Duration {
-    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE } else { ACT }
+    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE_TIMEOUT } else { ACTION_TIMEOUT }
 }
 
 /// A node's report of the state that only it knows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AboutNode {
+pub struct NodeReport {
     pub committed: u64,
     pub applied: u64,
     pub incarnation: Incarnation,
@@ -78,7 +78,7 @@ impl Vitals {
         let metrics = &node.chat.metrics;
         let (commit, sync) = metrics.slowest();
         Self {
-            disk: vitals::disk_used(&node.config.data),
+            disk: vitals::disk_used_percent(&node.config.data),
             commit_ms: commit.as_millis() as u64,
             sync_ms: sync.as_millis() as u64,
             replays_refused: metrics.replays_refused(),
@@ -87,7 +87,7 @@ impl Vitals {
     }
 }
 
-impl AboutNode {
+impl NodeReport {
     fn of(node: &Node) -> Self {
         let status = node.store.status();
         let why: Vec<String> = node.health.reasons().into_iter().map(|reason| reason.why).collect();
@@ -96,7 +96,7 @@ impl AboutNode {
             applied: status.applied,
             incarnation: node.store.incarnation(),
             sockets: node.chat.seats.len(),
-            relayed: node.relay.websockets(),
+            relayed: node.proxy.websocket_count(),
             version: crate::VERSION.to_owned(),
             uptime: node.started_at.elapsed().as_secs(),
             draining: node.health.is_draining(),
@@ -105,7 +105,7 @@ impl AboutNode {
             warnings: warnings(node, &status),
             note: status.learner,
             vitals: Some(Vitals::of(node)),
-            upgraded: node.handover.outcome(),
+            upgraded: node.upgrade.outcome(),
         }
     }
 }
@@ -116,50 +116,55 @@ fn warnings(node: &Node, status: &Status) -> Vec<String> {
         expiry.warning().map(|warning| format!("{port} port: {warning}"))
     });
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
-    of_store.chain(node.room.is_full()).chain(certificates).collect()
+    of_store.chain(node.capacity.full_reason()).chain(certificates).collect()
 }
 
 /// Responds to the request of another node.
-pub async fn answer_peer(node: Arc<Node>, request: Bytes) -> Bytes {
-    peer::respond(&request, |request| answer(&node, request)).await
+pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
+    peer::respond(&request, |request| handle_request(&node, request)).await
 }
 
-async fn answer(node: &Arc<Node>, question: PeerRequest) -> PeerResponse {
-    match question {
-        PeerRequest::About => PeerResponse::About(Json::of(&AboutNode::of(node))),
-        PeerRequest::Transport(holder) => {
-            let transport = node.chat.seats.get(&holder).and_then(|seat| seat.transport());
+async fn handle_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
+    match request {
+        PeerRequest::About => PeerResponse::About(Json::of(&NodeReport::of(node))),
+        PeerRequest::Transport(epoch) => {
+            let transport = node.chat.seats.get(&epoch).and_then(|seat| seat.transport());
             let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
             PeerResponse::Transport(word.map(str::to_owned))
         }
-        PeerRequest::Drain { force } => act::drain_self(node, force).await,
-        PeerRequest::Undrain => act::undrain_self(node).await,
-        PeerRequest::HandOver { to } => act::hand_over_self(node, to).await,
-        PeerRequest::Emit(emit) => emit
-            .parse()
-            .map_or(PeerResponse::Unknown, |emit: Emit| PeerResponse::Emitted { sockets: emit.here(&node.chat) }),
-        PeerRequest::Upgrade => act::upgrade_self(node).await,
-        PeerRequest::Check => act::check_self(node).await,
+        PeerRequest::Drain { force } => node_actions::drain_self(node, force).await,
+        PeerRequest::Undrain => node_actions::undrain_self(node).await,
+        PeerRequest::HandOver { to } => node_actions::transfer_leadership_self(node, to).await,
+        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: Emit| PeerResponse::Emitted {
+            sockets: emit.send_locally(&node.chat),
+        }),
+        PeerRequest::Upgrade => node_actions::upgrade_self(node).await,
+        PeerRequest::Check => node_actions::check_self(node).await,
         of_adapter => node.chat.hub.respond(of_adapter).await,
     }
 }
 
 /// Sends a request to a node, which may be this one. Returns `None` if no response came in time.
-pub async fn ask(node: &Arc<Node>, id: NodeId, question: PeerRequest, within: Duration) -> Option<PeerResponse> {
+pub async fn send_request(
+    node: &Arc<Node>,
+    id: NodeId,
+    request: PeerRequest,
+    timeout: Duration,
+) -> Option<PeerResponse> {
     if id == node.store.node() {
         // Boxed because of recursion: handling one request may send others.
-        return Some(Box::pin(answer(node, question)).await);
+        return Some(Box::pin(handle_request(node, request)).await);
     }
-    peer::request(&node.store, id, &question, within).await
+    peer::request(&node.store, id, &request, timeout).await
 }
 
 /// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
-pub async fn about(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, AboutNode> {
-    let asked = ids.into_iter().map(|id| async move {
-        match ask(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
+pub async fn fetch_reports(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, NodeReport> {
+    let requests = ids.into_iter().map(|id| async move {
+        match send_request(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
             Some(PeerResponse::About(about)) => Some((id, about.parse()?)),
             _ => None,
         }
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(requests).await.into_iter().flatten().collect()
 }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{answer::AdminFailure, change::Done};
+use super::{mutation::Done, request_response::AdminFailure};
 use crate::node::Node;
 
 #[derive(Serialize, JsonSchema)]
@@ -17,7 +17,7 @@ pub struct Snapshot {
     bytes: u64,
 }
 
-pub async fn snapshot(State(node): State<Arc<Node>>) -> Result<Done<Snapshot>, AdminFailure> {
+pub async fn take_snapshot(State(node): State<Arc<Node>>) -> Result<Done<Snapshot>, AdminFailure> {
     let (index, bytes) = node.store.snapshot().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
     Ok(Done::new(Snapshot { index, bytes }))
 }

@@ -15,32 +15,32 @@ use tokio::task::spawn_blocking;
 
 use super::{
     access::Caller,
-    answer::{AdminFailure, Answer, Params, ReadRequest},
-    deploy::Deploy,
-    description::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus},
-    peer::{self, AboutNode},
+    deploy_summary::Deploy,
+    peer::{self, NodeReport},
+    request_response::{AdminFailure, Answer, QueryParams, ReadRequest},
+    status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus},
 };
 use crate::{
     auth::operators::Role,
     node::Node,
-    observe::{health, metrics::CurrentValues, report::Attachment},
+    observe::{health, metrics::GaugeValues, session_report::Attachment},
 };
 
 /// Number of starts within [`RESTART_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
-const RESTARTS_MIN: usize = 4;
-const LATELY_MS: u64 = 10 * 60 * 1000;
+const RESTART_WARNING_MIN: usize = 4;
+const RESTART_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// `GET /v1/cluster`
-pub async fn cluster(Extension(caller): Extension<Caller>, read: ReadRequest) -> Answer<ClusterStatus> {
+pub async fn cluster_status(Extension(caller): Extension<Caller>, read: ReadRequest) -> Answer<ClusterStatus> {
     let status = read.node.store.status();
-    let own = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
-    let members = members(&status, own);
-    let said = peer::about(&read.node, members.keys().copied()).await;
+    let this_node = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
+    let members = members(&status, this_node);
+    let reports = peer::fetch_reports(&read.node, members.keys().copied()).await;
     // The state is read last, so that no node's own report is newer than the rows around it.
-    let seen = read.state(|state| (state.nodes(), state.drain(), state.position(), Deploy::of(state)));
-    let starts = read.node.records.events.starts_since(read.node.store.time().saturating_sub(LATELY_MS));
+    let seen = read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), Deploy::of(state)));
+    let starts = read.node.records.events.starts_since(read.node.store.time().saturating_sub(RESTART_WINDOW_MS));
     seen.map(|(nodes, drain, position, deploy)| {
-        let mut cluster = view(&status, caller.role(), members, &said, &nodes, drain, position.0);
+        let mut cluster = build_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         cluster.nodes.iter_mut().for_each(|node| warn_of_restarts(node, &starts));
         ClusterStatus { deploy, ..cluster }
     })
@@ -49,32 +49,32 @@ pub async fn cluster(Extension(caller): Extension<Caller>, read: ReadRequest) ->
 /// Warns of a node in a crash loop. Each start may seem healthy by itself.
 fn warn_of_restarts(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
-    if count >= RESTARTS_MIN {
+    if count >= RESTART_WARNING_MIN {
         let warning = format!("it has started {count} times in the last 10 minutes: its log says why it ends");
         node.warnings.get_or_insert_default().push(warning);
     }
 }
 
 /// Returns the members by id, with name and peer address. Includes this node even before it is a member.
-fn members(status: &Status, own: Peer) -> BTreeMap<NodeId, Peer> {
+fn members(status: &Status, this_node: Peer) -> BTreeMap<NodeId, Peer> {
     let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
-    members.entry(status.node).or_insert(own);
+    members.entry(status.node).or_insert(this_node);
     members
 }
 
-fn view(
+fn build_status(
     status: &Status,
-    asked_as: Role,
+    caller_role: Role,
     members: BTreeMap<NodeId, Peer>,
-    said: &BTreeMap<NodeId, AboutNode>,
+    reports: &BTreeMap<NodeId, NodeReport>,
     nodes: &[state::Node],
-    drain: Option<state::Drain>,
+    drain: Option<state::DrainToken>,
     position: u64,
 ) -> ClusterStatus {
-    let leader = health::leader(status);
-    let committed = said.values().map(|about| about.committed).fold(status.committed, u64::max);
+    let leader = health::live_leader(status);
+    let committed = reports.values().map(|about| about.committed).fold(status.committed, u64::max);
     let row = |(id, peer): (NodeId, Peer)| {
-        let (about, known) = (said.get(&id), nodes.iter().find(|node| node.id == id));
+        let (about, known) = (reports.get(&id), nodes.iter().find(|node| node.id == id));
         let info = known.map(|node| &node.info);
         NodeStatus {
             id: id.to_string(),
@@ -104,10 +104,10 @@ fn view(
     let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     let drain = drain.map(|held| DrainHolder {
-        node: name_of(nodes, held.node).unwrap_or_else(|| held.node.to_string()),
+        node: node_name(nodes, held.node).unwrap_or_else(|| held.node.to_string()),
         incarnation: held.incarnation,
     });
-    let name = |id: &NodeId| name_of(nodes, *id).unwrap_or_else(|| id.to_string());
+    let name = |id: &NodeId| node_name(nodes, *id).unwrap_or_else(|| id.to_string());
     let diverged = status.diverged.as_ref().map(|found| DivergedStatus {
         index: found.index,
         wrong: found.wrong.iter().map(name).collect(),
@@ -121,7 +121,7 @@ fn view(
         committed,
         position,
         drain,
-        role: asked_as.as_str().into(),
+        role: caller_role.as_str().into(),
         level: status.level,
         diverged,
         nodes: rows,
@@ -137,7 +137,7 @@ fn role(status: &Status, id: NodeId) -> &'static str {
     }
 }
 
-fn name_of(nodes: &[state::Node], id: NodeId) -> Option<String> {
+fn node_name(nodes: &[state::Node], id: NodeId) -> Option<String> {
     nodes.iter().find(|node| node.id == id).map(|node| node.info.name.clone())
 }
 
@@ -159,11 +159,11 @@ struct Gap {
 
 /// `GET /v1/gaps?after=`: sessions that were opened or resumed after a position, as far as this node has applied the
 /// log.
-pub async fn gaps(read: ReadRequest) -> Result<Answer<Gaps>, AdminFailure> {
+pub async fn list_gaps(read: ReadRequest) -> Result<Answer<Gaps>, AdminFailure> {
     let after = read.params.parsed("after", "a number", |text| text.parse().ok())?.unwrap_or(0);
-    let answer = read.state(|state| state.position().0);
-    let seen = read.node.records.report.after(moim_raft::command::Position(after));
-    Ok(answer.map(|position| {
+    let response = read.read_state(|state| state.position().0);
+    let seen = read.node.records.report.attachments_after(moim_raft::command::Position(after));
+    Ok(response.map(|position| {
         let resumed = seen.iter().filter(|attachment| attachment.resumed).count();
         let fresh = seen.len() - resumed;
         let gap = |attachment: Attachment| Some(Gap { sid: attachment.sid, ms: attachment.gap_ms? });
@@ -175,8 +175,8 @@ pub async fn gaps(read: ReadRequest) -> Result<Answer<Gaps>, AdminFailure> {
 pub async fn metrics(State(node): State<Arc<Node>>) -> Response {
     let store = node.store.clone();
     // The files are measured on another thread, because a file system that hangs must not block the runtime.
-    let measures = spawn_blocking(move || store.measures()).await.unwrap_or_default();
-    let text = node.chat.metrics.text(&CurrentValues {
+    let measures = spawn_blocking(move || store.gauges()).await.unwrap_or_default();
+    let text = node.chat.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         sockets: node.chat.seats.len(),
         ready: node.health.check().is_ok(),
@@ -199,12 +199,12 @@ pub async fn livez() -> &'static str {
 pub async fn readyz(
     State(node): State<Arc<Node>>,
     Extension(caller): Extension<Caller>,
-    params: Params,
+    params: QueryParams,
 ) -> Result<Response, AdminFailure> {
     let reasons = node.health.reasons_for_balancers();
     let verbose = params.flag("verbose")?;
     if verbose {
-        caller.must_be(Role::Read)?;
+        caller.require_role(Role::Read)?;
     }
     let learner = Some(node.store.status().learner).filter(|why| verbose && !why.is_empty());
     let learner = learner.map(|why| format!("learner: {why}\n")).unwrap_or_default();
@@ -227,14 +227,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_starts_again_and_again_is_worth_a_warning() {
+    fn crash_looping_node_gets_a_warning() {
         let warnings = |starts| {
             let node = serde_json::json!({ "id": "7", "name": "b", "warnings": [] });
             let mut node: NodeStatus = serde_json::from_value(node).expect("a node");
             warn_of_restarts(&mut node, &BTreeMap::from([(7, starts)]));
             node.warnings.unwrap_or_default()
         };
-        assert!(warnings(RESTARTS_MIN - 1).is_empty());
-        assert!(warnings(RESTARTS_MIN)[0].contains("has started 4 times"));
+        assert!(warnings(RESTART_WARNING_MIN - 1).is_empty());
+        assert!(warnings(RESTART_WARNING_MIN)[0].contains("has started 4 times"));
     }
 }

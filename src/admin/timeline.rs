@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
-    answer::{Answer, ReadRequest},
     peer,
+    request_response::{Answer, ReadRequest},
 };
 use crate::{
     node::Node,
@@ -16,28 +16,28 @@ use crate::{
     },
 };
 
-const LOOK: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// `GET /v1/cluster/history`
-pub async fn history(read: ReadRequest) -> Answer<ClusterHistory> {
+pub async fn cluster_history(read: ReadRequest) -> Answer<ClusterHistory> {
     let history = read.node.timeline.history();
-    read.state(|_| history)
+    read.read_state(|_| history)
 }
 
 /// Records the states that the nodes report, every two seconds. Never ends.
-pub async fn watch_clients(node: &Arc<Node>) {
-    let mut tick = interval(LOOK);
+pub async fn record_timeline(node: &Arc<Node>) {
+    let mut tick = interval(SAMPLE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
         let status = node.store.status();
-        let said = peer::about(node, status.peers.iter().map(|(id, _)| *id)).await;
-        let leader = health::leader(&status);
+        let reports = peer::fetch_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
+        let leader = health::live_leader(&status);
         let seen = status
             .peers
             .into_iter()
             .map(|(id, peer)| {
-                let about = said.get(&id);
+                let about = reports.get(&id);
                 Seen {
                     name: peer.name,
                     leader: leader == Some(id),

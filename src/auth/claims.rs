@@ -5,15 +5,15 @@ use std::{sync::Arc, time::Duration};
 use moim_raft::command::User;
 use serde_json::Value;
 
-use super::{Rights, key::KeyPrint, rights::ClaimedRights, token::TokenRefusal};
-use crate::json::{self, Object};
+use super::{Rights, key::ShortFingerprint, rights::ClaimedRights, token::TokenRefusal};
+use crate::json::{self, RawObject};
 
 /// Largest size of the data that others may see of a user, as JSON.
 const INFO_BYTES_MAX: usize = 1024;
 
 /// Requirements for the claims of all tokens.
 #[derive(Clone, Debug, Default)]
-pub struct Rules {
+pub struct ClaimRules {
     /// Accepted issuers, of which `iss` must be one. If empty, every issuer is accepted.
     pub issuers: Vec<String>,
     /// Accepted audiences, of which `aud` must contain one. If empty, only tokens without `aud` are accepted.
@@ -50,9 +50,9 @@ pub struct SignedClaims {
     pub json: Vec<u8>,
     /// True if the key was fetched from a URL. A login service publishes it, and may sign tokens for many applications
     /// with it.
-    pub is_of_service: bool,
+    pub is_key_published: bool,
     /// The signing key, if it comes from a file.
-    pub key: Option<KeyPrint>,
+    pub key: Option<ShortFingerprint>,
 }
 
 /// Identity of a client, and its rights.
@@ -64,20 +64,20 @@ pub struct Identity {
     pub expires: Option<Duration>,
     pub rights: Arc<Rights>,
     /// The key that has signed the token, if it comes from a file.
-    pub key: Option<KeyPrint>,
+    pub key: Option<ShortFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
 }
 
 /// All claims of a token.
-struct Claims<'a>(Object<'a>);
+struct Claims<'a>(RawObject<'a>);
 
 impl Claims<'_> {
     /// The claim with this name, which may be `null`.
     ///
     /// # Errors
     /// If the token has it twice: other programs might read the first one, and this server the last.
-    fn given(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
+    fn get_nullable(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         let mut named = self.0.members().filter(|(other, _)| *other == name);
         match (named.next(), named.next()) {
             (None, _) => Ok(None),
@@ -88,14 +88,14 @@ impl Claims<'_> {
 
     /// The claim with the rights `name`. Some login services drop claims whose names are not URLs, so a URL that ends
     /// in this name counts as the name.
-    fn right(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
+    fn get_rights(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
         let is_address = |other: &str| {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
             rest.is_some_and(|rest| rest.contains("://"))
         };
         let mut addresses = self.0.members().map(|(other, _)| other).filter(|other| is_address(other));
-        match (self.given(name)?, addresses.next(), addresses.next()) {
-            (None, Some(address), None) => self.given(address),
+        match (self.get_nullable(name)?, addresses.next(), addresses.next()) {
+            (None, Some(address), None) => self.get_nullable(address),
             (None, Some(_), Some(_)) => Err(TokenRefusal::Malformed),
             (claim, ..) => Ok(claim),
         }
@@ -103,20 +103,20 @@ impl Claims<'_> {
 
     /// Like [`Claims::get_nullable`], but `null` counts as missing.
     fn get(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
-        Ok(self.given(name)?.filter(|claim| !claim.is_null()))
+        Ok(self.get_nullable(name)?.filter(|claim| !claim.is_null()))
     }
 }
 
-impl Rules {
+impl ClaimRules {
     /// Validates the claims of a token whose signature was checked. `now` is the time since the Unix epoch.
     pub fn check(&self, claims: &[u8], now: Duration) -> Result<Identity, TokenRefusal> {
-        self.check_signed(&SignedClaims { json: claims.to_vec(), is_of_service: false, key: None }, now)
+        self.check_signed(&SignedClaims { json: claims.to_vec(), is_key_published: false, key: None }, now)
     }
 
     /// Like [`ClaimRules::check_signed`] with two clocks, of which the first one decides. The token is refused as
     /// expired or early only if both agree: that refusal is permanent for a stock client, and clocks are sometimes
     /// wrong.
-    pub fn check_by_two(
+    pub fn check_with_two_clocks(
         &self,
         signed: &SignedClaims,
         [time, witness]: [Duration; 2],
@@ -131,16 +131,16 @@ impl Rules {
 
     /// Like [`ClaimRules::check`], for claims whose key has a known source.
     pub fn check_signed(&self, signed: &SignedClaims, now: Duration) -> Result<Identity, TokenRefusal> {
-        let SignedClaims { json, is_of_service, key } = signed;
-        let claims = std::str::from_utf8(json).ok().and_then(Object::read);
+        let SignedClaims { json, is_key_published, key } = signed;
+        let claims = std::str::from_utf8(json).ok().and_then(RawObject::read);
         let claims = Claims(claims.ok_or(TokenRefusal::Malformed)?);
         let exp = claims.get("exp")?.ok_or(TokenRefusal::Claim("exp is missing"))?;
-        let expires = time(&exp).ok_or(TokenRefusal::Claim("exp is no number of seconds"))?;
+        let expires = parse_timestamp(&exp).ok_or(TokenRefusal::Claim("exp is no number of seconds"))?;
         if now >= expires.saturating_add(self.leeway) {
             return Err(TokenRefusal::Expired);
         }
         if let Some(nbf) = claims.get("nbf")? {
-            let begins = time(&nbf).ok_or(TokenRefusal::Claim("nbf is no number of seconds"))?;
+            let begins = parse_timestamp(&nbf).ok_or(TokenRefusal::Claim("nbf is no number of seconds"))?;
             if now.saturating_add(self.leeway) < begins {
                 return Err(TokenRefusal::Early);
             }
@@ -153,22 +153,23 @@ impl Rules {
         let aud = claims.get("aud")?;
         // Some login services omit `aud`, and name the token's application in `client_id` or `azp`.
         let program = match aud {
-            None if *is_of_service || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
+            None if *is_key_published || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
             _ => None,
         };
         match aud.or(program) {
             Some(_) if self.audiences.is_empty() => return Err(TokenRefusal::NoAudience),
             None if self.audiences.is_empty() => {}
-            Some(audience) if self.is_for_us(&audience) => {}
+            Some(audience) if self.accepts_audience(&audience) => {}
             _ => return Err(TokenRefusal::Audience),
         }
         let ClaimNames { user, namespaces, rooms, read, info: published } = &self.names;
-        let [namespaces, rooms, read] = [claims.right(namespaces)?, claims.right(rooms)?, claims.right(read)?];
+        let [namespaces, rooms, read] =
+            [claims.get_rights(namespaces)?, claims.get_rights(rooms)?, claims.get_rights(read)?];
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
-        let rights = self.rights.claimed(claimed).map_err(TokenRefusal::Claim)?;
+        let rights = self.rights.with_claims(claimed).map_err(TokenRefusal::Claim)?;
         let wrong = |sub, other| TokenRefusal::Claim(if user == "sub" { sub } else { other });
         let user = claims.get(user)?.ok_or(wrong("sub is missing", "the one of jwt.user-claim is missing"))?;
-        let user = name(&user).ok_or(wrong(
+        let user = parse_user_name(&user).ok_or(wrong(
             "sub is neither text nor a whole number",
             "the one of jwt.user-claim is neither text nor a whole number",
         ))?;
@@ -176,10 +177,16 @@ impl Rules {
             "sub is not 1 to 128 bytes without control characters",
             "the one of jwt.user-claim is not 1 to 128 bytes without control characters",
         ))?;
-        Ok(Identity { user, expires: Some(expires), rights, key: *key, info: info(&claims.0, published.as_deref()) })
+        Ok(Identity {
+            user,
+            expires: Some(expires),
+            rights,
+            key: *key,
+            info: user_info(&claims.0, published.as_deref()),
+        })
     }
 
-    fn is_for_us(&self, aud: &Value) -> bool {
+    fn accepts_audience(&self, aud: &Value) -> bool {
         let is_ours = |one: &Value| one.as_str().is_some_and(|one| self.audiences.iter().any(|known| known == one));
         aud.as_array().map_or_else(|| is_ours(aud), |several| several.iter().any(is_ours))
     }
@@ -187,26 +194,26 @@ impl Rules {
 
 /// Smallest timestamp that is read as milliseconds. Read as seconds, it would lie 30,000 years ahead, so a token whose
 /// time was made with JavaScript's `Date.now()` would never expire.
-const MILLISECONDS_FROM: f64 = 1e12;
+const MILLIS_TIMESTAMP_MIN: f64 = 1e12;
 
 /// Parses a number of seconds since the Unix epoch. A negative number counts as 0, which is in the past too. A number
 /// that is too large counts as the largest possible time, which never comes.
-pub fn time(value: &Value) -> Option<Duration> {
+pub fn parse_timestamp(value: &Value) -> Option<Duration> {
     let number = value.as_f64()?.max(0.0);
-    let seconds = if number < MILLISECONDS_FROM { number } else { number / 1000.0 };
+    let seconds = if number < MILLIS_TIMESTAMP_MIN { number } else { number / 1000.0 };
     Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
 }
 
 /// Reads the member `name` as the data that others may see of a user: an object or a string. Any other value counts as
 /// none, because an invalid picture or status must not lock its user out.
-pub fn info(of: &Object, name: Option<&str>) -> Option<String> {
-    let info = json::shortest(of.given(name?)?);
+pub fn user_info(of: &RawObject, name: Option<&str>) -> Option<String> {
+    let info = json::minify(of.get_non_null(name?)?);
     (info.starts_with(['{', '"']) && info.len() <= INFO_BYTES_MAX && !json::is_too_deep(&info)).then_some(info)
 }
 
 /// Reads a user's name. A whole number counts as its digits, because ids from a database are numbers: `42` and `"42"`
 /// are the same user.
-pub fn name(value: &Value) -> Option<String> {
+pub fn parse_user_name(value: &Value) -> Option<String> {
     match value {
         Value::String(name) => Some(name.clone()),
         Value::Number(id) if id.is_i64() || id.is_u64() => Some(id.to_string()),

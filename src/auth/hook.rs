@@ -27,69 +27,69 @@ use tokio::time::timeout;
 
 use super::{
     Identity, Rights,
-    claims::{info, name, time},
+    claims::{parse_timestamp, parse_user_name, user_info},
     rights::ClaimedRights,
 };
 use crate::{
-    config::{Config, service},
+    config::{Config, endpoint},
     http_client::HttpClient,
-    json::Object,
+    json::RawObject,
     limits::{
-        seldom::Seldom,
-        shares::{Shares, network},
+        address_quota::{AddressQuota, client_network},
+        log_throttle::LogThrottle,
     },
 };
 
 /// Largest number of concurrent requests from one node to the backend. Further clients wait.
-const QUESTIONS_MAX: usize = 64;
+const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Largest size of a response, in bytes. All of it may be stored with a session.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// Largest number of characters of the backend's `message` that a refused client gets.
-const MESSAGE_MAX: usize = 200;
+const MESSAGE_CHARS_MAX: usize = 200;
 /// Time for which the backend counts as down after the last failure of an outage. Clients with a cached response need
 /// not wait for it then.
-const PAUSE: Duration = Duration::from_secs(5);
+const OUTAGE_WINDOW: Duration = Duration::from_secs(5);
 /// Shortest interval between two log lines about the same failure.
-const REPEAT: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the application's backend, configured by the settings `hook.…`.
 pub struct Backend {
     url: Uri,
     headers: Vec<HeaderName>,
     timeout: Duration,
-    keep: Duration,
+    cache_ttl: Duration,
     rights: Arc<Rights>,
     /// Name of the field that other users may see.
-    info: Option<String>,
+    info_field: Option<String>,
     client: HttpClient,
-    slots: Shares,
-    silence: Mutex<Silence>,
+    quota: AddressQuota,
+    outage: Mutex<Outage>,
     /// Throttles log lines about failed requests.
-    told: Seldom,
+    log_throttle: LogThrottle,
 }
 
 /// Requests that have failed since the backend's last response to anybody.
 #[derive(Debug, Default)]
-struct Silence {
+struct Outage {
     /// Addresses of the affected clients. Two are enough, and one is not: a single client may have caused the failure.
-    about: Vec<IpAddr>,
-    last: Option<Instant>,
-    answered: Option<Instant>,
+    addresses: Vec<IpAddr>,
+    last_failure: Option<Instant>,
+    last_response: Option<Instant>,
 }
 
 /// Reason why there is no valid response about a client.
 #[derive(Debug)]
-enum Failure {
+enum BackendFailure {
     /// There is no response: the connection failed, the request timed out, or a balancer reports that.
-    Away(String),
+    Unreachable(String),
     /// The backend has failed (status 500). It may be unhealthy, or fail only for this client.
-    Broken(String),
+    ServerError(String),
     /// The backend is up, but has not identified the client: its response is unusable, or no slot became free.
-    Unclear(String),
+    Inconclusive(String),
 }
 
 /// A request to the backend about a client.
-pub struct HookQuestion<'a> {
+pub struct HookRequest<'a> {
     pub namespace: &'a str,
     /// The client's `auth` as a JSON object, without the members that only moim needs.
     pub auth: String,
@@ -99,7 +99,7 @@ pub struct HookQuestion<'a> {
 }
 
 /// A client that the backend has admitted.
-pub struct Admitted {
+pub struct AdmittedClient {
     pub identity: Identity,
     /// Note that has to be stored with the client's session. `None` if the session has it already.
     pub note: Option<Vec<u8>>,
@@ -107,7 +107,7 @@ pub struct Admitted {
 
 /// Reason why a client is not admitted.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Denied {
+pub enum HookDenial {
     /// The backend has refused the client permanently, with this reason.
     Final(String),
     /// A transient failure: the backend has given no valid response. The client should retry.
@@ -135,13 +135,13 @@ impl HookOutcome {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct HookAnswer {
+struct HookResponse {
     user: Value,
-    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     namespaces: Option<Value>,
-    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     rooms: Option<Value>,
-    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_nullable", skip_serializing_if = "Option::is_none")]
     read: Option<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires: Option<Value>,
@@ -151,36 +151,36 @@ struct HookAnswer {
 }
 
 /// Reads a field that may be `null`, which is not the same as one that is missing.
-fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+fn deserialize_nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(deserializer).map(Some)
 }
 
 /// A response as it is cached in a session.
 #[derive(Serialize, Deserialize)]
-struct KeptAnswer {
+struct CachedResponse {
     /// Time of the response, in seconds since the Unix epoch.
     at: u64,
     /// Hash of the data that the client had sent.
     of: Vec<u8>,
-    answer: HookAnswer,
+    answer: HookResponse,
 }
 
 impl Backend {
     /// # Errors
     /// If the settings cannot be used.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
-        let (url, headers) = service::hook(config)?;
+        let (url, headers) = endpoint::hook_settings(config)?;
         Ok(Self {
             client: HttpClient::from_env(&url).map_err(|why| format!("hook.url: {why}"))?,
             url,
             headers,
             timeout: config.hook.timeout,
-            keep: config.hook.keep,
+            cache_ttl: config.hook.keep,
             rights,
-            info: config.user_info.clone(),
-            slots: Shares::new(QUESTIONS_MAX),
-            silence: Mutex::default(),
-            told: Seldom::new(REPEAT),
+            info_field: config.user_info.clone(),
+            quota: AddressQuota::new(CONCURRENT_REQUESTS_MAX),
+            outage: Mutex::default(),
+            log_throttle: LogThrottle::new(LOG_INTERVAL),
         })
     }
 
@@ -191,20 +191,20 @@ impl Backend {
     /// If the client is not admitted.
     pub async fn admit(
         &self,
-        question: &HookQuestion<'_>,
+        request: &HookRequest<'_>,
         note: Option<Vec<u8>>,
         now: Duration,
         observe: impl FnOnce(HookOutcome, Duration),
-    ) -> Result<Admitted, Denied> {
-        let body = self.body(question);
-        let of = fingerprint(question.namespace, &body);
-        let kept = note.and_then(|note| serde_json::from_slice::<KeptAnswer>(&note).ok());
-        let known = kept.as_ref().and_then(|kept| self.identity(&kept.answer, now).ok());
-        let known = known.map(|identity| Admitted { identity, note: None });
-        let known = match (known, kept) {
-            (Some(known), Some(kept)) => {
-                let is_fresh = now < Duration::from_secs(kept.at).saturating_add(self.keep);
-                if kept.of == of && (is_fresh || self.is_away()) {
+    ) -> Result<AdmittedClient, HookDenial> {
+        let body = self.request_body(request);
+        let request_hash = hash_request(request.namespace, &body);
+        let cached = note.and_then(|note| serde_json::from_slice::<CachedResponse>(&note).ok());
+        let known = cached.as_ref().and_then(|cached| self.identity(&cached.answer, now).ok());
+        let known = known.map(|identity| AdmittedClient { identity, note: None });
+        let known = match (known, cached) {
+            (Some(known), Some(cached)) => {
+                let is_fresh = now < Duration::from_secs(cached.at).saturating_add(self.cache_ttl);
+                if cached.of == request_hash && (is_fresh || self.is_down()) {
                     return Ok(known);
                 }
                 Some(known)
@@ -212,47 +212,47 @@ impl Backend {
             _ => None,
         };
         let begun = Instant::now();
-        let answered = self.ask(body, question.address, now).await;
+        let result = self.authenticate(body, request.address, now).await;
         observe(
-            match &answered {
+            match &result {
                 Ok(Ok(_)) => HookOutcome::LetIn,
                 Ok(Err(_)) => HookOutcome::Refused,
                 Err(_) => HookOutcome::Failed,
             },
             begun.elapsed(),
         );
-        match answered {
-            Ok(Ok((identity, answer))) => {
-                let kept = KeptAnswer { at: now.as_secs(), of, answer };
-                Ok(Admitted { identity, note: serde_json::to_vec(&kept).ok() })
+        match result {
+            Ok(Ok((identity, response))) => {
+                let cached = CachedResponse { at: now.as_secs(), of: request_hash, answer: response };
+                Ok(AdmittedClient { identity, note: serde_json::to_vec(&cached).ok() })
             }
-            Ok(Err(reason)) => Err(Denied::Final(reason)),
-            Err(Failure::Away(_)) if !self.has_answered_since(begun) => known.ok_or(Denied::Passing),
-            Err(Failure::Broken(_)) if self.is_away() => known.ok_or(Denied::Passing),
-            Err(_) => Err(Denied::Passing),
+            Ok(Err(reason)) => Err(HookDenial::Final(reason)),
+            Err(BackendFailure::Unreachable(_)) if !self.has_responded_since(begun) => known.ok_or(HookDenial::Passing),
+            Err(BackendFailure::ServerError(_)) if self.is_down() => known.ok_or(HookDenial::Passing),
+            Err(_) => Err(HookDenial::Passing),
         }
     }
 
     /// Sends a request to the backend, and returns the identity with the response, or the reason for a refusal.
-    async fn ask(
+    async fn authenticate(
         &self,
         body: Value,
         address: IpAddr,
         now: Duration,
-    ) -> Result<Result<(Identity, HookAnswer), String>, Failure> {
-        let slot = timeout(self.timeout, self.slots.wait(address)).await;
+    ) -> Result<Result<(Identity, HookResponse), String>, BackendFailure> {
+        let slot = timeout(self.timeout, self.quota.acquire(address)).await;
         // The backend is not down: it is busy with other clients.
-        let _slot = slot.map_err(|_| Failure::Unclear("it has too many requests in flight".to_owned()))?;
-        let answered = match timeout(self.timeout, self.exchange(body, address)).await {
-            Ok(Ok((status, body))) => self.read(status, &body, now),
-            Ok(Err(why)) => Err(Failure::Away(why)),
-            Err(_) => Err(Failure::Away(format!("no response within {} ms", self.timeout.as_millis()))),
+        let _slot = slot.map_err(|_| BackendFailure::Inconclusive("it has too many requests in flight".to_owned()))?;
+        let result = match timeout(self.timeout, self.send_request(body, address)).await {
+            Ok(Ok((status, body))) => self.parse_response(status, &body, now),
+            Ok(Err(why)) => Err(BackendFailure::Unreachable(why)),
+            Err(_) => Err(BackendFailure::Unreachable(format!("no response within {} ms", self.timeout.as_millis()))),
         };
-        self.note(&answered, address);
-        answered
+        self.record_result(&result, address);
+        result
     }
 
-    async fn exchange(&self, mut body: Value, address: IpAddr) -> Result<(StatusCode, Bytes), String> {
+    async fn send_request(&self, mut body: Value, address: IpAddr) -> Result<(StatusCode, Bytes), String> {
         body["address"] = address.to_canonical().to_string().into();
         let request = Request::builder()
             .method(Method::POST)
@@ -261,102 +261,105 @@ impl Backend {
             .header(header::ACCEPT, "application/json")
             .body(Full::new(Bytes::from(body.to_string())))
             .map_err(|error| error.to_string())?;
-        self.client.fetch(request, ANSWER_BYTES_MAX).await
+        self.client.fetch(request, RESPONSE_BYTES_MAX).await
     }
 
-    fn read(
+    fn parse_response(
         &self,
         code: StatusCode,
         body: &[u8],
         now: Duration,
-    ) -> Result<Result<(Identity, HookAnswer), String>, Failure> {
+    ) -> Result<Result<(Identity, HookResponse), String>, BackendFailure> {
         let status = code.as_u16();
         match code {
             // Some frameworks respond to every POST with 201.
             StatusCode::OK | StatusCode::CREATED => {
-                let unclear = |why: String| Failure::Unclear(format!("status {status} {why}"));
-                let mut answer: HookAnswer = serde_json::from_slice(body)
-                    .map_err(|_| unclear("without { \"user\": … } admits nobody".to_owned()))?;
-                let fields = std::str::from_utf8(body).ok().and_then(Object::read);
-                answer.info = fields.and_then(|fields| info(&fields, self.info.as_deref()));
-                let identity = self.identity(&answer, now).map_err(|why| unclear(format!("admits nobody: {why}")))?;
-                Ok(Ok((identity, answer)))
+                let inconclusive = |why: String| BackendFailure::Inconclusive(format!("status {status} {why}"));
+                let mut response: HookResponse = serde_json::from_slice(body)
+                    .map_err(|_| inconclusive("without { \"user\": … } admits nobody".to_owned()))?;
+                let fields = std::str::from_utf8(body).ok().and_then(RawObject::read);
+                response.info = fields.and_then(|fields| user_info(&fields, self.info_field.as_deref()));
+                let identity =
+                    self.identity(&response, now).map_err(|why| inconclusive(format!("admits nobody: {why}")))?;
+                Ok(Ok((identity, response)))
             }
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_of_program(code, body) => Ok(Err(reason(body))),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Failure::Unclear(format!(
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_app_refusal(code, body) => {
+                Ok(Err(refusal_reason(body)))
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(BackendFailure::Inconclusive(format!(
                 "status {status} with a page or a text, as from a firewall or a check against forged forms (CSRF). To \
                  refuse a client permanently, respond with JSON such as {{ \"message\": \"log in first\" }}"
             ))),
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-                Err(Failure::Away(format!("status {status}")))
+                Err(BackendFailure::Unreachable(format!("status {status}")))
             }
-            code if code.is_server_error() => Err(Failure::Broken(format!("status {status}"))),
-            _ => Err(Failure::Unclear(format!("status {status}"))),
+            code if code.is_server_error() => Err(BackendFailure::ServerError(format!("status {status}"))),
+            _ => Err(BackendFailure::Inconclusive(format!("status {status}"))),
         }
     }
 
     /// Builds the request's body, but without the client's address. The address may differ when the client reconnects,
     /// so it must not be part of the hash that identifies the request.
-    fn body(&self, question: &HookQuestion<'_>) -> Value {
+    fn request_body(&self, request: &HookRequest<'_>) -> Value {
         let headers = self.headers.iter().filter_map(|name| {
-            let values = question.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+            let values = request.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
             let separator = if name == header::COOKIE { "; " } else { ", " };
             let joined = values.collect::<Vec<_>>().join(separator);
             (!joined.is_empty()).then(|| (name.to_string(), Value::from(joined)))
         });
         let headers: serde_json::Map<String, Value> = headers.collect();
-        let auth: Value = serde_json::from_str(&question.auth).unwrap_or_default();
-        json!({ "namespace": question.namespace, "auth": auth, "headers": headers })
+        let auth: Value = serde_json::from_str(&request.auth).unwrap_or_default();
+        json!({ "namespace": request.namespace, "auth": auth, "headers": headers })
     }
 
     /// Returns the identity that a response names.
-    fn identity(&self, answer: &HookAnswer, now: Duration) -> Result<Identity, &'static str> {
-        let expires = match &answer.expires {
+    fn identity(&self, response: &HookResponse, now: Duration) -> Result<Identity, &'static str> {
+        let expires = match &response.expires {
             None | Some(Value::Null) => None,
-            Some(expires) => Some(time(expires).ok_or("its expires is no number of seconds")?),
+            Some(expires) => Some(parse_timestamp(expires).ok_or("its expires is no number of seconds")?),
         };
         if expires.is_some_and(|expires| expires <= now) {
             return Err("its expires has passed");
         }
-        let user = name(&answer.user).and_then(User::new);
+        let user = parse_user_name(&response.user).and_then(User::new);
         let user =
             user.ok_or("its user is not 1 to 128 bytes of text without control characters, nor a whole number")?;
-        let HookAnswer { namespaces, rooms, read, .. } = answer;
+        let HookResponse { namespaces, rooms, read, .. } = response;
         let claimed = ClaimedRights { namespaces: namespaces.as_ref(), rooms: rooms.as_ref(), read: read.as_ref() };
-        let rights = self.rights.claimed(claimed)?;
-        Ok(Identity { user, expires, rights, key: None, info: answer.info.clone() })
+        let rights = self.rights.with_claims(claimed)?;
+        Ok(Identity { user, expires, rights, key: None, info: response.info.clone() })
     }
 
     /// True if requests for two or more client addresses have failed recently, with no response to anybody since.
-    fn is_away(&self) -> bool {
-        let silence = self.silence.lock();
-        silence.about.len() > 1 && silence.last.is_some_and(|last| last.elapsed() < PAUSE)
+    fn is_down(&self) -> bool {
+        let outage = self.outage.lock();
+        outage.addresses.len() > 1 && outage.last_failure.is_some_and(|last| last.elapsed() < OUTAGE_WINDOW)
     }
 
     /// True if another client got a response meanwhile, so that the backend is not down.
-    fn has_answered_since(&self, begun: Instant) -> bool {
-        self.silence.lock().answered.is_some_and(|at| at >= begun)
+    fn has_responded_since(&self, begun: Instant) -> bool {
+        self.outage.lock().last_response.is_some_and(|at| at >= begun)
     }
 
-    fn note<T>(&self, answered: &Result<T, Failure>, address: IpAddr) {
-        let mut silence = self.silence.lock();
-        let why = match answered {
-            Err(Failure::Away(why) | Failure::Broken(why)) => {
-                silence.last = Some(Instant::now());
-                let address = network(address);
-                if silence.about.len() < 2 && !silence.about.contains(&address) {
-                    silence.about.push(address);
+    fn record_result<T>(&self, result: &Result<T, BackendFailure>, address: IpAddr) {
+        let mut outage = self.outage.lock();
+        let why = match result {
+            Err(BackendFailure::Unreachable(why) | BackendFailure::ServerError(why)) => {
+                outage.last_failure = Some(Instant::now());
+                let address = client_network(address);
+                if outage.addresses.len() < 2 && !outage.addresses.contains(&address) {
+                    outage.addresses.push(address);
                 }
                 why
             }
-            answered => {
-                *silence = Silence { answered: Some(Instant::now()), ..Silence::default() };
-                let Err(Failure::Unclear(why)) = answered else { return };
+            result => {
+                *outage = Outage { last_response: Some(Instant::now()), ..Outage::default() };
+                let Err(BackendFailure::Inconclusive(why)) = result else { return };
                 why
             }
         };
-        drop(silence);
-        if self.told.is_due(why) {
+        drop(outage);
+        if self.log_throttle.is_due(why) {
             tracing::error!(
                 "hook.url: {why}. New clients retry until your backend responds; those that were admitted before can \
                  reconnect while it is down"
@@ -367,19 +370,19 @@ impl Backend {
 
 /// True if a refusal comes from an application: its body is JSON, empty, or the status in words. Something else may
 /// respond instead of the application's backend, such as a firewall.
-fn is_of_program(code: StatusCode, body: &[u8]) -> bool {
+fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
     let body = body.trim_ascii();
     let words = code.canonical_reason().unwrap_or_default();
     body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<Value>(body).is_ok()
 }
 
-fn fingerprint(namespace: &str, body: &Value) -> Vec<u8> {
+fn hash_request(namespace: &str, body: &Value) -> Vec<u8> {
     digest(&SHA256, format!("{namespace}\n{body}").as_bytes()).as_ref().to_vec()
 }
 
 /// Reason why the backend refuses a client: the backend's own `message`, or else a general one.
-fn reason(body: &[u8]) -> String {
+fn refusal_reason(body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = body["message"].as_str().filter(|message| !message.is_empty());
-    message.unwrap_or("refused by the server's backend").chars().take(MESSAGE_MAX).collect()
+    message.unwrap_or("refused by the server's backend").chars().take(MESSAGE_CHARS_MAX).collect()
 }

@@ -22,7 +22,7 @@ const ALGORITHMS: [&str; 11] =
     ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "EdDSA"];
 
 #[derive(Deserialize)]
-struct Set {
+struct JwkSet {
     keys: Vec<Value>,
 }
 
@@ -51,18 +51,18 @@ pub fn read(text: &str) -> Result<Vec<TokenKey>, String> {
     let damaged = |_| "it is JSON, but no JWK and no set of them".to_owned();
     let keys = match json {
         Value::Array(keys) => keys,
-        json if json.get("keys").is_some() => serde_json::from_value::<Set>(json).map_err(damaged)?.keys,
+        json if json.get("keys").is_some() => serde_json::from_value::<JwkSet>(json).map_err(damaged)?.keys,
         json if json.get("jwks_uri").is_some() => {
             return Err(
                 "it describes a login service, and holds no keys: name the address that it gives as jwks_uri".into()
             );
         }
-        Value::Object(certificates) if certificates.values().all(is_pem) => return by_id(certificates),
+        Value::Object(certificates) if certificates.values().all(is_pem) => return read_certificate_map(certificates),
         json => vec![json],
     };
     let (mut usable, mut problem) = (Vec::new(), None);
     for key in keys {
-        match serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_of(&jwk)) {
+        match serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_from_jwk(&jwk)) {
             Ok(key) => usable.extend(key),
             Err(why) => _ = problem.get_or_insert(why),
         }
@@ -83,22 +83,22 @@ fn is_pem(value: &Value) -> bool {
 }
 
 /// Reads `{ "kid": "-----BEGIN CERTIFICATE-----…" }`, as Firebase publishes its keys.
-fn by_id(certificates: Map<String, Value>) -> Result<Vec<TokenKey>, String> {
+fn read_certificate_map(certificates: Map<String, Value>) -> Result<Vec<TokenKey>, String> {
     let mut all = Vec::new();
     for (id, certificate) in &certificates {
-        let keys = key_file::pem(&user_file::pem(certificate.as_str().unwrap_or_default().as_bytes())?)?;
-        all.extend(keys.into_iter().map(|key| key.named(Some(id.clone()))));
+        let keys = key_file::parse_pem(&user_file::pem(certificate.as_str().unwrap_or_default().as_bytes())?)?;
+        all.extend(keys.into_iter().map(|key| key.with_id(Some(id.clone()))));
     }
     if all.is_empty() { Err("there is no key in it".to_owned()) } else { Ok(all) }
 }
 
 /// The name of an algorithm as [`TokenKey::algorithm`] returns it. `Ed25519` is the newer name of `EdDSA` (RFC 9864).
-pub fn standard(algorithm: &str) -> &str {
+pub fn canonical_algorithm(algorithm: &str) -> &str {
     if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
 
 /// Converts a JWK to a key. Returns `None` if the JWK is not for tokens, or its algorithm is not supported.
-fn key_of(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
+fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
     let field = |name: &str, value: &Option<String>| {
         // People paste secrets in the standard alphabet of base 64, whose last two characters differ.
         let bytes = value.as_ref().and_then(|value| BASE64.decode(value.replace('+', "-").replace('/', "_")).ok());
@@ -108,7 +108,7 @@ fn key_of(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         return Ok(None);
     }
     // The key of an unknown algorithm may have a format that this server cannot read.
-    let is_known = |alg: &String| ALGORITHMS.contains(&standard(alg));
+    let is_known = |alg: &String| ALGORITHMS.contains(&canonical_algorithm(alg));
     if !jwk.alg.as_ref().is_none_or(is_known) {
         return Ok(None);
     }
@@ -120,8 +120,8 @@ fn key_of(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         _ => return Ok(None),
     }?;
     let key = match &jwk.alg {
-        Some(algorithm) => key.limited_to(standard(algorithm)),
+        Some(algorithm) => key.limited_to(canonical_algorithm(algorithm)),
         None => Some(key),
     };
-    Ok(key.map(|key| key.named(jwk.kid.clone())))
+    Ok(key.map(|key| key.with_id(jwk.kid.clone())))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use moim_raft::user_file::{Content, FileWatcher, shown};
+use moim_raft::user_file::{Content, FileWatcher, redacted_path};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::digest::{SHA256, digest};
 use tokio::{
@@ -20,24 +20,24 @@ use tokio::{
 
 use super::{
     claims::SignedClaims,
-    key::{KeyPrint, TokenKey},
+    key::{ShortFingerprint, TokenKey},
     key_file,
     token::{self, TokenRefusal},
 };
-use crate::{config::service, http_client::HttpClient};
+use crate::{config::endpoint, http_client::HttpClient};
 
 /// Interval at which the files are polled, and the age of the keys from URLs is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between two fetches of the URLs, unless a token names an unknown key.
-const REFRESH: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the next fetch after one of the URLs has failed.
-const RETRY: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Rate limit: shortest interval between two fetches that tokens cause, whatever keys they name.
-const PACE: Duration = Duration::from_secs(10);
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Timeout of one fetch.
-const ANSWER: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest size of a response, in bytes.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// All files and URLs, with their keys.
 #[derive(Default)]
@@ -46,19 +46,19 @@ pub struct Keyring {
     sources: RwLock<Vec<KeySource>>,
     watcher: FileWatcher,
     /// The URLs, each with its index in `sources`.
-    addresses: Vec<(usize, Address)>,
+    endpoints: Vec<(usize, KeyEndpoint)>,
     /// State of the last fetch of the URLs. The lock is held during a fetch.
-    reading: Mutex<LastRead>,
+    last_fetch: Mutex<LastFetch>,
     /// Notified when a key is removed from its file.
-    lost_key: Notify,
+    key_removed: Notify,
 }
 
 /// State of the last fetch of the URLs.
 #[derive(Default)]
-struct LastRead {
+struct LastFetch {
     begun: Option<Instant>,
     /// Time at which a token last caused a fetch.
-    caused: Option<Instant>,
+    caused_by_token: Option<Instant>,
     has_failed: bool,
 }
 
@@ -67,20 +67,20 @@ struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
     /// Result of the last check, so that each change is applied and logged once.
-    found: FoundKeys,
+    version: SourceVersion,
     /// True if that check found usable keys.
     is_usable: bool,
 }
 
-struct Address {
+struct KeyEndpoint {
     uri: Uri,
     client: HttpClient,
 }
 
 #[derive(PartialEq)]
-enum FoundKeys {
-    Content(Vec<u8>),
-    Nothing(String),
+enum SourceVersion {
+    Digest(Vec<u8>),
+    Unreadable(String),
 }
 
 impl Keyring {
@@ -89,62 +89,66 @@ impl Keyring {
     /// # Errors
     /// If a file holds no usable key, or a URL is invalid. The text names it, and says what to do.
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
-        let (mut sources, mut addresses) = (Vec::new(), Vec::new());
+        let (mut sources, mut endpoints) = (Vec::new(), Vec::new());
         // Files come first, because a key that is also in a file counts as the file's.
         let (uris, files): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), POLL_INTERVAL);
         for (name, content) in files.into_iter().zip(watcher.contents()) {
-            let keys = content.clone().and_then(|content| read(name, &content));
-            let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", shown(name.as_ref())))?;
-            sources.push(KeySource { name: name.clone(), keys, found: FoundKeys::of(content), is_usable: true });
+            let keys = content.clone().and_then(|content| parse_public_keys(name, &content));
+            let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", redacted_path(name.as_ref())))?;
+            sources.push(KeySource { name: name.clone(), keys, version: SourceVersion::of(content), is_usable: true });
         }
         for name in uris {
-            let address =
-                Address::new(name, plain_http).map_err(|why| format!("jwt.keys: {}: {why}", without_query(name)));
-            addresses.push((sources.len(), address?));
-            let found = FoundKeys::Nothing(String::new());
-            sources.push(KeySource { name: name.clone(), keys: Vec::new(), found, is_usable: false });
+            let endpoint =
+                KeyEndpoint::new(name, plain_http).map_err(|why| format!("jwt.keys: {}: {why}", without_query(name)));
+            endpoints.push((sources.len(), endpoint?));
+            let version = SourceVersion::Unreadable(String::new());
+            sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, is_usable: false });
         }
-        Ok(Self { sources: RwLock::new(sources), watcher, addresses, ..Self::default() })
+        Ok(Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() })
     }
 
     /// Returns the claims of a token that one of the keys has signed. If none has, the URLs are fetched first, because
     /// they may have new keys. A new key may have no `kid`, so a wrong signature can indicate one too.
-    pub async fn claims(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
-        match self.known(token) {
-            Err(why) if may_be_of_new_key(&why) && !self.addresses.is_empty() => {
+    pub async fn verify(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
+        match self.verify_with_known_keys(token) {
+            Err(why) if may_need_new_key(&why) && !self.endpoints.is_empty() => {
                 // Boxed, because otherwise every task would reserve memory for this future.
-                let has_read = Box::pin(self.read_addresses(Instant::now(), true)).await;
-                self.known(token)
-                    .map_err(|why| if may_be_of_new_key(&why) && !has_read { TokenRefusal::NoKeys } else { why })
+                let has_fetched = Box::pin(self.fetch_endpoints(Instant::now(), true)).await;
+                self.verify_with_known_keys(token)
+                    .map_err(|why| if may_need_new_key(&why) && !has_fetched { TokenRefusal::NoKeys } else { why })
             }
             known => known,
         }
     }
 
-    fn known(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
+    fn verify_with_known_keys(&self, token: &str) -> Result<SignedClaims, TokenRefusal> {
         let sources = self.sources();
-        let (json, key) = token::open_with(token, sources.iter().flat_map(|source| &source.keys))?;
-        Ok(SignedClaims { json, is_of_service: key.is_published, key: (!key.is_published).then(|| key.print()) })
+        let (json, key) = token::verify_with_signer(token, sources.iter().flat_map(|source| &source.keys))?;
+        Ok(SignedClaims {
+            json,
+            is_key_published: key.is_published,
+            key: (!key.is_published).then(|| key.short_fingerprint()),
+        })
     }
 
     /// Waits until a key is removed from its file.
-    pub async fn lost_key(&self) {
-        self.lost_key.notified().await;
+    pub async fn key_removed(&self) {
+        self.key_removed.notified().await;
     }
 
     /// Short fingerprints of the keys in all files.
-    pub fn prints(&self) -> Vec<KeyPrint> {
+    pub fn file_fingerprints(&self) -> Vec<ShortFingerprint> {
         let sources = self.sources();
         let keys = sources.iter().flat_map(|source| &source.keys);
-        keys.filter(|key| !key.is_published).map(TokenKey::print).collect()
+        keys.filter(|key| !key.is_published).map(TokenKey::short_fingerprint).collect()
     }
 
     /// Fingerprint that is equal on nodes with the same keys in their files and the same URLs. Keys from URLs are left
     /// out, because the nodes fetch them at different times.
     pub fn fingerprint(&self) -> String {
         let sources = self.sources();
-        let is_file = |index: usize| self.addresses.iter().all(|(of, _)| *of != index);
+        let is_file = |index: usize| self.endpoints.iter().all(|(of, _)| *of != index);
         let mut all: Vec<Vec<u8>> = sources
             .iter()
             .enumerate()
@@ -165,15 +169,15 @@ impl Keyring {
             self.reload(contents);
             Ok(())
         };
-        tokio::join!(self.watcher.clone().run(reload), self.refresh_addresses());
+        tokio::join!(self.watcher.clone().run(reload), self.refresh_endpoints());
     }
 
     /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
-    async fn refresh_addresses(&self) {
-        while !self.addresses.is_empty() {
-            let LastRead { begun, has_failed, .. } = *self.reading.lock().await;
-            if begun.is_none_or(|begun| begun.elapsed() >= if has_failed { RETRY } else { REFRESH }) {
-                self.read_addresses(Instant::now(), false).await;
+    async fn refresh_endpoints(&self) {
+        while !self.endpoints.is_empty() {
+            let LastFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
+            if begun.is_none_or(|begun| begun.elapsed() >= if has_failed { RETRY_DELAY } else { REFRESH_INTERVAL }) {
+                self.fetch_endpoints(Instant::now(), false).await;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -181,39 +185,39 @@ impl Keyring {
 
     /// Reloads the keys of those files that have changed.
     pub(super) fn reload(&self, contents: &[Content]) {
-        let before = self.prints();
+        let before = self.file_fingerprints();
         for (index, content) in contents.iter().enumerate() {
-            self.renew(index, content.clone());
+            self.update_source(index, content.clone());
         }
-        let now = self.prints();
+        let now = self.file_fingerprints();
         if before.iter().any(|key| !now.contains(key)) {
-            self.lost_key.notify_one();
+            self.key_removed.notify_one();
         }
     }
 
     /// Fetches the URLs, unless another task has begun to do so since `wanted`. Returns true if all of them have
     /// responded with keys.
-    async fn read_addresses(&self, wanted: Instant, for_token: bool) -> bool {
-        let mut last = self.reading.lock().await;
+    async fn fetch_endpoints(&self, wanted: Instant, for_token: bool) -> bool {
+        let mut last = self.last_fetch.lock().await;
         if last.begun.is_none_or(|begun| begun < wanted) {
             if for_token {
-                if let Some(caused) = last.caused {
-                    sleep_until(caused + PACE).await;
+                if let Some(caused) = last.caused_by_token {
+                    sleep_until(caused + FETCH_INTERVAL_MIN).await;
                 }
-                last.caused = Some(Instant::now());
+                last.caused_by_token = Some(Instant::now());
             }
             last.begun = Some(Instant::now());
             last.has_failed = false;
-            for (index, address) in &self.addresses {
-                last.has_failed |= !self.renew(*index, address.read().await);
+            for (index, endpoint) in &self.endpoints {
+                last.has_failed |= !self.update_source(*index, endpoint.fetch().await);
             }
         }
         !last.has_failed
     }
 
-    fn renew(&self, index: usize, content: Result<Vec<u8>, String>) -> bool {
+    fn update_source(&self, index: usize, content: Result<Vec<u8>, String>) -> bool {
         let mut sources = self.sources.write();
-        sources[index].renew(content)
+        sources[index].update(content)
     }
 
     fn sources(&self) -> RwLockReadGuard<'_, Vec<KeySource>> {
@@ -221,20 +225,20 @@ impl Keyring {
     }
 }
 
-fn may_be_of_new_key(why: &TokenRefusal) -> bool {
+fn may_need_new_key(why: &TokenRefusal) -> bool {
     matches!(why, TokenRefusal::UnknownKey | TokenRefusal::Algorithm | TokenRefusal::Signature)
 }
 
 impl KeySource {
     /// Loads the keys in `content`, if it has changed and can be used. Returns true if it holds usable keys.
-    fn renew(&mut self, content: Result<Vec<u8>, String>) -> bool {
-        let found = FoundKeys::of(&content);
-        if found == self.found {
+    fn update(&mut self, content: Result<Vec<u8>, String>) -> bool {
+        let version = SourceVersion::of(&content);
+        if version == self.version {
             return self.is_usable;
         }
-        self.found = found;
+        self.version = version;
         let name = without_query(&self.name);
-        let keys = content.and_then(|content| read(name, &content));
+        let keys = content.and_then(|content| parse_public_keys(name, &content));
         self.is_usable = keys.is_ok();
         match keys {
             Ok(keys) => {
@@ -255,15 +259,15 @@ impl KeySource {
 /// Strips the query from a URL for the log, because it can hold a password.
 fn without_query(name: &str) -> &str {
     match name.split_once('?') {
-        Some((address, _)) if name.contains("://") => address,
+        Some((endpoint, _)) if name.contains("://") => endpoint,
         _ => name,
     }
 }
 
-impl Address {
+impl KeyEndpoint {
     fn new(text: &str, plain_http: bool) -> Result<Self, String> {
-        let uri = service::address(text).map_err(|why| format!("it {why}"))?;
-        if !service::is_private(&uri) && !plain_http {
+        let uri = endpoint::parse_url(text).map_err(|why| format!("it {why}"))?;
+        if !endpoint::is_confidential(&uri) && !plain_http {
             return Err(
                 "a response over http:// can be changed in transit, and have keys of somebody else: write https://, or set \
                  jwt.plain-http in a network that nobody else can change"
@@ -273,12 +277,12 @@ impl Address {
         Ok(Self { client: HttpClient::from_env(&uri)?, uri })
     }
 
-    async fn read(&self) -> Result<Vec<u8>, String> {
+    async fn fetch(&self) -> Result<Vec<u8>, String> {
         let request = Request::get(&self.uri).body(Full::new(Bytes::new())).map_err(|error| error.to_string())?;
-        let answer = timeout(ANSWER, self.client.fetch(request, ANSWER_BYTES_MAX)).await;
-        match answer.map_err(|_| format!("no response within {} s", ANSWER.as_secs()))?? {
+        let response = timeout(FETCH_TIMEOUT, self.client.fetch(request, RESPONSE_BYTES_MAX)).await;
+        match response.map_err(|_| format!("no response within {} s", FETCH_TIMEOUT.as_secs()))?? {
             // Everybody can read the page at this URL. If it were used as a secret, anybody could sign tokens with it.
-            (StatusCode::OK, body) if !key_file::is_public_form(&body) => {
+            (StatusCode::OK, body) if !key_file::is_pem_or_json(&body) => {
                 Err("its response is neither a JWKS nor PEM".to_owned())
             }
             (StatusCode::OK, body) => Ok(body.to_vec()),
@@ -287,17 +291,17 @@ impl Address {
     }
 }
 
-impl FoundKeys {
+impl SourceVersion {
     fn of(content: &Result<Vec<u8>, String>) -> Self {
         match content {
-            Ok(content) => Self::Content(digest(&SHA256, content).as_ref().to_vec()),
-            Err(why) => Self::Nothing(why.clone()),
+            Ok(content) => Self::Digest(digest(&SHA256, content).as_ref().to_vec()),
+            Err(why) => Self::Unreadable(why.clone()),
         }
     }
 }
 
 /// Reads the public halves of the keys. A node signs nothing, so it keeps no private half.
-fn read(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String> {
+fn parse_public_keys(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String> {
     let mut keys = key_file::read(content)?;
     if name.contains("://") {
         // Everybody can read what a URL publishes, and could sign tokens with a secret in it.

@@ -28,10 +28,10 @@ use std::{
 
 use http::{HeaderMap, header::AUTHORIZATION};
 
-pub(crate) use claims::info;
-pub use claims::{ClaimNames, Identity, Rules};
+pub(crate) use claims::user_info;
+pub use claims::{ClaimNames, ClaimRules, Identity};
 pub use hook::Backend;
-pub use key::{KeyPrint, TokenKey};
+pub use key::{ShortFingerprint, TokenKey};
 pub use rights::{Patterns, Rights};
 pub use token::TokenRefusal;
 /// Names of earlier versions. Programs that use them still compile.
@@ -44,15 +44,15 @@ use moim_raft::command::User;
 use crate::{
     client::{
         AllowedOrigins,
-        accept::origins::{Judged, Way},
+        accept::origins::{OriginContext, OriginVerdict},
     },
     config::{self, Auth, Config},
-    limits::seldom::Seldom,
+    limits::log_throttle::LogThrottle,
 };
 
 /// Decides who the clients of a node are, and what they may do.
 pub struct Authenticator {
-    pub mode: Mode,
+    pub mode: AuthMode,
     /// Default rights: for clients without a token, and for each right that a token does not claim.
     pub rights: Arc<Rights>,
     /// Name of the claim or field that other users may see. `None` if nothing is published about users.
@@ -62,24 +62,24 @@ pub struct Authenticator {
 }
 
 /// Method by which a node identifies its clients.
-pub enum Mode {
+pub enum AuthMode {
     /// Clients are trusted without proof.
     Open,
-    Tokens(Box<Tokens>),
+    Tokens(Box<TokenVerifier>),
     /// The application's backend identifies the clients.
     Hook(Box<Backend>),
 }
 
 /// Keys and rules that decide which tokens admit a client.
-pub struct Tokens {
+pub struct TokenVerifier {
     keys: Keyring,
-    rules: Rules,
+    rules: ClaimRules,
     /// True if a client without a token is admitted as a guest.
-    guests: bool,
+    allows_guests: bool,
     /// True if pages of every origin may connect.
-    any_page: bool,
+    allows_any_origin: bool,
     /// Throttles log lines about refused clients, whose developers often see no more than `unauthorized`.
-    refusals: Seldom,
+    refusal_log: LogThrottle,
 }
 
 impl Authenticator {
@@ -94,17 +94,17 @@ impl Authenticator {
             read: Patterns::new(read),
         });
         let mode = match config.auth {
-            Some(Auth::Open) => Mode::Open,
+            Some(Auth::Open) => AuthMode::Open,
             // Tokens are the safe default: if the setting `auth` is missing, no client is trusted without proof.
-            Some(Auth::Jwt) | None => Mode::Tokens(Box::new(Tokens::open(config, rights.clone())?)),
-            Some(Auth::Hook) => Mode::Hook(Box::new(Backend::open(config, rights.clone())?)),
+            Some(Auth::Jwt) | None => AuthMode::Tokens(Box::new(TokenVerifier::open(config, rights.clone())?)),
+            Some(Auth::Hook) => AuthMode::Hook(Box::new(Backend::open(config, rights.clone())?)),
         };
-        let leeway = if let Mode::Tokens(tokens) = &mode { tokens.rules.leeway } else { Duration::ZERO };
+        let leeway = if let AuthMode::Tokens(tokens) = &mode { tokens.rules.leeway } else { Duration::ZERO };
         Ok(Self { mode, rights, info: config.user_info.clone(), leeway })
     }
 
     /// Identity of a client without a token: one that is trusted without proof, or a guest.
-    pub fn without_token(&self, user: User) -> Identity {
+    pub fn tokenless_identity(&self, user: User) -> Identity {
         Identity { user, expires: None, rights: self.rights.clone(), key: None, info: None }
     }
 
@@ -114,39 +114,39 @@ impl Authenticator {
     }
 
     /// True if a file of `jwt.keys` has this key.
-    pub fn has_key(&self, key: KeyPrint) -> bool {
-        matches!(&self.mode, Mode::Tokens(tokens) if tokens.keys.prints().contains(&key))
+    pub fn has_key(&self, key: ShortFingerprint) -> bool {
+        matches!(&self.mode, AuthMode::Tokens(tokens) if tokens.keys.file_fingerprints().contains(&key))
     }
 
     /// Waits until a key is removed from its file.
-    pub async fn lost_key(&self) {
+    pub async fn key_removed(&self) {
         match &self.mode {
-            Mode::Open | Mode::Hook(_) => std::future::pending().await,
-            Mode::Tokens(tokens) => tokens.keys.lost_key().await,
+            AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
+            AuthMode::Tokens(tokens) => tokens.keys.key_removed().await,
         }
     }
 
     /// Fingerprint that is equal on nodes with the same token keys. Empty without such keys.
     pub fn fingerprint(&self) -> String {
         match &self.mode {
-            Mode::Open | Mode::Hook(_) => String::new(),
-            Mode::Tokens(tokens) => tokens.keys.fingerprint(),
+            AuthMode::Open | AuthMode::Hook(_) => String::new(),
+            AuthMode::Tokens(tokens) => tokens.keys.fingerprint(),
         }
     }
 
     /// Reloads the keys when they change. Never returns.
     pub async fn watch(&self) {
         match &self.mode {
-            Mode::Open | Mode::Hook(_) => std::future::pending().await,
-            Mode::Tokens(tokens) => tokens.keys.watch().await,
+            AuthMode::Open | AuthMode::Hook(_) => std::future::pending().await,
+            AuthMode::Tokens(tokens) => tokens.keys.watch().await,
         }
     }
 }
 
-impl Tokens {
+impl TokenVerifier {
     fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
         let settings = &config.jwt;
-        let rules = Rules {
+        let rules = ClaimRules {
             issuers: settings.issuer.clone(),
             audiences: settings.audience.clone(),
             leeway: settings.leeway,
@@ -159,10 +159,10 @@ impl Tokens {
                 info: config.user_info.clone(),
             },
         };
-        let any_page = AllowedOrigins::new(&config.origins)? == AllowedOrigins::Any;
-        let (keys, refusals) =
-            (Keyring::open(&settings.keys, settings.plain_http)?, Seldom::new(Duration::from_secs(3600)));
-        Ok(Self { keys, rules, guests: settings.guests, any_page, refusals })
+        let allows_any_origin = AllowedOrigins::new(&config.origins)? == AllowedOrigins::Any;
+        let (keys, refusal_log) =
+            (Keyring::open(&settings.keys, settings.plain_http)?, LogThrottle::new(Duration::from_secs(3600)));
+        Ok(Self { keys, rules, allows_guests: settings.guests, allows_any_origin, refusal_log })
     }
 
     /// Token in the `Authorization` header of a client's first request. This token counts only if the request comes
@@ -171,8 +171,10 @@ impl Tokens {
     pub fn bearer<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         // If origins are listed, requests from other origins were refused earlier.
-        let is_ours =
-            || !self.any_page || AllowedOrigins::Listed(Vec::new()).judge(headers, Way::default()) != Judged::Refused;
+        let is_ours = || {
+            !self.allows_any_origin
+                || AllowedOrigins::Listed(Vec::new()).check(headers, OriginContext::default()) != OriginVerdict::Refused
+        };
         let counts = scheme.eq_ignore_ascii_case("bearer") && is_ours();
         counts.then(|| token.trim())
     }
@@ -185,13 +187,13 @@ impl Tokens {
     pub async fn admit(&self, token: Option<&str>, time: Duration) -> Result<Option<Identity>, TokenRefusal> {
         let admitted = match token {
             Some(token) => self.check(token, time).await.map(Some),
-            None if self.guests => Ok(None),
+            None if self.allows_guests => Ok(None),
             None => Err(TokenRefusal::Missing),
         };
         admitted.inspect_err(|why| {
             let (is_logged, why) = (*why == TokenRefusal::NoKeys, why.to_string());
             // The keyring has already logged that there are no keys, and the client retries.
-            if !is_logged && self.refusals.is_due(&why) {
+            if !is_logged && self.refusal_log.is_due(&why) {
                 tracing::info!("a client is refused: {why}. Others with the same reason are not logged for an hour");
             }
         })
@@ -204,7 +206,7 @@ impl Tokens {
     /// If the token is refused, with the check that failed.
     pub async fn check(&self, token: &str, time: Duration) -> Result<Identity, TokenRefusal> {
         let wall = now();
-        self.rules.check_by_two(&self.keys.claims(token).await?, [time, wall])
+        self.rules.check_with_two_clocks(&self.keys.verify(token).await?, [time, wall])
     }
 }
 

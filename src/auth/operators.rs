@@ -9,7 +9,7 @@
 
 use std::{fmt, path::Path, str::FromStr, time::Duration};
 
-use moim_raft::user_file::{self, Content, FileWatcher, shown};
+use moim_raft::user_file::{self, Content, FileWatcher, redacted_path};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
@@ -19,7 +19,7 @@ use crate::config::value;
 /// Interval at which the file is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prefix of a hash. It distinguishes a hash from a token, which has the same number of digits.
-const HASH: &str = "sha256:";
+const HASH_PREFIX: &str = "sha256:";
 
 /// Rights of an operator. Each role includes the rights of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,14 +74,14 @@ impl Operator {
     }
 
     /// Compares in constant time, so that the time taken reveals nothing about the hash.
-    fn has(&self, hash: &[u8; 32]) -> bool {
+    fn has_hash(&self, hash: &[u8; 32]) -> bool {
         self.hash.iter().zip(hash).fold(0, |differing, (a, b)| differing | (a ^ b)) == 0
     }
 }
 
 impl fmt::Display for Operator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {HASH}", self.name, self.role)?;
+        write!(f, "{} {} {HASH_PREFIX}", self.name, self.role)?;
         self.hash.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
@@ -95,13 +95,13 @@ impl FromStr for Operator {
             return Err("a line has three words: name, role and hash".to_owned());
         };
         value::name::parse(name).map_err(|_| "a name has letters, digits, \"-\", \"_\" and \".\"")?;
-        let hash = hash.strip_prefix(HASH).and_then(read_hash);
-        let hash = hash.ok_or_else(|| format!("a hash is {HASH} and 64 hexadecimal digits"))?;
+        let hash = hash.strip_prefix(HASH_PREFIX).and_then(parse_hash);
+        let hash = hash.ok_or_else(|| format!("a hash is {HASH_PREFIX} and 64 hexadecimal digits"))?;
         Ok(Self { name: name.to_owned(), role: role.parse()?, hash })
     }
 }
 
-fn read_hash(text: &str) -> Option<[u8; 32]> {
+fn parse_hash(text: &str) -> Option<[u8; 32]> {
     let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
     let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect();
     bytes.try_into().ok().filter(|_| digits.len() == 64)
@@ -122,13 +122,13 @@ impl Operators {
     pub fn open(file: Option<&Path>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
         let watcher = FileWatcher::open(vec![file.to_owned()], POLL_INTERVAL);
-        let known = text(&watcher.contents()[0]).and_then(|text| parse(&text));
-        let known = known.map_err(|why| format!("--admin-tokens-file {}: {why}", shown(file)))?;
+        let known = file_text(&watcher.contents()[0]).and_then(|text| parse(&text));
+        let known = known.map_err(|why| format!("--admin-tokens-file {}: {why}", redacted_path(file)))?;
         Ok(Self { watcher, known: RwLock::new(known), ..Self::default() })
     }
 
     /// True if the port requires tokens.
-    pub fn are_named(&self) -> bool {
+    pub fn is_token_required(&self) -> bool {
         !self.watcher.files().is_empty()
     }
 
@@ -139,12 +139,12 @@ impl Operators {
         // Compares with every line, so that the time taken does not depend on which one matches.
         known
             .iter()
-            .filter(|operator| operator.has(&hash))
+            .filter(|operator| operator.has_hash(&hash))
             .fold(None, |found, operator| found.or(Some(operator.clone())))
     }
 
     /// True if the file still names this operator, with the same role and token.
-    pub fn have(&self, operator: &Operator) -> bool {
+    pub fn contains(&self, operator: &Operator) -> bool {
         self.known.read().contains(operator)
     }
 
@@ -156,7 +156,7 @@ impl Operators {
     /// Reloads the file when it changes. Never returns.
     pub async fn watch(&self) {
         let reload = |contents: &[Content]| {
-            text(&contents[0]).and_then(|text| self.take(&text)).map_err(|why| {
+            file_text(&contents[0]).and_then(|text| self.reload(&text)).map_err(|why| {
                 let file = self.watcher.files()[0].display();
                 format!("admin-tokens-file: {file}: {why}. The tokens that it named before stay valid")
             })
@@ -165,7 +165,7 @@ impl Operators {
     }
 
     /// Replaces the operators with those in the file's new text. An invalid text changes nothing.
-    fn take(&self, text: &str) -> Result<(), String> {
+    fn reload(&self, text: &str) -> Result<(), String> {
         let read = parse(text)?;
         let mut known = self.known.write();
         if *known != read {
@@ -177,7 +177,7 @@ impl Operators {
     }
 }
 
-fn text(content: &Content) -> Result<String, String> {
+fn file_text(content: &Content) -> Result<String, String> {
     user_file::text(content.as_ref()?)
 }
 
@@ -198,32 +198,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_found_by_its_line() {
+    fn operator_is_found_by_exact_token() {
         let (ada, probe) = (Operator::new("ada", Role::Operate, "one"), Operator::new("probe", Role::Metrics, "two"));
         let text = format!("{ada}\n\n# Prometheus\n  {probe}\r\n");
         assert_eq!(parse(&text), Ok(vec![ada.clone(), probe.clone()]));
         let operators = Operators { known: RwLock::new(vec![ada.clone(), probe.clone()]), ..Operators::default() };
         assert_eq!((operators.find("one"), operators.find("two")), (Some(ada.clone()), Some(probe)));
         let hash = ada.to_string().rsplit(' ').next().map(str::to_owned).unwrap_or_default();
-        for wrong in ["", "One", "one ", "on", &hash, hash.trim_start_matches(HASH)] {
+        for wrong in ["", "One", "one ", "on", &hash, hash.trim_start_matches(HASH_PREFIX)] {
             assert_eq!(operators.find(wrong), None, "{wrong}");
         }
     }
 
     #[test]
-    fn a_broken_file_takes_no_token_away() {
+    fn invalid_file_revokes_no_token() {
         let (old, new) = (Operator::new("old", Role::Read, "one"), Operator::new("new", Role::Read, "two"));
         let operators = Operators { known: RwLock::new(vec![old.clone()]), ..Operators::default() };
         for broken in [String::new(), "nonsense".to_owned(), format!("{new}\nnonsense\n")] {
-            assert!(operators.take(&broken).is_err());
+            assert!(operators.reload(&broken).is_err());
             assert_eq!((operators.find("one"), operators.find("two")), (Some(old.clone()), None));
         }
-        assert_eq!(operators.take(&new.to_string()), Ok(()));
+        assert_eq!(operators.reload(&new.to_string()), Ok(()));
         assert_eq!((operators.find("one"), operators.find("two")), (None, Some(new)));
     }
 
     #[test]
-    fn a_wrong_line_is_named_and_not_repeated() {
+    fn error_names_the_invalid_line_without_quoting_it() {
         let secret = "5ec4e7".repeat(11)[..64].to_owned();
         let good = Operator::new("ada", Role::Read, "one").to_string();
         for (line, why) in [

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use moim_raft::command::usual;
+use moim_raft::command::normalize_name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ impl Rights {
     ///
     /// # Errors
     /// Names the value that is no array of patterns.
-    pub fn claimed(
+    pub fn with_claims(
         self: &Arc<Self>,
         ClaimedRights { namespaces, rooms, read }: ClaimedRights<'_>,
     ) -> Result<Arc<Self>, &'static str> {
@@ -56,15 +56,15 @@ impl Rights {
     }
 
     pub fn may_read(&self, room: &str) -> bool {
-        self.rooms.cover(room) || self.read.cover(room)
+        self.rooms.matches(room) || self.read.matches(room)
     }
 
     pub fn may_write(&self, room: &str) -> bool {
-        self.rooms.cover(room)
+        self.rooms.matches(room)
     }
 
     /// True if a client may begin a direct conversation with this user.
-    pub fn may_begin_with(&self, user: &str) -> bool {
+    pub fn may_start_direct(&self, user: &str) -> bool {
         self.may_write(&format!("@{user}"))
     }
 
@@ -80,7 +80,7 @@ impl Rights {
 
 impl Patterns {
     pub fn new(patterns: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self(patterns.into_iter().map(Into::into).map(|pattern| usual(&pattern).unwrap_or(pattern)).collect())
+        Self(patterns.into_iter().map(Into::into).map(|pattern| normalize_name(&pattern).unwrap_or(pattern)).collect())
     }
 
     /// Parses an array of strings; `None` for any other JSON. `null` is an empty array, as Go writes it.
@@ -91,15 +91,15 @@ impl Patterns {
         json.as_array()?.iter().map(Value::as_str).collect::<Option<Vec<&str>>>().map(Self::new)
     }
 
-    pub fn cover(&self, name: &str) -> bool {
+    pub fn matches(&self, name: &str) -> bool {
         // Rooms of earlier versions may have another form of the name that the pattern is for.
-        let usual = usual(name);
-        let name = usual.as_deref().unwrap_or(name);
-        self.0.iter().any(|pattern| matches(pattern, name))
+        let normalized = normalize_name(name);
+        let name = normalized.as_deref().unwrap_or(name);
+        self.0.iter().any(|pattern| glob_matches(pattern, name))
     }
 }
 
-fn matches(pattern: &str, name: &str) -> bool {
+fn glob_matches(pattern: &str, name: &str) -> bool {
     let Some((begin, rest)) = pattern.split_once('*') else { return pattern == name };
     let Some(mut name) = name.strip_prefix(begin) else { return false };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
@@ -131,10 +131,10 @@ mod tests {
             ("*가*", &["가", "나가다"], &["나"]),
         ] {
             let patterns = Patterns::new([pattern]);
-            assert!(covered.iter().all(|name| patterns.cover(name)), "{pattern} covers {covered:?}");
-            assert!(!others.iter().any(|name| patterns.cover(name)), "{pattern} covers none of {others:?}");
+            assert!(covered.iter().all(|name| patterns.matches(name)), "{pattern} covers {covered:?}");
+            assert!(!others.iter().any(|name| patterns.matches(name)), "{pattern} covers none of {others:?}");
         }
-        assert!(!Patterns::default().cover(""));
+        assert!(!Patterns::default().matches(""));
     }
 
     #[test]

@@ -14,25 +14,25 @@ use moim_raft::user_file::{self, Der};
 
 use super::key::TokenKey;
 
-const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
+const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_padding_mode(DecodePaddingMode::Indifferent)
     .with_decode_allow_trailing_bits(true);
-const ALPHABETS: [GeneralPurpose; 2] =
-    [GeneralPurpose::new(&STANDARD, LENIENT), GeneralPurpose::new(&URL_SAFE, LENIENT)];
+const BASE64_DECODERS: [GeneralPurpose; 2] =
+    [GeneralPurpose::new(&STANDARD, LENIENT_BASE64), GeneralPurpose::new(&URL_SAFE, LENIENT_BASE64)];
 /// Extensions of file names. Secrets in base 64 contain no dot.
-const ENDINGS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
+const FILE_EXTENSIONS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
 /// Prime numbers that divide most random numbers, but no modulus.
-const PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
+const SMALL_PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
 
-const NAKED: &str = "it holds a key without its first and last line, such as -----BEGIN PUBLIC KEY-----";
+const BARE_KEY_ERROR: &str = "it holds a key without its first and last line, such as -----BEGIN PUBLIC KEY-----";
 
 /// Returns the keys for a file that holds one line of text. There are two if quotes or a name are around the secret: some
 /// backends sign with the whole line, others without them.
 ///
 /// # Errors
 /// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the text.
-pub fn keys(text: &str) -> Result<Vec<TokenKey>, String> {
-    let (whole, secret) = (text.trim(), user_file::value(text));
+pub fn parse_keys(text: &str) -> Result<Vec<TokenKey>, String> {
+    let (whole, secret) = (text.trim(), user_file::secret_value(text));
     let is_line = |text: &str| !text.contains(char::is_control);
     if secret.is_empty() {
         return Err("it is empty".to_owned());
@@ -42,7 +42,7 @@ pub fn keys(text: &str) -> Result<Vec<TokenKey>, String> {
             "it holds the sample secret of jwt.io, which everybody knows; \"moim token secret\" makes one".to_owned()
         );
     }
-    if let Some(why) = public(secret) {
+    if let Some(why) = text_refusal(secret) {
         return Err(format!(
             "{why}. If it is a secret all the same, write it as {{ \"kty\": \"oct\", \"k\": \"the secret in base 64\" }}"
         ));
@@ -58,9 +58,10 @@ pub fn keys(text: &str) -> Result<Vec<TokenKey>, String> {
 }
 
 /// Reason why a text is no secret, as the end of a sentence that begins with the file's name.
-fn public(text: &str) -> Option<&'static str> {
-    let is_file =
-        || ENDINGS.iter().any(|ending| text.ends_with(ending)) || text.starts_with('/') && Path::new(text).exists();
+fn text_refusal(text: &str) -> Option<&'static str> {
+    let is_file = || {
+        FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending)) || text.starts_with('/') && Path::new(text).exists()
+    };
     let packed: String = text.split_whitespace().collect();
     match () {
         () if text.contains("://") => Some("it holds an address: write the address itself into jwt.keys"),
@@ -75,7 +76,7 @@ fn public(text: &str) -> Option<&'static str> {
         }
         () if is_file() => Some("it holds the name of another file: write that name into jwt.keys"),
         () if is_fingerprint(text) => Some("it holds the fingerprint of a key, and must hold the key"),
-        () => decoded(&packed).find_map(|bytes| encoded(&bytes)),
+        () => decodings(&packed).find_map(|bytes| bytes_refusal(&bytes)),
     }
 }
 
@@ -86,9 +87,9 @@ fn is_fingerprint(text: &str) -> bool {
 }
 
 /// Decodes a text as hex and as base 64, and returns each result. The text may be truncated.
-fn decoded(text: &str) -> impl Iterator<Item = Vec<u8>> {
+fn decodings(text: &str) -> impl Iterator<Item = Vec<u8>> {
     let whole = text.trim_end_matches('=');
-    let from_base64 = ALPHABETS.iter().filter_map(move |alphabet| {
+    let from_base64 = BASE64_DECODERS.iter().filter_map(move |alphabet| {
         alphabet.decode(whole).or_else(|_| alphabet.decode(&whole[..whole.len() / 4 * 4])).ok()
     });
     let digits: Option<Vec<u8>> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
@@ -97,23 +98,23 @@ fn decoded(text: &str) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Reason why a text with these bytes is no secret.
-fn encoded(bytes: &[u8]) -> Option<&'static str> {
+fn bytes_refusal(bytes: &[u8]) -> Option<&'static str> {
     let text = bytes.trim_ascii_start();
     match () {
-        () if Der::of(bytes).is_some() => Some(NAKED),
+        () if Der::detect(bytes).is_some() => Some(BARE_KEY_ERROR),
         () if text.starts_with(b"{\"") || text.starts_with(b"-----BEGIN") => {
             Some("it holds a key in base 64: \"base64 -d FILE > NEW\" decodes it")
         }
-        () if is_modulus(bytes) => Some("it holds a part of an RSA key, and must hold PEM or a JWK"),
+        () if is_rsa_modulus(bytes) => Some("it holds a part of an RSA key, and must hold PEM or a JWK"),
         () => None,
     }
 }
 
 /// True if these bytes are probably the modulus of an RSA key. A random secret of the same length is mistaken for one
 /// with a chance of 7 %.
-fn is_modulus(bytes: &[u8]) -> bool {
+fn is_rsa_modulus(bytes: &[u8]) -> bool {
     let divides = |prime: &u32| bytes.iter().fold(0, |rest, byte| (rest << 8 | u32::from(*byte)) % prime) == 0;
     matches!(bytes, [0x80..=0xff, .., last] if last % 2 == 1)
         && matches!(bytes.len(), 256 | 384 | 512)
-        && !PRIMES.iter().any(divides)
+        && !SMALL_PRIMES.iter().any(divides)
 }

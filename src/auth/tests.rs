@@ -15,38 +15,38 @@ const SECRET: &str = "a secret of more than thirty-two bytes";
 const NOW: u64 = 1_767_225_600;
 
 /// Generates a P-256 and an Ed25519 private key, as PEM.
-fn pairs() -> [String; 2] {
+fn generate_key_pairs() -> [String; 2] {
     let random = SystemRandom::new();
     let p256 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
     let ed25519 = Ed25519KeyPair::generate_pkcs8(&random).unwrap();
     [p256.as_ref(), ed25519.as_ref()].map(|der| pem::encode(&Pem::new("PRIVATE KEY", der)))
 }
 
-fn keys(file: &str) -> Vec<TokenKey> {
+fn read_keys(file: &str) -> Vec<TokenKey> {
     key_file::read(file.as_bytes()).unwrap()
 }
 
-fn why_not(file: impl AsRef<[u8]>) -> String {
+fn read_error(file: impl AsRef<[u8]>) -> String {
     key_file::read(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
 }
 
 /// The public half of an Ed25519 key in the form of SubjectPublicKeyInfo.
-fn public(pair: &str) -> Vec<u8> {
+fn public_key_der(pair: &str) -> Vec<u8> {
     let der = pem::parse(pair).unwrap().into_contents();
     let pair = Ed25519KeyPair::from_pkcs8(&der).unwrap();
     let head = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
     [&head, ring::signature::KeyPair::public_key(&pair).as_ref()].concat()
 }
 
-fn raw(header: &Value, claims: &Value, signature: &[u8]) -> String {
+fn raw_token(header: &Value, claims: &Value, signature: &[u8]) -> String {
     let parts = [header.to_string().into_bytes(), claims.to_string().into_bytes(), signature.to_vec()];
     parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".")
 }
 
 #[test]
-fn what_is_no_key_is_never_taken_for_a_secret() {
-    let [p256, ed25519] = pairs();
-    let spki = public(&ed25519);
+fn invalid_key_file_is_never_used_as_a_secret() {
+    let [p256, ed25519] = generate_key_pairs();
+    let spki = public_key_der(&ed25519);
     let pem = pem::encode(&Pem::new("PUBLIC KEY", spki.clone()));
     let ssh = [&b"\0\0\0\x0bssh-ed25519\0\0\0 "[..], &spki[12..]].concat();
     let cut = |text: &str, characters: usize| text[..text.len() - characters].to_owned();
@@ -80,16 +80,16 @@ fn what_is_no_key_is_never_taken_for_a_secret() {
         ),
     ];
     for (what, file, expected) in cases {
-        let why = why_not(file);
+        let why = read_error(file);
         assert!(why.contains(expected), "{what}: {why}");
         assert!(!why.contains("thirty-two") && !why.contains(&STANDARD.encode(&spki)[20..30]), "{what}: {why}");
     }
 }
 
 #[test]
-fn public_text_is_never_taken_for_a_secret() {
-    let [_, ed25519] = pairs();
-    let spki = public(&ed25519);
+fn public_text_is_never_used_as_a_secret() {
+    let [_, ed25519] = generate_key_pairs();
+    let spki = public_key_der(&ed25519);
     let (base64, pem) = (STANDARD.encode(&spki), pem::encode(&Pem::new("PUBLIC KEY", spki.clone())));
     let set =
         json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&spki[12..]) }] }).to_string();
@@ -119,7 +119,7 @@ fn public_text_is_never_taken_for_a_secret() {
         let forged =
             TokenKey::secret(text.as_bytes()).map(|key| token::create(&key, &json!({ "sub": "eve" })).unwrap());
         match (key_file::read(text.as_bytes()), forged) {
-            (Ok(keys), Ok(forged)) => assert!(token::open(&forged, keys.iter()).is_err(), "{text}"),
+            (Ok(keys), Ok(forged)) => assert!(token::verify(&forged, keys.iter()).is_err(), "{text}"),
             (Ok(_), Err(_)) => panic!("a short text was accepted: {text}"),
             (Err(why), _) => assert!(!why.contains(&text), "{why}"),
         }
@@ -127,7 +127,7 @@ fn public_text_is_never_taken_for_a_secret() {
 }
 
 #[test]
-fn a_secret_is_taken_in_the_form_of_each_program() {
+fn secret_is_read_from_common_file_formats() {
     let claims = json!({ "sub": "ada" });
     let secret = TokenKey::secret(SECRET.as_bytes()).unwrap();
     let token = token::create(&secret, &claims).unwrap();
@@ -140,20 +140,20 @@ fn a_secret_is_taken_in_the_form_of_each_program() {
         format!("{SECRET}\u{200b}"),
         format!("# of the chat\n{SECRET}"),
     ] {
-        assert!(token::open(&token, keys(&file).iter()).is_ok(), "{file}");
-        if let [whole, _] = &keys(&file)[..] {
+        assert!(token::verify(&token, read_keys(&file).iter()).is_ok(), "{file}");
+        if let [whole, _] = &read_keys(&file)[..] {
             let token = token::create(whole, &claims).unwrap();
             let of_line = TokenKey::secret(file.trim().as_bytes()).unwrap();
-            assert!(token::open(&token, [&of_line].into_iter()).is_ok(), "some backends sign with the whole line");
+            assert!(token::verify(&token, [&of_line].into_iter()).is_ok(), "some backends sign with the whole line");
         }
     }
 }
 
 /// Login services publish unsupported keys beside those that sign tokens, and each service uses its own format.
 #[test]
-fn keys_are_taken_as_login_services_publish_them() {
-    let [_, pair] = pairs();
-    let public = public(&pair);
+fn keys_are_read_as_login_services_publish_them() {
+    let [_, pair] = generate_key_pairs();
+    let public = public_key_der(&pair);
     let good = json!({ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&public[12..]) });
     let with = |name: &str, value: Value| {
         let mut key = good.clone();
@@ -169,99 +169,99 @@ fn keys_are_taken_as_login_services_publish_them() {
         json!("no object"),
         with("kid", json!(7)),
     ] {
-        assert_eq!(keys(&json!({ "keys": [other, good, other] }).to_string()).len(), 1, "{other}");
+        assert_eq!(read_keys(&json!({ "keys": [other, good, other] }).to_string()).len(), 1, "{other}");
         assert!(key_file::read(json!({ "keys": [other] }).to_string().as_bytes()).is_err(), "{other}");
     }
     // The newer name of the algorithm (RFC 9864).
-    let named = keys(&with("alg", json!("Ed25519")).to_string());
+    let named = read_keys(&with("alg", json!("Ed25519")).to_string());
     let claims = json!({ "sub": "ada" });
     let signed =
         format!("{}.{}", URL_SAFE_NO_PAD.encode(r#"{"alg":"Ed25519"}"#), URL_SAFE_NO_PAD.encode(claims.to_string()));
-    let signature = keys(&pair)[0].sign(signed.as_bytes()).unwrap();
+    let signature = read_keys(&pair)[0].sign(signed.as_bytes()).unwrap();
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature));
-    assert_eq!(token::open(&token, named.iter()), Ok(claims.to_string().into_bytes()));
+    assert_eq!(token::verify(&token, named.iter()), Ok(claims.to_string().into_bytes()));
 
     let signer = rcgen::KeyPair::from_pem(&pair).unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&signer).unwrap().pem();
-    let token = token::create(&keys(&pair)[0], &claims).unwrap();
+    let token = token::create(&read_keys(&pair)[0], &claims).unwrap();
     let one_line = |text: &str| text.replace("\r\n", "\n").replace('\n', "\\n");
     let by_id = json!({ "a": certificate }).to_string();
     for file in [&certificate, &one_line(&certificate), &one_line(&pair), &by_id, &format!("{certificate}{pair}")] {
-        assert!(token::open(&token, keys(file).iter()).is_ok(), "{}", file.replace(&pair, "…"));
+        assert!(token::verify(&token, read_keys(file).iter()).is_ok(), "{}", file.replace(&pair, "…"));
     }
-    assert_eq!(keys(&by_id)[0].id.as_deref(), Some("a"));
+    assert_eq!(read_keys(&by_id)[0].id.as_deref(), Some("a"));
     let bytes = [0xfb; 33];
-    let secret = keys(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
+    let secret = read_keys(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
     assert_eq!(secret[0].fingerprint(), TokenKey::secret(&bytes).unwrap().fingerprint());
     let marked = format!("\u{feff}{by_id}");
     assert!(
-        key_file::is_public_form(marked.as_bytes()) && keys(&marked).len() == 1,
+        key_file::is_pem_or_json(marked.as_bytes()) && read_keys(&marked).len() == 1,
         "some programs write a byte-order mark"
     );
-    let why = why_not(format!("{certificate}{certificate}"));
+    let why = read_error(format!("{certificate}{certificate}"));
     assert!(why.contains("several certificates"), "the authority's key would sign tokens: {why}");
-    let why = why_not(r#"{ "issuer": "https://login.example", "jwks_uri": "https://login.example/keys" }"#);
+    let why = read_error(r#"{ "issuer": "https://login.example", "jwks_uri": "https://login.example/keys" }"#);
     assert!(why.contains("jwks_uri"), "{why}");
 }
 
 #[test]
-fn each_kind_of_key_takes_what_its_private_half_has_signed() {
+fn each_key_type_verifies_its_own_signatures() {
     let claims = json!({ "sub": "ada" });
-    let [p256, ed25519] = pairs();
+    let [p256, ed25519] = generate_key_pairs();
     let jwk = json!({ "kty": "oct", "kid": "1", "k": URL_SAFE_NO_PAD.encode(SECRET) }).to_string();
     for (file, algorithm) in [(SECRET, "HS256"), (&p256, "ES256"), (&ed25519, "EdDSA"), (&jwk, "HS256")] {
-        let mut keys = keys(file);
+        let mut keys = read_keys(file);
         let token = token::create(&keys[0], &claims).unwrap();
         let is_pair = keys[0].forget_private();
         assert_eq!((keys[0].algorithm(), is_pair), (algorithm, algorithm != "HS256"));
         assert_eq!(token::create(&keys[0], &claims).is_none(), is_pair, "{algorithm}");
         for written in [&token, &format!("Bearer {token}"), &format!(" {token}\n")] {
-            assert_eq!(token::open(written, keys.iter()), Ok(claims.to_string().into_bytes()), "{algorithm}");
+            assert_eq!(token::verify(written, keys.iter()), Ok(claims.to_string().into_bytes()), "{algorithm}");
         }
         // Two characters are replaced, because the last one has bits that do not count.
         let (head, last) = token.split_at(token.len() - 2);
         let forged = format!("{head}{}", if last.starts_with('A') { "QQ" } else { "AA" });
-        assert!(token::open(&forged, keys.iter()).is_err(), "{algorithm}");
+        assert!(token::verify(&forged, keys.iter()).is_err(), "{algorithm}");
     }
 }
 
 /// Java's jjwt chooses an algorithm by the length of the secret or key.
 #[test]
-fn tokens_are_taken_with_each_algorithm_that_fits_the_key() {
+fn key_accepts_each_algorithm_of_its_type() {
     use ring::hmac::{HMAC_SHA256, HMAC_SHA384, HMAC_SHA512, Key, sign};
     let claims = json!({ "sub": "ada" });
     let signed = |name: &str, algorithm| {
-        let text = raw(&json!({ "alg": name }), &claims, b"");
+        let text = raw_token(&json!({ "alg": name }), &claims, b"");
         let text = text.trim_end_matches('.');
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, SECRET.as_bytes()), text.as_bytes())))
     };
     let only = |algorithm: &str| {
-        keys(&json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(SECRET) }).to_string())
+        read_keys(&json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(SECRET) }).to_string())
     };
     for (name, algorithm) in [("HS256", HMAC_SHA256), ("HS384", HMAC_SHA384), ("HS512", HMAC_SHA512)] {
         let token = signed(name, algorithm);
-        assert!(token::open(&token, keys(SECRET).iter()).is_ok(), "{name}");
-        assert!(token::open(&token, only(name).iter()).is_ok(), "{name}");
+        assert!(token::verify(&token, read_keys(SECRET).iter()).is_ok(), "{name}");
+        assert!(token::verify(&token, only(name).iter()).is_ok(), "{name}");
         assert_eq!(
-            token::open(&token, only(if name == "HS256" { "HS512" } else { "HS256" }).iter()),
+            token::verify(&token, only(if name == "HS256" { "HS512" } else { "HS256" }).iter()),
             Err(TokenRefusal::Algorithm)
         );
         let made = token::create(&only(name)[0], &claims).unwrap();
-        assert!(token::open(&made, only(name).iter()).is_ok(), "{name}");
+        assert!(token::verify(&made, only(name).iter()).is_ok(), "{name}");
         let other = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
-        assert_eq!(token::open(&other, keys(SECRET).iter()), Err(TokenRefusal::Signature), "{name}");
+        assert_eq!(token::verify(&other, read_keys(SECRET).iter()), Err(TokenRefusal::Signature), "{name}");
     }
 }
 
 #[test]
 fn the_key_decides_the_algorithm() {
-    let [_, ed25519] = pairs();
-    let pem = pem::encode(&Pem::new("PUBLIC KEY", public(&ed25519)));
-    let public_keys = keys(&pem);
+    let [_, ed25519] = generate_key_pairs();
+    let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
+    let public_keys = read_keys(&pem);
     let claims = json!({ "sub": "ada", "exp": NOW + 60 });
-    for public in [pem.as_bytes(), pem.trim().as_bytes(), &public(&ed25519)] {
+    for public in [pem.as_bytes(), pem.trim().as_bytes(), &public_key_der(&ed25519)] {
         let token = token::create(&TokenKey::secret(public).unwrap(), &claims).unwrap();
-        assert_eq!(token::open(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
+        assert_eq!(token::verify(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
     }
     for (header, expected) in [
         (json!({ "alg": "none" }), TokenRefusal::Algorithm),
@@ -273,30 +273,30 @@ fn the_key_decides_the_algorithm() {
         (json!({ "typ": "JWT" }), TokenRefusal::Malformed),
     ] {
         for signature in [&b""[..], &[0; 64]] {
-            let found = token::open(&raw(&header, &claims, signature), public_keys.iter());
+            let found = token::verify(&raw_token(&header, &claims, signature), public_keys.iter());
             assert_eq!(found, Err(expected.clone()), "{header}");
         }
     }
     for other in ["<html><h1>502 Bad Gateway</h1></html>", "{\"error\":\"login\"}", "TypeError: Failed to fetch"] {
-        let why = token::open(other, public_keys.iter()).unwrap_err();
-        assert!(why.is_passing(), "{other}");
+        let why = token::verify(other, public_keys.iter()).unwrap_err();
+        assert!(why.is_transient(), "{other}");
     }
     for malformed in ["", ".", "..", "a.b", "a.b.c", "a.b.c.d", "Bearer e30.e30.AA", "e30.e30.", "\u{0}"] {
-        assert_eq!(token::open(malformed, public_keys.iter()), Err(TokenRefusal::Malformed), "{malformed:?}");
+        assert_eq!(token::verify(malformed, public_keys.iter()), Err(TokenRefusal::Malformed), "{malformed:?}");
     }
 }
 
 #[test]
-fn a_key_that_the_token_names_is_used_and_others_only_without_a_name() {
+fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
     let jwk = |kid: &str, secret: &str| json!({ "kty": "oct", "kid": kid, "k": URL_SAFE_NO_PAD.encode(secret) });
     let (old, new) = (SECRET, SECRET.to_uppercase());
-    let set = keys(&json!({ "keys": [jwk("old", old), jwk("new", &new)] }).to_string());
+    let set = read_keys(&json!({ "keys": [jwk("old", old), jwk("new", &new)] }).to_string());
     let claims = json!({});
     let signed = |kid: Option<&str>, secret: &str| {
-        let key = TokenKey::secret(secret.as_bytes()).unwrap().named(kid.map(str::to_owned));
+        let key = TokenKey::secret(secret.as_bytes()).unwrap().with_id(kid.map(str::to_owned));
         token::create(&key, &claims).unwrap()
     };
-    let plain = keys(&new);
+    let plain = read_keys(&new);
     for (keys, token, expected) in [
         (&set, signed(Some("new"), &new), None),
         (&set, signed(None, &new), None),
@@ -306,17 +306,17 @@ fn a_key_that_the_token_names_is_used_and_others_only_without_a_name() {
         (&plain, signed(Some("other"), &new), None),
         (&plain, signed(None, old), Some(TokenRefusal::Signature)),
     ] {
-        assert_eq!(token::open(&token, keys.iter()).err(), expected);
+        assert_eq!(token::verify(&token, keys.iter()).err(), expected);
     }
 }
 
 #[test]
-fn claims_let_in_whom_they_should() {
-    let rules = |issuers: &[&str], audiences: &[&str]| Rules {
+fn claims_are_checked_for_time_issuer_audience_and_user() {
+    let rules = |issuers: &[&str], audiences: &[&str]| ClaimRules {
         issuers: issuers.iter().map(|name| (*name).to_owned()).collect(),
         audiences: audiences.iter().map(|name| (*name).to_owned()).collect(),
         leeway: Duration::from_secs(30),
-        ..Rules::default()
+        ..ClaimRules::default()
     };
     let (any, strict) = (rules(&[], &[]), rules(&["login", "old"], &["chat"]));
     let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": NOW + 9, "iss": issuer, "aud": audience });
@@ -362,17 +362,18 @@ fn claims_let_in_whom_they_should() {
         let found = found.map(|identity| identity.user.as_str().to_owned()).map_err(|why| why.to_string());
         assert_eq!(found.as_deref().map_err(String::as_str), expected, "{claims}");
     }
-    let renamed = Rules { names: ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() }, ..any.clone() };
+    let renamed =
+        ClaimRules { names: ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() }, ..any.clone() };
     let claims = json!({ "user_id": 7, "sub": "ada", "exp": NOW + 9 }).to_string();
     assert_eq!(renamed.check(claims.as_bytes(), Duration::from_secs(NOW)).unwrap().user.as_str(), "7");
     // A login service signs tokens for many applications with one key, and may name the application without `aud`.
     let of = |program: &str| SignedClaims {
         json: json!({ "sub": "ada", "exp": NOW + 9, "iss": "login", program: "shop" }).to_string().into_bytes(),
-        is_of_service: true,
+        is_key_published: true,
         key: None,
     };
     for program in ["client_id", "azp"] {
-        let check = |rules: &Rules| rules.check_signed(&of(program), Duration::from_secs(NOW)).map(|_| ());
+        let check = |rules: &ClaimRules| rules.check_signed(&of(program), Duration::from_secs(NOW)).map(|_| ());
         assert_eq!([check(&any), check(&strict)], [Err(TokenRefusal::NoAudience), Err(TokenRefusal::Audience)]);
         assert_eq!(check(&rules(&[], &["shop"])), Ok(()));
     }
@@ -381,10 +382,10 @@ fn claims_let_in_whom_they_should() {
 }
 
 #[test]
-fn a_token_says_what_it_allows_and_the_configuration_what_it_does_not_say() {
+fn claimed_rights_override_configured_defaults() {
     let patterns = |names: &[&str]| Patterns::new(names.iter().copied());
     let configured = Rights { namespaces: patterns(&["*"]), rooms: patterns(&["a"]), read: patterns(&["b"]) };
-    let rules = Rules { rights: Arc::new(configured.clone()), ..Rules::default() };
+    let rules = ClaimRules { rights: Arc::new(configured.clone()), ..ClaimRules::default() };
     let check = |name: &str, value: Value| {
         let claims = json!({ "sub": "ada", "exp": NOW + 9, name: value });
         rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW)).map(|identity| (*identity.rights).clone())
@@ -409,13 +410,13 @@ fn a_token_says_what_it_allows_and_the_configuration_what_it_does_not_say() {
 }
 
 #[test]
-fn a_secret_in_the_place_of_its_file_is_not_repeated() {
+fn secret_given_as_a_file_name_is_not_quoted_in_the_error() {
     let why = Keyring::open(&["hunter2".repeat(5)], false).err().unwrap();
     assert!(!why.contains("hunter") && why.contains("write it into a file"), "{why}");
 }
 
 #[test]
-fn keys_come_over_plain_http_only_if_the_operator_insists() {
+fn key_url_with_plain_http_needs_its_setting() {
     let open =
         |plain_http| Keyring::open(&["http://login.internal:8080/keys?key=hidden".to_owned()], plain_http).map(|_| ());
     let why = open(false).unwrap_err();
@@ -424,7 +425,7 @@ fn keys_come_over_plain_http_only_if_the_operator_insists() {
 }
 
 #[tokio::test]
-async fn a_changed_file_changes_the_keys_and_a_broken_one_does_not() {
+async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("key");
     let (old, new) = (SECRET.to_owned(), SECRET.to_uppercase());
@@ -432,7 +433,7 @@ async fn a_changed_file_changes_the_keys_and_a_broken_one_does_not() {
     let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
     let taken = async |secret: &str| {
         let token = token::create(&TokenKey::secret(secret.as_bytes()).unwrap(), &json!({})).unwrap();
-        ring.claims(&token).await.is_ok()
+        ring.verify(&token).await.is_ok()
     };
     assert!(taken(&old).await && !taken(&new).await);
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {

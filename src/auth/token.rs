@@ -58,7 +58,7 @@ impl fmt::Display for TokenRefusal {
 
 impl TokenRefusal {
     /// True if the same client may be admitted on a retry.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::NoKeys | Self::NoToken | Self::Clocks)
     }
 }
@@ -75,12 +75,12 @@ struct TokenHeader {
 ///
 /// # Errors
 /// If none of the keys has signed the token, or if the token is malformed.
-pub fn open<'k>(token: &str, keys: impl Iterator<Item = &'k TokenKey>) -> Result<Vec<u8>, TokenRefusal> {
-    open_with(token, keys).map(|(claims, _)| claims)
+pub fn verify<'k>(token: &str, keys: impl Iterator<Item = &'k TokenKey>) -> Result<Vec<u8>, TokenRefusal> {
+    verify_with_signer(token, keys).map(|(claims, _)| claims)
 }
 
 /// Like [`verify`], but also returns the key that has signed the token.
-pub fn open_with<'k>(
+pub fn verify_with_signer<'k>(
     token: &str,
     keys: impl Iterator<Item = &'k TokenKey>,
 ) -> Result<(Vec<u8>, &'k TokenKey), TokenRefusal> {
@@ -101,8 +101,8 @@ pub fn open_with<'k>(
     if header.crit.is_some() {
         return Err(TokenRefusal::Malformed);
     }
-    let algorithm = jwk::standard(&header.alg);
-    let fitting: Vec<&TokenKey> = keys.filter(|key| key.takes(algorithm)).collect();
+    let algorithm = jwk::canonical_algorithm(&header.alg);
+    let fitting: Vec<&TokenKey> = keys.filter(|key| key.accepts_algorithm(algorithm)).collect();
     if fitting.is_empty() {
         return Err(TokenRefusal::Algorithm);
     }

@@ -19,35 +19,39 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 use futures_util::future::{BoxFuture, FutureExt};
 use socketioxide::{handler::Value, socket::Socket};
 
-pub use self::socket_handlers::Own;
-use self::{handshake::Admit, middleware::Middleware, session_end::OnEnd, socket_handlers::OnEvent, states::States};
+pub use self::socket_handlers::SocketHandlers;
+use self::{
+    handshake::AdmissionCheck, middleware::Middleware, session_end::OnSessionEnd, socket_handlers::OnEvent,
+    states::AppStateMap,
+};
 use crate::socketio::{
     PeerAdapter,
-    namespaces::{is_pattern, matches},
+    namespaces::{is_pattern, matches_pattern},
 };
 
 /// The future of a handler whose arguments have been extracted.
-pub type Run = BoxFuture<'static, ()>;
+pub type HandlerFuture = BoxFuture<'static, ()>;
 
-pub type OnConnect = Arc<dyn Fn(&Arc<Socket<PeerAdapter>>, &Option<Value>) -> Result<Run, String> + Send + Sync>;
+pub type OnConnect =
+    Arc<dyn Fn(&Arc<Socket<PeerAdapter>>, &Option<Value>) -> Result<HandlerFuture, String> + Send + Sync>;
 
 /// All handlers of the application, by namespace.
 #[derive(Clone, Default)]
-pub struct Team {
-    pub by_namespace: BTreeMap<String, Arc<Of>>,
-    pub states: States,
+pub struct AppHandlers {
+    pub by_namespace: BTreeMap<String, Arc<NamespaceHandlers>>,
+    pub states: AppStateMap,
 }
 
 /// The handlers of one namespace, or of all that a pattern matches.
 #[derive(Clone, Default)]
-pub struct Of {
+pub struct NamespaceHandlers {
     /// Admission checks, all of which a connecting client has to pass.
-    pub admit: Vec<Admit>,
+    pub admit: Vec<AdmissionCheck>,
     pub connect: Vec<OnConnect>,
     pub events: BTreeMap<String, Vec<OnEvent>>,
     pub middleware: Vec<Middleware>,
     /// Handlers for sessions that have ended permanently.
-    pub ended: Vec<OnEnd>,
+    pub ended: Vec<OnSessionEnd>,
     /// True if the chat is disabled in the namespace.
     pub without_chat: bool,
     /// True if broadcasts are stored in the log, so that they can be replayed.
@@ -58,7 +62,7 @@ pub struct Of {
     pub is_generic: bool,
 }
 
-impl Of {
+impl NamespaceHandlers {
     /// Adds other handlers after these.
     pub fn append(&mut self, others: Self) {
         let Self {
@@ -86,23 +90,23 @@ impl Of {
     }
 }
 
-impl Team {
+impl AppHandlers {
     pub fn is_empty(&self) -> bool {
         self.by_namespace.is_empty()
     }
 
     /// The handlers of a namespace: those of each pattern that matches it, then those that were registered for its name.
-    pub fn of(&self, ns: &str) -> Option<Arc<Of>> {
-        let patterns = self.by_namespace.iter().filter(|(name, _)| is_pattern(name) && matches(name, ns));
+    pub fn for_namespace(&self, ns: &str) -> Option<Arc<NamespaceHandlers>> {
+        let patterns = self.by_namespace.iter().filter(|(name, _)| is_pattern(name) && matches_pattern(name, ns));
         let named = self.by_namespace.get(ns).filter(|_| !is_pattern(ns));
-        patterns.map(|(_, of)| of).chain(named).cloned().reduce(|mut all, more| {
+        patterns.map(|(_, handlers)| handlers).chain(named).cloned().reduce(|mut all, more| {
             Arc::make_mut(&mut all).append(Arc::unwrap_or_clone(more));
             all
         })
     }
 
     /// The namespaces that a node serves: those of its configuration, then the others that have handlers.
-    pub fn served<'a>(&'a self, configured: &'a [String]) -> impl Iterator<Item = &'a str> {
+    pub fn served_namespaces<'a>(&'a self, configured: &'a [String]) -> impl Iterator<Item = &'a str> {
         let others = self.by_namespace.keys().filter(|ns| !configured.contains(ns));
         configured.iter().chain(others).map(String::as_str)
     }
@@ -112,7 +116,7 @@ impl Team {
 /// the client's next events. Handlers therefore start in the order of their events, as in Socket.IO's own server.
 ///
 /// `guard` is dropped when the handler has returned. It holds the [jobs](crate::client::work) that a planned stop waits for.
-pub fn begin(run: Run, guard: impl Send + 'static) {
+pub fn start_handler(run: HandlerFuture, guard: impl Send + 'static) {
     // A panic ends only this handler, as in a separate task. The panic hook has reported it.
     let mut run = AssertUnwindSafe(run).catch_unwind();
     // `unconstrained`, because after many events tokio would otherwise make a handler yield at an uncontended lock.

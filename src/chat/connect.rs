@@ -47,18 +47,18 @@ use socketioxide::{
 };
 use tokio::time::timeout;
 
-pub(crate) use self::register::register_with_carried;
+pub(crate) use self::register::register_with_inherited;
 pub use self::register::{register, register_unserved};
 use self::{
-    attach::{Attachment, PassingRefusal},
+    attach::{AttachError, Attachment},
     identity::IdentifiedClient,
 };
 use super::{
     Chat,
-    app::{Own, handshake::AdmittedData, socket_handlers::Connecting},
-    delivery::seat::{Gone, Seat},
+    app::{SocketHandlers, handshake::AdmittedData, socket_handlers::ConnectPhase},
+    delivery::seat::{Seat, SeatGone},
     request::inbox,
-    wire::{connect_error::Final, random::random, refusal, refusal::Refused, server_events},
+    wire::{connect_error::ConnectRefusal, random::random_bytes, refusal, refusal::ChatRefusal, server_events},
 };
 use crate::{
     client::Transport,
@@ -67,12 +67,12 @@ use crate::{
 };
 
 /// Timeout for a refused client to receive the reason, before its transport is closed.
-const PARTING: Duration = Duration::from_secs(1);
+const REFUSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connected socket, in the form that extractors take.
-struct Connected(Arc<Socket<PeerAdapter>>);
+struct ConnectedSocket(Arc<Socket<PeerAdapter>>);
 
-impl FromConnectParts<PeerAdapter> for Connected {
+impl FromConnectParts<PeerAdapter> for ConnectedSocket {
     type Error = Infallible;
 
     fn from_connect_parts(socket: &Arc<Socket<PeerAdapter>>, _: &Option<Value>) -> Result<Self, Infallible> {
@@ -82,16 +82,16 @@ impl FromConnectParts<PeerAdapter> for Connected {
 
 /// Result of the middleware. The socket keeps it until the connect handler takes it.
 #[derive(Clone)]
-struct WaitingSocket(Arc<Mutex<Option<Admission>>>);
+struct AdmissionSlot(Arc<Mutex<Option<Admission>>>);
 
 /// Next step for a client that has its CONNECT reply.
 enum Admission {
     Seat(Attachment),
     /// The client gets the reason, and its transport is closed. A stock client then reconnects by itself.
-    TurnedAway(Refused),
+    Rejected(ChatRefusal),
 }
 
-impl WaitingSocket {
+impl AdmissionSlot {
     fn new(admission: Admission) -> Self {
         Self(Arc::new(Mutex::new(Some(admission))))
     }
@@ -103,47 +103,53 @@ impl WaitingSocket {
 
 impl Chat {
     /// The middleware: attaches the client to a seat and prepares its CONNECT reply. See the module.
-    async fn connecting(&self, socket: SocketRef, client: Result<IdentifiedClient, Final>) -> Result<(), Final> {
-        let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
-        if self.stopping.is_cancelled() || matches!(client, Err(Final::Cut)) {
+    async fn prepare_connect(
+        &self,
+        socket: SocketRef,
+        client: Result<IdentifiedClient, ConnectRefusal>,
+    ) -> Result<(), ConnectRefusal> {
+        let Some(transport) = service::transport(&socket) else { return Err(ConnectRefusal::Cut) };
+        if self.stopping.is_cancelled() || matches!(client, Err(ConnectRefusal::Cut)) {
             transport.cut();
-            return Err(Final::Cut);
+            return Err(ConnectRefusal::Cut);
         }
         let client = match client {
             Ok(client) => client,
-            Err(refusal) => return Err(self.refuse(&socket, &transport, refusal)),
+            Err(refusal) => return Err(self.refuse_connect(&socket, &transport, refusal)),
         };
-        let attachment = match self.attach(&client, &transport).await {
+        let attachment = match self.attach_session(&client, &transport).await {
             Ok(attachment) => attachment,
-            Err(PassingRefusal::TooMany) => {
-                self.note_crowd(&client.ns, &client.user);
-                let sid = Sid::from_random(random());
-                let reply = connect_reply::reply(socket.ns(), sid.as_str(), None);
+            Err(AttachError::TooManySessions) => {
+                self.report_user_limit(&client.ns, &client.user);
+                let sid = Sid::from_random(random_bytes());
+                let reply = connect_reply::build_reply(socket.ns(), sid.as_str(), None);
                 transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-                socket.extensions.insert(WaitingSocket::new(Admission::TurnedAway(refusal::TOO_MANY_SESSIONS)));
+                socket.extensions.insert(AdmissionSlot::new(Admission::Rejected(refusal::TOO_MANY_SESSIONS)));
                 return Ok(());
             }
-            Err(PassingRefusal::Banned(reason)) => return Err(self.refuse(&socket, &transport, Final::Banned(reason))),
-            Err(PassingRefusal::Cut(why)) => {
+            Err(AttachError::Banned(reason)) => {
+                return Err(self.refuse_connect(&socket, &transport, ConnectRefusal::Banned(reason)));
+            }
+            Err(AttachError::Cut(why)) => {
                 tracing::debug!(peer = %transport.peer(), "a client is disconnected while it attaches: {why}");
                 transport.cut();
-                return Err(Final::Cut);
+                return Err(ConnectRefusal::Cut);
             }
         };
         let sid = attachment.seat.holder.sid.as_str();
-        let reply = connect_reply::reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
-        self.seat_socket(&socket, &transport, &client, attachment, reply)
+        let reply = connect_reply::build_reply(socket.ns(), sid, client.recovery.then_some(&attachment.pid));
+        self.prepare_socket(&socket, &transport, &client, attachment, reply)
     }
 
     /// Prepares the socket for its seat. The client gets `reply` instead of the CONNECT reply that socketioxide writes.
-    pub(super) fn seat_socket(
+    pub(super) fn prepare_socket(
         &self,
         socket: &SocketRef,
         transport: &Transport,
         client: &IdentifiedClient,
         attachment: Attachment,
         reply: Vec<u8>,
-    ) -> Result<(), Final> {
+    ) -> Result<(), ConnectRefusal> {
         let session = (attachment.seat.holder.clone(), attachment.seat.user.clone());
         let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
         let saved = SavedSocket::restore(socket, self.store.clone(), session, transport.clone(), keeps_events);
@@ -152,28 +158,30 @@ impl Chat {
         }
         if !self.hub.name(socket, &attachment.seat.holder.sid, transport) {
             transport.cut();
-            self.give_up(&attachment.seat);
-            return Err(Final::Cut);
+            self.release_seat(&attachment.seat);
+            return Err(ConnectRefusal::Cut);
         }
         if client.recovery {
-            transport.begins_at(socket.ns(), &self.encoder.offset(attachment.has));
+            transport.set_initial_offset(socket.ns(), &self.encoder.offset(attachment.received_up_to));
         }
         transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-        attachment.seat.is_proved(client.expires, client.key);
+        attachment.seat.set_credentials(client.expires, client.key);
         inbox::register(self, socket, transport, attachment.seat.clone(), client.rights.clone());
-        socket.extensions.insert(WaitingSocket::new(Admission::Seat(attachment)));
+        socket.extensions.insert(AdmissionSlot::new(Admission::Seat(attachment)));
         Ok(())
     }
 
     /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.
-    fn refuse(&self, socket: &SocketRef, transport: &Transport, refusal: Final) -> Final {
+    fn refuse_connect(&self, socket: &SocketRef, transport: &Transport, refusal: ConnectRefusal) -> ConnectRefusal {
         let (word, ns) = (refusal.to_string(), socket.ns());
         let (counted, data) = match &refusal {
-            Final::NotAdmitted(_, data) => ("not_admitted", data.clone()),
-            Final::Unauthorized(reason) | Final::Banned(reason) => (word.as_str(), Some(json!({ "reason": reason }))),
-            Final::InvalidNamespace | Final::Cut => return refusal,
+            ConnectRefusal::NotAdmitted(_, data) => ("not_admitted", data.clone()),
+            ConnectRefusal::Unauthorized(reason) | ConnectRefusal::Banned(reason) => {
+                (word.as_str(), Some(json!({ "reason": reason })))
+            }
+            ConnectRefusal::InvalidNamespace | ConnectRefusal::Cut => return refusal,
         };
-        self.metrics.connection_refused(counted);
+        self.metrics.count_refused_connection(counted);
         match data.map(|data| connect_reply::add_error_data(ns, &word, &data)) {
             Some(Some(substitution)) => transport.substitute(substitution),
             Some(None) => {
@@ -185,78 +193,78 @@ impl Chat {
     }
 
     /// The connect handler: gives the seat its socket.
-    async fn connected(&self, Connected(connected): Connected) {
-        let (own, socket) = (Own::of(&connected), SocketRef::from(connected.clone()));
-        let mut connecting = own.clone().and_then(Own::connecting);
-        let Attachment { seat, resumed, mut replay, gaps, is_carried, former, last_node, .. } =
-            match socket.extensions.get::<WaitingSocket>().and_then(WaitingSocket::take) {
+    async fn handle_connect(&self, ConnectedSocket(connected): ConnectedSocket) {
+        let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
+        let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
+        let Attachment { seat, transport_loss: resumed, mut replay, gaps, is_inherited, former, last_node, .. } =
+            match socket.extensions.get::<AdmissionSlot>().and_then(AdmissionSlot::take) {
                 Some(Admission::Seat(attachment)) => attachment,
-                Some(Admission::TurnedAway(refused)) => return self.turn_away(socket, &refused).await,
+                Some(Admission::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
                 None => return,
             };
         let Some(transport) = service::transport(&socket).filter(|transport| !transport.is_closed()) else {
-            return self.give_up(&seat);
+            return self.release_seat(&seat);
         };
         // The seat is claimed before the registered handler runs, because that handler may be slow, and a seat that
         // nobody claims in time is released. The client has its reply already, and must get its `ready`.
-        if seat.claim() == Err(Gone) {
-            return self.turn_out(&seat, socket);
+        if seat.claim() == Err(SeatGone) {
+            return self.end_unseated_socket(&seat, socket);
         }
-        self.end_former(&seat, former).await;
+        self.end_former_session(&seat, former).await;
         // A handler may panic. The client then has to reconnect.
-        let handle = async |connecting: Option<Connecting>| {
+        let handle = async |connecting: Option<ConnectPhase>| {
             let Some(connecting) = connecting else { return true };
             // Boxed, because otherwise every task would reserve memory for this future.
             AssertUnwindSafe(Box::pin(connecting.run(&connected, last_node))).catch_unwind().await.is_ok()
         };
         // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
-        let later = connecting.take_if(|_| own.as_ref().is_some_and(|own| own.of.keeps_events));
+        let later = connecting.take_if(|_| app.as_ref().is_some_and(|app| app.of.keeps_events));
         let outlet = handle(connecting).await.then(|| Outlet::new(&self.hub, socket.clone(), transport));
         let Some(outlet) = outlet.flatten() else {
-            seat.let_go();
-            return self.give_up(&seat);
+            seat.evict();
+            return self.release_seat(&seat);
         };
         let outlet = outlet.with_limit(self.settings.queue_bytes_max);
-        let ready = server_events::ready(&server_events::Ready {
+        let ready = server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
-            rooms: self.without_conversations(&seat.ns, &seat.rooms),
+            rooms: self.non_direct_room_names(&seat.ns, &seat.rooms),
             recovered: resumed.is_some(),
             node: &self.settings.node_name,
             can: self.store.supports(level::ABILITIES).then(|| self.settings.abilities()),
         });
-        let has_chat = own.is_none_or(|own| !own.of.without_chat);
+        let has_chat = app.is_none_or(|app| !app.of.without_chat);
         let replayed = replay.len();
         replay.extend(gaps);
-        match (seat.take(outlet, Some(&ready).filter(|_| !is_carried && has_chat), replay).await, resumed) {
-            (Err(Gone), _) => return self.turn_out(&seat, socket),
-            (Ok(()), Some(away)) => self.metrics.resumed(away.cause, away.since.elapsed(), replayed),
+        match (seat.attach_socket(outlet, Some(&ready).filter(|_| !is_inherited && has_chat), replay).await, resumed) {
+            (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
+            (Ok(()), Some(loss)) => self.metrics.session_resumed(loss.cause, loss.since.elapsed(), replayed),
             (Ok(()), None) => {}
         }
         if !handle(later).await {
-            seat.let_go();
-            self.give_up(&seat);
+            seat.evict();
+            self.release_seat(&seat);
         }
     }
 
-    async fn turn_away(&self, socket: SocketRef, refused: &Refused) {
+    async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
         let Some(transport) = service::transport(&socket) else { return };
         if let Some(outlet) = Outlet::new(&self.hub, socket, transport.clone()) {
             // An error means that the transport has ended, so there is nobody to notify.
-            _ = outlet.event(&server_events::error(None, refused));
-            _ = timeout(PARTING, transport.drained(0)).await;
+            _ = outlet.send_event(&server_events::error(None, refused));
+            _ = timeout(REFUSAL_FLUSH_TIMEOUT, transport.drained(0)).await;
         }
-        transport.close_gently().await;
+        transport.close_gracefully().await;
     }
 
     /// Ends the socket of a client whose seat has ended meanwhile. If an operator has disconnected its user, it gets a
     /// DISCONNECT packet, so that it does not reconnect.
-    fn turn_out(&self, seat: &Seat, socket: SocketRef) {
+    fn end_unseated_socket(&self, seat: &Seat, socket: SocketRef) {
         if seat.is_disconnected() {
             // An error means that the socket has ended already.
             _ = lifetimes::disconnect(socket);
         } else if service::transport(&socket).is_none_or(|transport| transport.is_closed()) {
-            self.give_up(seat);
+            self.release_seat(seat);
         }
         // While the transport is open, the client has only left the namespace, and its disconnect handler ends the session. A
         // loss that was reported here could come first, and would cut the transport with the client's other namespaces.

@@ -52,40 +52,40 @@ use moim_raft::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    app::Team,
-    connect::connect_rate::{Turns, Unserved},
-    delivery::{lost_sessions::Losses, seats::Seats},
-    request::{history_quota::HistoryGrowth, read_marks::Marks},
-    wire::server_events::Encoder,
+    app::AppHandlers,
+    connect::connect_rate::{ConnectLimiter, UnservedLimiter},
+    delivery::{lost_sessions::LostSessions, seats::Seats},
+    request::{history_quota::HistoryQuota, read_marks::PendingReadMarks},
+    wire::server_events::EventEncoder,
 };
 use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
 
 /// State that all handlers of the chat share. Cheap to clone.
 #[derive(Clone)]
-pub struct Chat(pub Arc<Shared>);
+pub struct Chat(pub Arc<SharedState>);
 
 /// The contents of a [`Chat`].
-pub struct Shared {
+pub struct SharedState {
     pub auth: Authenticator,
     pub store: Store,
     pub seats: Arc<Seats>,
     /// The per-user history quota (`limits.history-per-user`).
-    pub growth: HistoryGrowth,
+    pub growth: HistoryQuota,
     pub transports: Transports,
     /// Lost sessions that are not in the log yet.
-    pub losses: Losses,
+    pub losses: LostSessions,
     /// Read marks that are not in the log yet.
-    pub marks: Marks,
-    pub encoder: Encoder,
+    pub marks: PendingReadMarks,
+    pub encoder: EventEncoder,
     pub hub: Hub,
     /// The application's handlers.
-    pub team: Team,
+    pub team: AppHandlers,
     pub metrics: Arc<Metrics>,
     pub settings: ChatSettings,
     /// Rate limiter for CONNECTs (`limits.handshakes`).
-    pub turns: Turns,
+    pub turns: ConnectLimiter,
     /// Rate limiter for CONNECTs to namespaces that this node does not serve.
-    pub unserved: Unserved,
+    pub unserved: UnservedLimiter,
     /// Tasks that handle sockets and their requests. The node waits for them when it stops.
     pub tasks: TaskTracker,
     /// Cancelled when the node's shutdown is requested, before its drain.
@@ -114,42 +114,42 @@ impl ChatSettings {
     }
 }
 
-impl Shared {
+impl SharedState {
     /// The cluster's time since the Unix epoch. A wall clock that is briefly wrong does not affect it.
-    pub fn time(&self) -> Duration {
+    pub fn cluster_time(&self) -> Duration {
         Duration::from_millis(self.store.time())
     }
 
     /// The room that a name refers to: see [`State::resolve_room`](moim_raft::state::State::resolve_room).
-    pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room {
+    pub fn resolve_room(&self, ns: &Namespace, room: Room) -> Room {
         // The state is locked only for names that are not normalized.
-        match room.usual() {
-            Some(_) => self.store.read(|state| state.room_meant(ns, room)),
+        match room.normalized() {
+            Some(_) => self.store.read(|state| state.resolve_room(ns, room)),
             None => room,
         }
     }
 
     /// Names of the rooms that are not direct conversations. Clients of earlier versions get these lists, and show each
     /// name.
-    fn without_conversations<'a>(&self, ns: &Namespace, rooms: &'a [Room]) -> Vec<&'a str> {
+    fn non_direct_room_names<'a>(&self, ns: &Namespace, rooms: &'a [Room]) -> Vec<&'a str> {
         let is_direct =
-            |room| Conversation::may_be(room) && self.store.read(|state| state.conversation(ns, room)).is_some();
+            |room| Conversation::has_prefix(room) && self.store.read(|state| state.conversation(ns, room)).is_some();
         rooms.iter().filter(|room| !is_direct(room)).map(Room::as_str).collect()
     }
 
     /// The user that a name refers to.
-    pub fn user_meant(&self, user: User) -> User {
-        match user.usual() {
-            Some(_) => self.store.read(|state| state.user_meant(user)),
+    pub fn resolve_user(&self, user: User) -> User {
+        match user.normalized() {
+            Some(_) => self.store.read(|state| state.resolve_user(user)),
             None => user,
         }
     }
 }
 
 impl std::ops::Deref for Chat {
-    type Target = Shared;
+    type Target = SharedState;
 
-    fn deref(&self) -> &Shared {
+    fn deref(&self) -> &SharedState {
         &self.0
     }
 }

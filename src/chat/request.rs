@@ -34,58 +34,58 @@ use moim_raft::{
 use serde_json::value::RawValue;
 
 use self::{
-    ack_body::Subject,
-    ack_writer::AnswerWriter,
-    inbox::{ClientEvent, parts},
+    ack_body::AckSubject,
+    ack_writer::AckWriter,
+    inbox::{ClientEvent, split_event},
 };
 use super::{
     Chat,
-    app::Own,
+    app::SocketHandlers,
     delivery::{seat::Seat, trace},
     wire::{
         payload::EventPayload,
-        refusal::{BLOCKED, FORBIDDEN, NOT_MEMBER, OLDER_NODES, Refused, UNAVAILABLE},
+        refusal::{BLOCKED, ChatRefusal, FORBIDDEN, NOT_MEMBER, UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
 use crate::{auth::Rights, json, protocol::EventKind, socketio::Ack};
 
 /// Processes the events of one socket.
-pub(super) struct Worker {
+pub(super) struct EventWorker {
     pub chat: Chat,
     pub seat: Arc<Seat>,
-    answers: Arc<AnswerWriter>,
+    acks: Arc<AckWriter>,
     pub rights: Arc<Rights>,
     /// The application's handlers on this socket.
-    pub own: Option<Arc<Own>>,
+    pub app: Option<Arc<SocketHandlers>>,
 }
 
-impl Worker {
+impl EventWorker {
     /// Processes one event. Its command may still be in flight when this returns.
-    pub async fn carry_out(&mut self, event: ClientEvent) {
+    pub async fn process_event(&mut self, event: ClientEvent) {
         let ClientEvent { json, is_binary, ack } = event;
-        let (name, payload) = parts(&json);
+        let (name, payload) = split_event(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
-        let meant = |room| chat.room_meant(&ns, room);
-        let payload = EventPayload::new(&name, payload, &meant);
-        match self.check(&payload, is_binary).await {
+        let resolve_room = |room| chat.resolve_room(&ns, room);
+        let payload = EventPayload::new(&name, payload, &resolve_room);
+        match self.check_event(&payload, is_binary).await {
             Ok(kind) => self.dispatch(kind, &payload, ack).await,
-            Err(refused) => self.answer(&name, ack, Err(refused)).await,
+            Err(refused) => self.send_ack(&name, ack, Err(refused)).await,
         }
     }
 
     /// Validates an event, and returns its kind if the server accepts it from this client.
-    async fn check(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, Refused> {
+    async fn check_event(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, ChatRefusal> {
         let (name, settings) = (payload.event(), &self.chat.settings);
         let kind = EventKind::classify(name, payload.is_direct(), &settings.relay);
         if !self.has_chat() && kind != Some(EventKind::Token) {
-            return Err(Refused::no_handler(name));
+            return Err(ChatRefusal::no_handler(name));
         }
-        let kind = kind.ok_or_else(|| Refused::unknown_event(name))?;
+        let kind = kind.ok_or_else(|| ChatRefusal::unknown_event(name))?;
         match kind.spec().ability {
-            Some(ability) if !settings.can.contains(&ability) => Err(Refused::switched_off(ability)),
-            _ if payload.is_too_deep() => Err(payload.wrong(json::TOO_DEEP)),
-            _ if is_binary => Err(payload.wrong("binary data is not taken, but any JSON is")),
-            _ if !self.chat.store.supports(kind.spec().level) => Err(OLDER_NODES),
+            Some(ability) if !settings.can.contains(&ability) => Err(ChatRefusal::ability_disabled(ability)),
+            _ if payload.is_too_deep() => Err(payload.bad_request(json::TOO_DEEP_MESSAGE)),
+            _ if is_binary => Err(payload.bad_request("binary data is not taken, but any JSON is")),
+            _ if !self.chat.store.supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
             _ if self.may_send(kind, payload).await => Ok(kind),
             _ => Err(FORBIDDEN),
         }
@@ -101,9 +101,9 @@ impl Worker {
             return true;
         }
         // An earlier command of this client may be the `join` that restores its grant.
-        drop(self.seat.quiet().await);
+        drop(self.seat.quiesce().await);
         // A session that only enters a room gets no grant, unless the room is a conversation.
-        let only_enters = payload.is_for_session() == Ok(true) && !Conversation::may_be(&room);
+        let only_enters = payload.is_for_session() == Ok(true) && !Conversation::has_prefix(&room);
         let may_rejoin =
             |state: &State| state.session(&self.seat.holder.sid).is_some_and(|it| state.may_rejoin(&it, &room));
         is_granted()
@@ -112,48 +112,48 @@ impl Worker {
 
     /// False if the application has disabled the chat in this namespace.
     fn has_chat(&self) -> bool {
-        self.own.as_ref().is_none_or(|own| !own.of.without_chat)
+        self.app.as_ref().is_none_or(|app| !app.of.without_chat)
     }
 
     /// Proposes a command to the log. Its ack is written when the command is played.
-    async fn propose(&self, command: Command, subject: Subject, event: String, ack: Ack) {
-        let turn = self.seat.begin_command().await;
-        let (answers, ns, chat) = (self.answers.clone(), self.seat.ns.clone(), self.chat.clone());
-        let (sid, came) = (self.seat.holder.sid.clone(), Instant::now());
+    async fn propose(&self, command: Command, subject: AckSubject, event: String, ack: Ack) {
+        let slot = self.seat.begin_command().await;
+        let (acks, ns, chat) = (self.acks.clone(), self.seat.ns.clone(), self.chat.clone());
+        let (sid, arrived_at) = (self.seat.holder.sid.clone(), Instant::now());
         let ticket = Ticket::new(move |outcome| {
-            let answer = match outcome {
+            let result = match outcome {
                 Ok(applied) => {
-                    chat.metrics.applied(applied);
-                    trace::acknowledged(applied, sid.as_str(), came);
-                    subject.answer(&chat.store, &ns, &applied.reply)
+                    chat.metrics.record_applied(applied);
+                    trace::log_acknowledged(applied, sid.as_str(), arrived_at);
+                    subject.ack_body(&chat.store, &ns, &applied.reply)
                 }
                 Err(_) => Err(UNAVAILABLE),
             };
-            answers.answer(turn, &event, ack, answer);
+            acks.write_ack(slot, &event, ack, result);
         });
         self.chat.store.propose(command, ticket);
     }
 
-    pub(super) async fn answer(&self, event: &str, ack: Ack, answer: Result<Box<RawValue>, Refused>) {
-        if answer.is_err() || ack.is_wanted() {
-            let turn = self.seat.begin_command().await;
-            self.answers.answer(turn, event, ack, answer);
+    pub(super) async fn send_ack(&self, event: &str, ack: Ack, result: Result<Box<RawValue>, ChatRefusal>) {
+        if result.is_err() || ack.is_requested() {
+            let slot = self.seat.begin_command().await;
+            self.acks.write_ack(slot, event, ack, result);
         }
     }
 
     /// Returns the room if this client receives in it, and no block stops it from writing there.
-    async fn writing(&self, room: Room) -> Result<Room, Refused> {
-        let room = self.receiving(room).await?;
-        let is_stopped =
-            Conversation::may_be(&room) && self.chat.store.read(|state| state.is_stopped(&self.seat.ns, &room));
+    async fn require_writable(&self, room: Room) -> Result<Room, ChatRefusal> {
+        let room = self.require_member(room).await?;
+        let is_stopped = Conversation::has_prefix(&room)
+            && self.chat.store.read(|state| state.is_room_blocked(&self.seat.ns, &room));
         if is_stopped { Err(BLOCKED) } else { Ok(room) }
     }
 
     /// Returns the room if this client receives in it. If it does not, the client's earlier commands are awaited first,
     /// because one of them may be the `join`.
-    async fn receiving(&self, room: Room) -> Result<Room, Refused> {
+    async fn require_member(&self, room: Room) -> Result<Room, ChatRefusal> {
         if !self.receives_in(&room) {
-            drop(self.seat.quiet().await);
+            drop(self.seat.quiesce().await);
         }
         if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER) }
     }

@@ -10,10 +10,10 @@
 //! | `admission` | responses to health probes, and to clients that cannot be admitted now |
 //! | `balancer_probes` | the interval at which balancers probe |
 
-mod arrival;
-pub mod balancers;
-pub mod gate;
-mod idle;
+pub mod admission;
+pub mod balancer_probes;
+mod http_connection;
+mod idle_connections;
 pub mod listener;
 pub mod origins;
-mod requests;
+mod setup;

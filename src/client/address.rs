@@ -16,36 +16,36 @@ pub struct ClientAddress(pub SocketAddr);
 
 /// The settings `trusted-proxies`, `forwarded-header` and `proxy-protocol`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proxies {
+pub struct TrustedProxies {
     trusted: Vec<IpNet>,
     /// Header to which balancers add the address that they see.
     header: HeaderName,
     /// True if connections from trusted balancers begin with a PROXY header.
-    pub(super) speak_proxy: bool,
+    pub(super) proxy_protocol: bool,
 }
 
-impl Default for Proxies {
+impl Default for TrustedProxies {
     fn default() -> Self {
-        Self { trusted: Vec::new(), header: HeaderName::from_static("x-forwarded-for"), speak_proxy: false }
+        Self { trusted: Vec::new(), header: HeaderName::from_static("x-forwarded-for"), proxy_protocol: false }
     }
 }
 
-impl Proxies {
+impl TrustedProxies {
     /// # Errors
     /// Fails if `header` is not a valid header name, or if the PROXY protocol is on and no balancer is trusted.
-    pub fn new(trusted: &[IpNet], header: &str, speak_proxy: bool) -> Result<Self, String> {
+    pub fn new(trusted: &[IpNet], header: &str, proxy_protocol: bool) -> Result<Self, String> {
         let header = header.parse().map_err(|_| format!("forwarded-header: \"{header}\" is no name of a header"))?;
-        if speak_proxy && trusted.is_empty() {
+        if proxy_protocol && trusted.is_empty() {
             return Err("proxy-protocol needs the addresses of the balancers that speak it: name them with \
                         --trusted-proxies, such as 10.0.0.0/8"
                 .into());
         }
-        Ok(Self { trusted: trusted.to_vec(), header, speak_proxy })
+        Ok(Self { trusted: trusted.to_vec(), header, proxy_protocol })
     }
 
     /// True if at least one trusted balancer is configured. Otherwise the addresses of clients behind a balancer are
     /// unknown.
-    pub(super) fn are_named(&self) -> bool {
+    pub(super) fn is_configured(&self) -> bool {
         !self.trusted.is_empty()
     }
 
@@ -58,7 +58,7 @@ impl Proxies {
     /// Address of the client that sent a request on a connection from `peer`. The search begins at `peer`, goes back
     /// through the header, and ends at the first address that is not a trusted balancer's. If all addresses are
     /// trusted, the result is the farthest one, because the client itself is in a trusted network.
-    pub fn client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
+    pub fn client_address(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
         let mut client = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         // A repeated header continues the list of the one before it. The client's part may contain invalid UTF-8, which
         // must not hide what a balancer has added to the same line.
@@ -66,7 +66,7 @@ impl Proxies {
         let text = fields.collect::<Vec<_>>().join(",");
         let mut hops = text.rsplit(',').filter(|hop| !hop.trim().is_empty());
         while self.trusts(client.ip()) {
-            match hops.next().and_then(|hop| self.hop(hop)) {
+            match hops.next().and_then(|hop| self.parse_hop(hop)) {
                 Some(before) => client = before,
                 None => break,
             }
@@ -75,22 +75,22 @@ impl Proxies {
     }
 
     /// Parses one entry of the header. Returns `None` if the entry is not an address, such as `unknown` or `_hidden`.
-    fn hop(&self, text: &str) -> Option<SocketAddr> {
+    fn parse_hop(&self, text: &str) -> Option<SocketAddr> {
         if self.header != FORWARDED {
-            return address(text);
+            return parse_address(text);
         }
         let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
         let mut named = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case("for"));
-        address(named.next()?.1)
+        parse_address(named.next()?.1)
     }
 }
 
 /// Parses an address in the forms that balancers write: with or without a port, with or without quotes. A missing port
 /// becomes 0.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_address(text: &str) -> Option<SocketAddr> {
     let text = text.trim().trim_matches('"');
-    let alone = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let address = alone.parse().map(|ip: IpAddr| SocketAddr::new(ip, 0)).or_else(|_| text.parse()).ok()?;
+    let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+    let address = unbracketed.parse().map(|ip: IpAddr| SocketAddr::new(ip, 0)).or_else(|_| text.parse()).ok()?;
     Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
 }
 
@@ -100,50 +100,57 @@ mod tests {
 
     use super::*;
 
-    fn client(proxies: &Proxies, peer: &str, header: &'static str, values: &[&'static str]) -> String {
+    fn resolve_client(proxies: &TrustedProxies, peer: &str, header: &'static str, values: &[&'static str]) -> String {
         let mut headers = HeaderMap::new();
         values.iter().for_each(|value| _ = headers.append(header, HeaderValue::from_static(value)));
-        proxies.client(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()
+        proxies.client_address(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()
     }
 
-    fn trusted(header: &str) -> Proxies {
+    fn trusted_proxies(header: &str) -> TrustedProxies {
         let networks = ["10.0.0.0/8", "192.0.2.1/32", "fd00::/8"].map(|network| network.parse().unwrap());
-        Proxies::new(&networks, header, false).unwrap()
+        TrustedProxies::new(&networks, header, false).unwrap()
     }
 
     #[test]
-    fn the_last_address_that_no_trusted_balancer_added_is_the_clients() {
-        let proxies = trusted("x-forwarded-for");
-        let tell = |peer, values| client(&proxies, peer, "x-forwarded-for", values);
-        assert_eq!(tell("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "the peer is not trusted");
-        assert_eq!(tell("10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0");
-        assert_eq!(tell("::ffff:10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0", "IPv4 on a port for both");
-        assert_eq!(tell("10.0.0.1", &["6.6.6.6, 1.1.1.1, 192.0.2.1"]), "1.1.1.1:0", "6.6.6.6 is what the client wrote");
-        assert_eq!(tell("10.0.0.1", &["6.6.6.6", "1.1.1.1:50123", "192.0.2.1"]), "1.1.1.1:50123");
-        assert_eq!(tell("fd00::1", &["[2001:db8::1]:443"]), "[2001:db8::1]:443");
-        assert_eq!(tell("10.0.0.1", &["2001:db8::1"]), "[2001:db8::1]:0");
-        assert_eq!(tell("10.0.0.1", &["10.2.2.2,10.1.1.1"]), "10.2.2.2:0", "a client in a trusted network");
+    fn client_is_the_last_untrusted_address() {
+        let proxies = trusted_proxies("x-forwarded-for");
+        let resolve = |peer, values| resolve_client(&proxies, peer, "x-forwarded-for", values);
+        assert_eq!(resolve("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "the peer is not trusted");
+        assert_eq!(resolve("10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0");
+        assert_eq!(resolve("::ffff:10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0", "IPv4 on a port for both");
+        assert_eq!(
+            resolve("10.0.0.1", &["6.6.6.6, 1.1.1.1, 192.0.2.1"]),
+            "1.1.1.1:0",
+            "6.6.6.6 is what the client wrote"
+        );
+        assert_eq!(resolve("10.0.0.1", &["6.6.6.6", "1.1.1.1:50123", "192.0.2.1"]), "1.1.1.1:50123");
+        assert_eq!(resolve("fd00::1", &["[2001:db8::1]:443"]), "[2001:db8::1]:443");
+        assert_eq!(resolve("10.0.0.1", &["2001:db8::1"]), "[2001:db8::1]:0");
+        assert_eq!(resolve("10.0.0.1", &["10.2.2.2,10.1.1.1"]), "10.2.2.2:0", "a client in a trusted network");
         for nothing in [&[][..], &[""], &["unknown"], &["6.6.6.6, unknown"], &["1.1.1.1.1"]] {
-            assert_eq!(tell("10.0.0.1", nothing), "10.0.0.1:7", "{nothing:?}");
+            assert_eq!(resolve("10.0.0.1", nothing), "10.0.0.1:7", "{nothing:?}");
         }
     }
 
     #[test]
-    fn the_standard_header_and_those_of_single_vendors_are_read() {
-        let tell = |header, value| client(&trusted(header), "10.0.0.1", header, &[value]);
+    fn forwarded_and_vendor_headers_are_parsed() {
+        let resolve = |header, value| resolve_client(&trusted_proxies(header), "10.0.0.1", header, &[value]);
         assert_eq!(
-            tell("forwarded", "for=6.6.6.6, For=\"[2001:db8::1]:47\";proto=https;by=10.0.0.1"),
+            resolve("forwarded", "for=6.6.6.6, For=\"[2001:db8::1]:47\";proto=https;by=10.0.0.1"),
             "[2001:db8::1]:47"
         );
-        assert_eq!(tell("forwarded", "proto=https"), "10.0.0.1:7");
-        assert_eq!(tell("forwarded", "for=_hidden"), "10.0.0.1:7");
-        assert_eq!(tell("cf-connecting-ip", "1.1.1.1"), "1.1.1.1:0");
+        assert_eq!(resolve("forwarded", "proto=https"), "10.0.0.1:7");
+        assert_eq!(resolve("forwarded", "for=_hidden"), "10.0.0.1:7");
+        assert_eq!(resolve("cf-connecting-ip", "1.1.1.1"), "1.1.1.1:0");
     }
 
     #[test]
-    fn without_trusted_balancers_nobody_is_believed() {
-        assert_eq!(client(&Proxies::default(), "127.0.0.1", "x-forwarded-for", &["1.1.1.1"]), "127.0.0.1:7");
-        assert!(Proxies::new(&[], "x-forwarded-for", true).unwrap_err().contains("--trusted-proxies"));
-        assert!(Proxies::new(&[], "x forwarded", false).unwrap_err().contains("forwarded-header"));
+    fn header_is_ignored_without_trusted_proxies() {
+        assert_eq!(
+            resolve_client(&TrustedProxies::default(), "127.0.0.1", "x-forwarded-for", &["1.1.1.1"]),
+            "127.0.0.1:7"
+        );
+        assert!(TrustedProxies::new(&[], "x-forwarded-for", true).unwrap_err().contains("--trusted-proxies"));
+        assert!(TrustedProxies::new(&[], "x forwarded", false).unwrap_err().contains("forwarded-header"));
     }
 }

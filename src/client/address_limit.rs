@@ -13,106 +13,115 @@ use std::{
     },
 };
 
-use super::address::Proxies;
+use super::address::TrustedProxies;
 use crate::limits::{
-    reached::{Limit, Reached},
-    shares::network,
+    address_quota::client_network,
+    hits::{Limit, LimitHits},
 };
 use parking_lot::{Mutex, MutexGuard};
 
 /// Number of connections of each client address. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Places(Arc<PlacesInner>);
+pub struct AddressLimit(Arc<AddressLimitInner>);
 
 #[derive(Debug)]
-struct PlacesInner {
+struct AddressLimitInner {
     max: usize,
-    taken: Mutex<HashMap<IpAddr, usize>>,
-    reached: Reached,
+    counts: Mutex<HashMap<IpAddr, usize>>,
+    limit_hits: LimitHits,
     /// True once the exemption of private addresses was logged.
-    is_told: AtomicBool,
+    exemption_logged: AtomicBool,
 }
 
-impl Default for Places {
+impl Default for AddressLimit {
     fn default() -> Self {
-        Self::new(12_000, Reached::default())
+        Self::new(12_000, LimitHits::default())
     }
 }
 
-impl Places {
+impl AddressLimit {
     /// Allows `max` connections for each address.
-    pub fn new(max: usize, reached: Reached) -> Self {
-        Self(Arc::new(PlacesInner { max, taken: Mutex::default(), reached, is_told: AtomicBool::new(false) }))
+    pub fn new(max: usize, limit_hits: LimitHits) -> Self {
+        Self(Arc::new(AddressLimitInner {
+            max,
+            counts: Mutex::default(),
+            limit_hits,
+            exemption_logged: AtomicBool::new(false),
+        }))
     }
 
     /// Acquires a slot for one more connection from `client`.
     ///
     /// # Errors
     /// When all slots of this address are in use.
-    pub(super) fn take(&self, client: IpAddr, proxies: &Proxies) -> Result<Place, Full> {
+    pub(super) fn try_acquire(
+        &self,
+        client: IpAddr,
+        proxies: &TrustedProxies,
+    ) -> Result<AddressSlot, AddressLimitReached> {
         let client = client.to_canonical();
-        if proxies.trusts(client) || self.is_idle(client, proxies) {
-            return Ok(Place(None));
+        if proxies.trusts(client) || self.is_exempt(client, proxies) {
+            return Ok(AddressSlot(None));
         }
-        let address = network(client);
-        let mut taken = self.0.lock();
-        let count = taken.entry(address).or_default();
+        let address = client_network(client);
+        let mut counts = self.0.lock();
+        let count = counts.entry(address).or_default();
         if *count < self.0.max {
             *count += 1;
-            return Ok(Place(Some(Arc::new(TakenPlaces { places: self.clone(), address }))));
+            return Ok(AddressSlot(Some(Arc::new(SlotGuard { limit: self.clone(), address }))));
         }
-        drop(taken);
-        if let Some(refused) = self.0.reached.count(Limit::ConnectionsPerAddress) {
+        drop(counts);
+        if let Some(refused) = self.0.limit_hits.record(Limit::ConnectionsPerAddress) {
             tracing::warn!(
                 %address, max = self.0.max, refused,
                 "an address has too many connections: further ones are refused; limits.connections-per-address sets how many \
                  may be. If it is a balancer, name it in trusted-proxies"
             );
         }
-        Err(Full)
+        Err(AddressLimitReached)
     }
 
-    fn is_idle(&self, client: IpAddr, proxies: &Proxies) -> bool {
-        let is_idle = !proxies.are_named() && is_private(client);
-        if is_idle && !self.0.is_told.swap(true, Relaxed) {
+    fn is_exempt(&self, client: IpAddr, proxies: &TrustedProxies) -> bool {
+        let is_exempt = !proxies.is_configured() && is_private(client);
+        if is_exempt && !self.0.exemption_logged.swap(true, Relaxed) {
             tracing::info!(
                 %client,
                 "limits.connections-per-address does not count private addresses while trusted-proxies is empty, because they \
                  may be a balancer's"
             );
         }
-        is_idle
+        is_exempt
     }
 }
 
-impl PlacesInner {
+impl AddressLimitInner {
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.taken.lock()
+        self.counts.lock()
     }
 }
 
 /// All slots of an address are in use.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Full;
+pub(super) struct AddressLimitReached;
 
 /// Slot of one connection among those of its address, or `None` if the address is exempt. The slot is released when the
 /// last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Place(#[expect(dead_code, reason = "held for its drop")] Option<Arc<TakenPlaces>>);
+pub(crate) struct AddressSlot(#[expect(dead_code, reason = "held for its drop")] Option<Arc<SlotGuard>>);
 
 #[derive(Debug)]
-struct TakenPlaces {
-    places: Places,
+struct SlotGuard {
+    limit: AddressLimit,
     address: IpAddr,
 }
 
-impl Drop for TakenPlaces {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
-        let mut taken = self.places.0.lock();
-        if let Some(count) = taken.get_mut(&self.address) {
+        let mut counts = self.limit.0.lock();
+        if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
-                taken.remove(&self.address);
+                counts.remove(&self.address);
             }
         }
     }
@@ -134,34 +143,38 @@ fn is_private(client: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn take(places: &Places, client: &str, proxies: &Proxies) -> Result<Place, Full> {
-        places.take(client.parse().unwrap(), proxies)
+    fn acquire_slot(
+        limit: &AddressLimit,
+        client: &str,
+        proxies: &TrustedProxies,
+    ) -> Result<AddressSlot, AddressLimitReached> {
+        limit.try_acquire(client.parse().unwrap(), proxies)
     }
 
     #[test]
-    fn each_true_address_has_its_places() {
-        let (places, proxies) = (Places::new(2, Reached::default()), Proxies::default());
-        let first = take(&places, "203.0.113.9", &proxies).unwrap();
-        let _second = take(&places, "::ffff:203.0.113.9", &proxies).unwrap();
-        assert!(take(&places, "203.0.113.9", &proxies).is_err());
-        assert!(take(&places, "203.0.113.8", &proxies).is_ok());
+    fn each_client_address_has_its_own_limit() {
+        let (limit, proxies) = (AddressLimit::new(2, LimitHits::default()), TrustedProxies::default());
+        let first = acquire_slot(&limit, "203.0.113.9", &proxies).unwrap();
+        let _second = acquire_slot(&limit, "::ffff:203.0.113.9", &proxies).unwrap();
+        assert!(acquire_slot(&limit, "203.0.113.9", &proxies).is_err());
+        assert!(acquire_slot(&limit, "203.0.113.8", &proxies).is_ok());
         drop(first);
-        assert!(take(&places, "203.0.113.9", &proxies).is_ok());
+        assert!(acquire_slot(&limit, "203.0.113.9", &proxies).is_ok());
         let _of_one_network =
-            ["2001:db8::1", "2001:db8::ffff:2"].map(|client| take(&places, client, &proxies).unwrap());
-        assert!(take(&places, "2001:db8::3", &proxies).is_err());
-        assert!(take(&places, "2001:db8:0:1::3", &proxies).is_ok());
-        assert_eq!(places.0.lock().len(), 2, "addresses without connections are removed");
+            ["2001:db8::1", "2001:db8::ffff:2"].map(|client| acquire_slot(&limit, client, &proxies).unwrap());
+        assert!(acquire_slot(&limit, "2001:db8::3", &proxies).is_err());
+        assert!(acquire_slot(&limit, "2001:db8:0:1::3", &proxies).is_ok());
+        assert_eq!(limit.0.lock().len(), 2, "addresses without connections are removed");
     }
 
     #[test]
-    fn a_balancer_is_no_client() {
-        let places = Places::new(0, Reached::default());
+    fn possible_balancer_is_exempt_from_the_limit() {
+        let limit = AddressLimit::new(0, LimitHits::default());
         for private in ["127.0.0.1", "10.0.0.1", "192.168.1.1", "100.64.0.1", "::1", "fd00::1"] {
-            assert!(take(&places, private, &Proxies::default()).is_ok(), "{private} may be a balancer");
+            assert!(acquire_slot(&limit, private, &TrustedProxies::default()).is_ok(), "{private} may be a balancer");
         }
-        let named = Proxies::new(&["10.0.0.0/24".parse().unwrap()], "x-forwarded-for", false).unwrap();
-        assert!(take(&places, "10.0.0.1", &named).is_ok());
-        assert!(take(&places, "10.0.1.1", &named).is_err(), "known not to be a balancer");
+        let named = TrustedProxies::new(&["10.0.0.0/24".parse().unwrap()], "x-forwarded-for", false).unwrap();
+        assert!(acquire_slot(&limit, "10.0.0.1", &named).is_ok());
+        assert!(acquire_slot(&limit, "10.0.1.1", &named).is_err(), "known not to be a balancer");
     }
 }

@@ -19,9 +19,9 @@
 
 mod handshake;
 pub(crate) mod inherited;
-mod poll;
+mod long_poll;
 mod polling;
-mod post;
+mod post_body;
 mod upgrade;
 
 use std::{
@@ -41,19 +41,20 @@ use hyper_util::rt::TokioIo;
 use socketioxide::socket::Sid;
 use tower::Service;
 
-use self::post::{PATIENCE, Unread};
+use self::post_body::{POST_TIMEOUTS, PostError};
 use super::{
     address::ClientAddress,
     polling_id,
-    proxy::{AGAIN, Relay},
+    proxy::{Proxy, RETRY_STATUS},
     request::{
-        BAD_PROTOCOL, BAD_REQUEST, Operation, Relayed, SessionRequest, TurnedAway, UNKNOWN_SID, is_engine, parse,
+        BAD_PROTOCOL, BAD_REQUEST, ProxiedMarker, RejectedMarker, SessionOperation, SessionRequest, UNKNOWN_SID,
+        is_engineio_path, parse,
     },
     transport,
     transport::{
-        Hangup, Ids, NotNow, Opened,
+        CloseSessionFn, PollingError, PollingIds, TransportGuard,
         connection::Connection,
-        table::{Begins, Transports},
+        table::{InitialTransport, Transports},
     },
     warnings,
 };
@@ -65,37 +66,37 @@ use crate::workarounds::{
 };
 
 /// WebSocket that a polling client has switched to, with the request that names its session for socketioxide.
-type WebSocket = (ProbedWebSocket<TokioIo<Upgraded>>, Request<()>);
+type UpgradedWebSocket = (ProbedWebSocket<TokioIo<Upgraded>>, Request<()>);
 
 /// The request layer; see the module. `S` is socketioxide's service. Requests that are not for Engine.IO go to `pages`,
 /// even those for paths below `/socket.io`, which socketioxide itself would not forward.
 #[derive(Clone)]
-pub struct Engine<S> {
+pub struct EngineIoRouter<S> {
     pub(super) inner: S,
     pages: Router,
     pub(super) transports: Transports,
-    relay: Relay,
+    proxy: Proxy,
     pub(super) max_payload: usize,
-    pub(super) hangup: Hangup,
+    pub(super) hangup: CloseSessionFn,
 }
 
-impl<S, B> Engine<S>
+impl<S, B> EngineIoRouter<S>
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
     <S as Service<Request<Full<Bytes>>>>::Future: Send + 'static,
-    S: Service<WebSocket, Response = ()>,
-    <S as Service<WebSocket>>::Future: Send,
-    <S as Service<WebSocket>>::Error: Send,
+    S: Service<UpgradedWebSocket, Response = ()>,
+    <S as Service<UpgradedWebSocket>>::Future: Send,
+    <S as Service<UpgradedWebSocket>>::Error: Send,
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<axum::BoxError>,
 {
-    pub fn new(inner: S, pages: Router, transports: Transports, relay: Relay, max_payload: usize) -> Self {
+    pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
         let closing = inner.clone();
         let hangup = Arc::new(move |sid| close_session(closing.clone(), sid));
-        Self { inner, pages, transports, relay, max_payload, hangup }
+        Self { inner, pages, transports, proxy, max_payload, hangup }
     }
 
-    async fn answer<R>(mut self, request: Request<R>) -> Response<Body>
+    async fn respond<R>(mut self, request: Request<R>) -> Response<Body>
     where
         R: http_body::Body<Data = Bytes> + Send + 'static,
         R::Error: Into<axum::BoxError>,
@@ -107,15 +108,15 @@ where
         else {
             return BAD_REQUEST.response();
         };
-        let (id, node, secret, what) = match parse(&parts) {
+        let (id, node, secret, operation) = match parse(&parts) {
             Err(refusal) => {
                 if refusal == BAD_PROTOCOL {
-                    warnings::report_version(client);
+                    warnings::warn_old_version(client);
                 }
                 return refusal.response();
             }
-            Ok(SessionRequest::Open { .. }) if parts.extensions.get::<TurnedAway>().is_some() => {
-                return self.turn_away(parts, &connection);
+            Ok(SessionRequest::Open { .. }) if parts.extensions.get::<RejectedMarker>().is_some() => {
+                return self.reject_websocket(parts, &connection);
             }
             Ok(SessionRequest::Open { websocket }) => {
                 copy_out_of_buffer(&mut parts);
@@ -124,69 +125,78 @@ where
                     false => self.open_polling(parts, client).await,
                 };
             }
-            Ok(SessionRequest::Of { id, node, sid, what }) => (id.to_owned(), node, sid, what),
+            Ok(SessionRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),
         };
-        let relayed = parts.extensions.get::<Relayed>().is_some();
-        let elsewhere = node != self.relay.me();
+        let proxied = parts.extensions.get::<ProxiedMarker>().is_some();
+        let elsewhere = node != self.proxy.node_id();
         let found = self.transports.get(secret).filter(|(_, transport)| !elsewhere && !transport.is_closed());
         // A request that another node forwarded is never forwarded again.
-        if found.is_none() && (!elsewhere || relayed) {
+        if found.is_none() && (!elsewhere || proxied) {
             return UNKNOWN_SID.response();
         }
         if let Some((_, transport)) = &found {
-            transport.takes_requests(what == Operation::Wait).await;
+            transport.wait_until_available(operation == SessionOperation::Wait).await;
         }
         // This guard marks the session as busy with a post until the request has its response.
-        let _posting = match found.as_ref().filter(|_| what == Operation::Post) {
+        let _posting = match found.as_ref().filter(|_| operation == SessionOperation::Post) {
             None => None,
             Some((_, transport)) => match transport.begin_post() {
                 Ok(posting) => Some(posting),
-                Err(NotNow::Resting) if relayed => return empty(AGAIN),
+                Err(PollingError::Paused) if proxied => return empty_response(RETRY_STATUS),
                 // A client does not retry a post, and later packets would follow a gap.
                 Err(why) => {
                     transport.cut();
-                    return if why == NotNow::Resting {
+                    return if why == PollingError::Paused {
                         UNKNOWN_SID.response()
                     } else {
-                        empty(StatusCode::BAD_REQUEST)
+                        empty_response(StatusCode::BAD_REQUEST)
                     };
                 }
             },
         };
-        let may_send = found.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_max());
-        let body = match what {
-            Operation::Post => match post::read(body, may_send, PATIENCE).await {
+        let bytes_max = found.as_ref().map_or(self.max_payload, |(_, transport)| transport.packet_max());
+        let body = match operation {
+            SessionOperation::Post => match post_body::read(body, bytes_max, POST_TIMEOUTS).await {
                 Ok(body) => body,
                 Err(why) => {
                     // The packets of this post are lost, so the transport ends: later packets would follow a gap.
                     match (&why, found) {
-                        (&Unread::TooLong(bytes), Some((_, transport))) => {
-                            transport.said_too_much(bytes);
+                        (&PostError::TooLong(bytes), Some((_, transport))) => {
+                            transport.record_oversized(bytes);
                             // A poll may still be on its way. It must get the reason too, not "session unknown".
-                            transport.close_gently().await;
+                            transport.close_gracefully().await;
                         }
-                        (&Unread::TooLong(bytes), None) => transport::said_too_much("unknown", client, bytes, may_send),
+                        (&PostError::TooLong(bytes), None) => {
+                            transport::log_oversized_packet("unknown", client, bytes, bytes_max)
+                        }
                         (_, found) => _ = found.inspect(|(_, transport)| transport.cut()),
                     }
-                    return why.response(may_send);
+                    return why.response(bytes_max);
                 }
             },
-            Operation::Poll | Operation::Upgrade | Operation::Release | Operation::Wait => Bytes::new(),
+            SessionOperation::Poll | SessionOperation::Upgrade | SessionOperation::Release | SessionOperation::Wait => {
+                Bytes::new()
+            }
         };
         let Some((sid, transport)) = found else {
-            return self.relay.pass_on(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
+            return self.proxy.forward(node, &id, Request::from_parts(parts, Full::new(body)), client).await;
         };
-        parts.uri = session_uri(if what == Operation::Upgrade { "websocket" } else { "polling" }, sid);
-        match what {
-            Operation::Poll => {
-                self.poll(transport, Request::from_parts(parts, Full::default()), &connection, relayed).await
+        parts.uri = session_uri(if operation == SessionOperation::Upgrade { "websocket" } else { "polling" }, sid);
+        match operation {
+            SessionOperation::Poll => {
+                self.handle_poll(transport, Request::from_parts(parts, Full::default()), &connection, proxied).await
             }
-            Operation::Post => self.post(transport, parts, body).await,
-            Operation::Upgrade => {
-                self.offer(transport, Request::from_parts(parts, Full::default()), sid, connection, client, relayed)
-            }
-            Operation::Release => self.relay.release(transport).await,
-            Operation::Wait => empty(StatusCode::OK),
+            SessionOperation::Post => self.handle_post(transport, parts, body).await,
+            SessionOperation::Upgrade => self.handle_upgrade(
+                transport,
+                Request::from_parts(parts, Full::default()),
+                sid,
+                connection,
+                client,
+                proxied,
+            ),
+            SessionOperation::Release => self.proxy.handle_release(transport).await,
+            SessionOperation::Wait => empty_response(StatusCode::OK),
         }
     }
 
@@ -196,16 +206,17 @@ where
         connection: &Connection,
         client: SocketAddr,
     ) -> Response<Body> {
-        let transport = self.transports.open(Begins::WebSocket, client, self.max_payload, self.hangup.clone());
-        transport.has_place(parts.extensions.remove());
+        let transport =
+            self.transports.open(InitialTransport::WebSocket, client, self.max_payload, self.hangup.clone());
+        transport.set_slot(parts.extensions.remove());
         transport.editor().substitute(Substitution::MaxPayload(self.max_payload));
-        parts.extensions.insert(Opened::new(transport.clone()));
-        transport.upgraded(connection, client, false);
+        parts.extensions.insert(TransportGuard::new(transport.clone()));
+        transport.attach_websocket(connection, client, false);
         let mut protocol = HeaderMap::new();
         handshake::choose_protocol(&parts.headers, &mut protocol);
         let Ok(mut response) = self.inner.call(Request::from_parts(parts, Full::default())).await;
         match response.status() {
-            StatusCode::SWITCHING_PROTOCOLS => connection.answers_handshake(),
+            StatusCode::SWITCHING_PROTOCOLS => connection.hold_handshake_response(),
             _ => transport.cut(),
         }
         response.headers_mut().extend(protocol);
@@ -213,52 +224,52 @@ where
     }
 
     async fn open_polling(&mut self, mut parts: Parts, client: SocketAddr) -> Response<Body> {
-        let Some(newcomer) = self.transports.newcomer(client.ip()) else {
-            return empty(StatusCode::SERVICE_UNAVAILABLE);
+        let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
+            return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
-        let transport = self.transports.open(Begins::Polling, client, self.max_payload, self.hangup.clone());
-        transport.has_begun(newcomer);
-        transport.has_place(parts.extensions.remove());
-        parts.extensions.insert(Opened::new(transport.clone()));
+        let transport = self.transports.open(InitialTransport::Polling, client, self.max_payload, self.hangup.clone());
+        transport.set_pending_permit(permit);
+        transport.set_slot(parts.extensions.remove());
+        parts.extensions.insert(TransportGuard::new(transport.clone()));
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::default())).await;
         let Ok(body) = response.into_body().collect().await.map(|body| body.to_bytes()) else {
             return BAD_REQUEST.response();
         };
         let secret = Sid::new();
-        let id = polling_id::tagged(self.relay.me(), secret);
-        let Some((own, open)) = rewrite_open(&body, self.max_payload, |_| id.clone()) else {
+        let id = polling_id::encode(self.proxy.node_id(), secret);
+        let Some((internal, open)) = rewrite_open(&body, self.max_payload, |_| id.clone()) else {
             return BAD_REQUEST.response();
         };
-        transport.name(Ids { secret, own });
+        transport.register_ids(PollingIds { secret, internal });
         let length = open.len();
-        poll::text(Body::from(open), length)
+        long_poll::text_response(Body::from(open), length)
     }
 
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
-    fn turn_away(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
+    fn reject_websocket(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
         let upgrade = parts.extensions.remove::<OnUpgrade>();
-        let (Some(response), Some(upgrade)) = (handshake::accept(&parts.headers), upgrade) else {
+        let (Some(response), Some(upgrade)) = (handshake::accept_response(&parts.headers), upgrade) else {
             return BAD_REQUEST.response();
         };
-        connection.answers_handshake();
-        self.transports.spawn(handshake::turn_away(upgrade));
+        connection.hold_handshake_response();
+        self.transports.spawn_upgrade(handshake::open_and_close(upgrade));
         response
     }
 }
 
-fn empty(status: StatusCode) -> Response<Body> {
+fn empty_response(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
 }
 
-impl<S, R, B> Service<Request<R>> for Engine<S>
+impl<S, R, B> Service<Request<R>> for EngineIoRouter<S>
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
     <S as Service<Request<Full<Bytes>>>>::Future: Send + 'static,
-    S: Service<WebSocket, Response = ()>,
-    <S as Service<WebSocket>>::Future: Send,
-    <S as Service<WebSocket>>::Error: Send,
+    S: Service<UpgradedWebSocket, Response = ()>,
+    <S as Service<UpgradedWebSocket>>::Future: Send,
+    <S as Service<UpgradedWebSocket>>::Error: Send,
     R: http_body::Body<Data = Bytes> + Send + 'static,
     R::Error: Into<axum::BoxError>,
     B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -273,7 +284,7 @@ where
     }
 
     fn call(&mut self, request: Request<R>) -> Self::Future {
-        if !is_engine(request.uri()) {
+        if !is_engineio_path(request.uri()) {
             let mut request = request.map(Body::new);
             // The application's routes may extract the client's address, as under `axum::serve`.
             if let Some(ClientAddress(client)) = request.extensions().get().copied() {
@@ -281,6 +292,6 @@ where
             }
             return self.pages.call(request).boxed();
         }
-        self.clone().answer(request).map(Ok).boxed()
+        self.clone().respond(request).map(Ok).boxed()
     }
 }

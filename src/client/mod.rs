@@ -20,24 +20,24 @@ pub mod accept;
 pub mod address;
 pub(crate) mod address_limit;
 pub mod engineio;
+pub mod job_tracker;
 pub mod polling_id;
 pub mod proxy;
 pub mod rate_limit;
 pub(crate) mod request;
 pub mod transport;
 mod warnings;
-pub mod work;
 
 pub use self::{
     accept::{
-        balancers::Balancers,
-        gate::Gate,
-        listener::{PortLimits, Sources, serve},
+        admission::AdmissionGate,
+        balancer_probes::BalancerProbes,
+        listener::{ConnectionSources, PortLimits, serve},
         origins::AllowedOrigins,
     },
-    address::Proxies,
-    address_limit::Places,
-    proxy::Relay,
+    address::TrustedProxies,
+    address_limit::AddressLimit,
+    proxy::Proxy,
     transport::{
         Transport,
         connection::Connection,

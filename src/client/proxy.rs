@@ -47,135 +47,136 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(super) use self::retry::AGAIN;
-pub use self::tunnel::Dial;
-use self::tunnel::{TunnelBody, Tunnels, inward, outward};
-pub(crate) use self::websocket::RelayedWebSocket;
+pub(super) use self::retry::RETRY_STATUS;
+pub use self::tunnel::DialFn;
+use self::tunnel::{TunnelBody, TunnelPool, prepare_request, prepare_response};
+pub(crate) use self::websocket::ProxiedWebSocket;
 use super::{
     request::UNKNOWN_SID,
     transport::{
         Transport,
-        connection::{Connection, MovedConnection},
+        connection::{Connection, DetachedConnection},
     },
 };
 use crate::packet::PATH;
 
 /// Closes a transport as a drain does.
-pub type LetGo = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type CloseTransportFn = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Callbacks through which the proxy reaches other nodes and closes clients, and the id of this node.
 #[derive(Clone)]
-pub struct Others {
+pub struct ProxyCallbacks {
     /// This node's id, which is the prefix of its polling ids.
-    pub me: u64,
-    pub dial: Dial,
+    pub node_id: u64,
+    pub dial: DialFn,
     /// True if a node is up, as far as the cluster knows.
     pub is_up: Arc<dyn Fn(u64) -> bool + Send + Sync>,
-    pub let_go: LetGo,
+    pub close_transport: CloseTransportFn,
 }
 
 /// Forwards requests to other nodes. Cheap to clone.
 #[derive(Clone)]
-pub struct Relay(Arc<RelayInner>);
+pub struct Proxy(Arc<ProxyInner>);
 
-struct RelayInner {
-    others: Others,
-    tunnels: Tunnels,
-    passing: Mutex<HashMap<u64, PassingRequest>>,
+struct ProxyInner {
+    callbacks: ProxyCallbacks,
+    tunnels: TunnelPool,
+    in_flight: Mutex<HashMap<u64, ProxiedRequest>>,
     watched: Mutex<HashMap<u64, WatchedNode>>,
-    last: AtomicU64,
+    next_key: AtomicU64,
     tasks: TaskTracker,
     stop: CancellationToken,
     /// Checks whether a node has just announced its upgrade in place.
-    is_replaced: OnceLock<retry::IsReplaced>,
+    is_upgrading: OnceLock<retry::IsUpgradingFn>,
     /// Cancelled when the WebSockets have to stop for an upgrade in place.
-    moving: CancellationToken,
+    detach_signal: CancellationToken,
     /// Receives the WebSockets that have stopped.
-    collector: OnceLock<mpsc::UnboundedSender<RelayedWebSocket<MovedConnection>>>,
+    detached_tx: OnceLock<mpsc::UnboundedSender<ProxiedWebSocket<DetachedConnection>>>,
 }
 
 /// A node to which requests or WebSockets are in flight.
 struct WatchedNode {
-    users: usize,
+    entries: usize,
     /// Cancelled when the node does not respond, or when nothing is in flight to it any more.
-    over: CancellationToken,
+    watch_ended: CancellationToken,
 }
 
 /// A proxied request or WebSocket that has not ended yet.
 #[derive(Clone)]
-struct PassingRequest {
+struct ProxiedRequest {
     to: u64,
     id: String,
-    carries: Carries,
+    kind: TrafficKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Carries {
+enum TrafficKind {
     Request,
     /// A WebSocket that this node does not encrypt. It can be kept in an upgrade in place.
     PlainWebSocket,
     TlsWebSocket,
 }
 
-impl Relay {
-    pub fn new(others: Others) -> Self {
+impl Proxy {
+    pub fn new(callbacks: ProxyCallbacks) -> Self {
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let tunnels = Tunnels::new(others.dial.clone(), tasks.clone(), stop.clone());
-        let (passing, watched) = (Mutex::default(), Mutex::default());
-        let (last, moving, collector) = (AtomicU64::new(0), CancellationToken::new(), OnceLock::new());
-        let is_replaced = OnceLock::new();
-        Self(Arc::new(RelayInner {
-            others,
+        let tunnels = TunnelPool::new(callbacks.dial.clone(), tasks.clone(), stop.clone());
+        let (in_flight, watched) = (Mutex::default(), Mutex::default());
+        let (next_key, detach_signal, detached_tx) = (AtomicU64::new(0), CancellationToken::new(), OnceLock::new());
+        let is_upgrading = OnceLock::new();
+        Self(Arc::new(ProxyInner {
+            callbacks,
             tunnels,
-            passing,
+            in_flight,
             watched,
-            last,
+            next_key,
             tasks,
             stop,
-            is_replaced,
-            moving,
-            collector,
+            is_upgrading,
+            detach_signal,
+            detached_tx,
         }))
     }
 
     /// The proxy of a node that is alone in its cluster.
-    pub fn alone(me: u64) -> Self {
-        let dial: Dial = Arc::new(|_| Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into()))));
-        let let_go: LetGo = Arc::new(|transport| Box::pin(async move { transport.close_gently().await }));
-        Self::new(Others { me, dial, is_up: Arc::new(|_| false), let_go })
+    pub fn standalone(node_id: u64) -> Self {
+        let dial: DialFn = Arc::new(|_| Box::pin(std::future::ready(Err(io::ErrorKind::HostUnreachable.into()))));
+        let close_transport: CloseTransportFn =
+            Arc::new(|transport| Box::pin(async move { transport.close_gracefully().await }));
+        Self::new(ProxyCallbacks { node_id, dial, is_up: Arc::new(|_| false), close_transport })
     }
 
     /// This node's id, which is the prefix of its polling ids.
-    pub fn me(&self) -> u64 {
-        self.0.others.me
+    pub fn node_id(&self) -> u64 {
+        self.0.callbacks.node_id
     }
 
     /// Number of WebSockets that this node proxies to others.
-    pub fn websockets(&self) -> usize {
-        self.count(|carries| carries != Carries::Request)
+    pub fn websocket_count(&self) -> usize {
+        self.count_matching(|kind| kind != TrafficKind::Request)
     }
 
     /// Number of proxied WebSockets that this node encrypts.
-    pub(crate) fn tls_websockets(&self) -> usize {
-        self.count(|carries| carries == Carries::TlsWebSocket)
+    pub(crate) fn tls_websocket_count(&self) -> usize {
+        self.count_matching(|kind| kind == TrafficKind::TlsWebSocket)
     }
 
-    fn count(&self, counts: impl Fn(Carries) -> bool) -> usize {
-        self.0.passing.lock().values().filter(|passing| counts(passing.carries)).count()
+    fn count_matching(&self, counts: impl Fn(TrafficKind) -> bool) -> usize {
+        self.0.in_flight.lock().values().filter(|in_flight| counts(in_flight.kind)).count()
     }
 
     /// Forwards a request for the session `id` to its node.
-    pub(super) async fn pass_on(
+    pub(super) async fn forward(
         &self,
         to: u64,
         id: &str,
         request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Response<Body> {
-        if !(self.0.others.is_up)(to) && !self.is_replaced(to) {
+        if !(self.0.callbacks.is_up)(to) && !self.is_upgrading(to) {
             return UNKNOWN_SID.response();
         }
-        match self.exchange_when_taken(to, id, request, client).await {
+        match self.forward_with_retry(to, id, request, client).await {
             Ok(response) => response,
             Err(why) => {
                 tracing::debug!(node = %format_args!("{to:016x}"), "a request was not forwarded: {why}");
@@ -184,32 +185,32 @@ impl Relay {
         }
     }
 
-    async fn exchange(
+    async fn forward_once(
         &self,
-        passing: RelayEntry,
+        in_flight: InFlightGuard,
         mut request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Result<Response<Body>, axum::BoxError> {
-        let to = passing.to;
+        let to = in_flight.to;
         let mut tunnel = self.0.tunnels.get(to).await?;
         let from = request.extensions_mut().remove::<OnUpgrade>();
         let is_plain = request.extensions().get().is_some_and(Connection::is_plain);
         let mut response = tokio::select! {
-            response = tunnel.send_request(outward(request, client)) => response?,
-            () = passing.over.cancelled() => return Err("its node does not respond".into()),
+            response = tunnel.send_request(prepare_request(request, client)) => response?,
+            () = in_flight.watch_ended.cancelled() => return Err("its node does not respond".into()),
         };
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (parts, body) = response.into_parts();
-            let body = TunnelBody::new(body, self.0.tunnels.clone(), to, tunnel, passing);
-            return Ok(Response::from_parts(inward(parts), Body::new(body)));
+            let body = TunnelBody::new(body, self.0.tunnels.clone(), to, tunnel, in_flight);
+            return Ok(Response::from_parts(prepare_response(parts), Body::new(body)));
         }
         let from = from.ok_or("it was not an upgrade")?;
-        let there = hyper::upgrade::on(&mut response);
-        let (relay, stop) = (self.clone(), self.0.stop.clone());
-        passing.carries(if is_plain { Carries::PlainWebSocket } else { Carries::TlsWebSocket });
+        let upstream = hyper::upgrade::on(&mut response);
+        let (proxy, stop) = (self.clone(), self.0.stop.clone());
+        in_flight.set_kind(if is_plain { TrafficKind::PlainWebSocket } else { TrafficKind::TlsWebSocket });
         self.0.tasks.spawn(stop.run_until_cancelled_owned(async move {
-            if let (Ok(here), Ok(there)) = tokio::join!(from, there)
-                && let Err(error) = relay.carry_upgraded(here, there, passing).await
+            if let (Ok(downstream), Ok(upstream)) = tokio::join!(from, upstream)
+                && let Err(error) = proxy.serve_upgraded(downstream, upstream, in_flight).await
             {
                 tracing::debug!(%error, "a proxied WebSocket ended at its start");
             }
@@ -218,23 +219,23 @@ impl Relay {
     }
 
     /// Sends a request, waits for the whole response, and discards it.
-    async fn send(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
+    async fn round_trip(&self, node: u64, request: Request<Full<Bytes>>) -> Result<(), axum::BoxError> {
         let mut tunnel = self.0.tunnels.get(node).await?;
         let response = tunnel.send_request(request).await?;
         response.into_body().collect().await?;
-        self.0.tunnels.keep(node, tunnel);
+        self.0.tunnels.put_back(node, tunnel);
         Ok(())
     }
 
     /// Sends a control request of this node about the session `id`, and waits for the response.
-    async fn ask(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
+    async fn send_control(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
         let uri = format!("{PATH}/?EIO=4&transport=polling&sid={id}");
-        self.send(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
+        self.round_trip(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
     }
 
     /// Number of proxied requests and WebSockets that are in flight.
     pub fn len(&self) -> usize {
-        self.0.passing.lock().len()
+        self.0.in_flight.lock().len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -249,52 +250,52 @@ impl Relay {
         self.0.tasks.wait().await;
     }
 
-    fn enter(&self, passing: PassingRequest) -> RelayEntry {
-        let key = self.0.last.fetch_add(1, Relaxed);
-        let to = passing.to;
-        self.0.passing.lock().insert(key, passing);
+    fn register(&self, in_flight: ProxiedRequest) -> InFlightGuard {
+        let key = self.0.next_key.fetch_add(1, Relaxed);
+        let to = in_flight.to;
+        self.0.in_flight.lock().insert(key, in_flight);
         let mut watched = self.0.watched.lock();
         let watch = watched.entry(to).or_insert_with(|| {
-            let (over, stop) = (CancellationToken::new(), self.0.stop.clone());
-            self.0.tasks.spawn(stop.run_until_cancelled_owned(self.clone().watch(to, over.clone())));
-            WatchedNode { users: 0, over }
+            let (watch_ended, stop) = (CancellationToken::new(), self.0.stop.clone());
+            self.0.tasks.spawn(stop.run_until_cancelled_owned(self.clone().watch_node(to, watch_ended.clone())));
+            WatchedNode { entries: 0, watch_ended }
         });
-        watch.users += 1;
-        RelayEntry { relay: self.clone(), key, to, over: watch.over.clone() }
+        watch.entries += 1;
+        InFlightGuard { proxy: self.clone(), key, to, watch_ended: watch.watch_ended.clone() }
     }
 }
 
 /// An entry in the table of proxied requests and WebSockets. Dropping this removes the entry.
-struct RelayEntry {
-    relay: Relay,
+struct InFlightGuard {
+    proxy: Proxy,
     key: u64,
     to: u64,
-    over: CancellationToken,
+    watch_ended: CancellationToken,
 }
 
-impl RelayEntry {
-    fn carries(&self, carries: Carries) {
-        if let Some(passing) = self.relay.0.passing.lock().get_mut(&self.key) {
-            passing.carries = carries;
+impl InFlightGuard {
+    fn set_kind(&self, kind: TrafficKind) {
+        if let Some(in_flight) = self.proxy.0.in_flight.lock().get_mut(&self.key) {
+            in_flight.kind = kind;
         }
     }
 
     /// Id of the session.
-    fn id(&self) -> String {
-        self.relay.0.passing.lock().get(&self.key).map(|passing| passing.id.clone()).unwrap_or_default()
+    fn session_id(&self) -> String {
+        self.proxy.0.in_flight.lock().get(&self.key).map(|in_flight| in_flight.id.clone()).unwrap_or_default()
     }
 }
 
-impl Drop for RelayEntry {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.relay.0.passing.lock().remove(&self.key);
-        let mut watched = self.relay.0.watched.lock();
+        self.proxy.0.in_flight.lock().remove(&self.key);
+        let mut watched = self.proxy.0.watched.lock();
         // The watch of this entry has ended if its node did not respond. Another watch may be in the table by now,
         // which does not count this entry.
-        if let Some(watch) = watched.get_mut(&self.to).filter(|_| !self.over.is_cancelled()) {
-            watch.users -= 1;
-            if watch.users == 0 {
-                watch.over.cancel();
+        if let Some(watch) = watched.get_mut(&self.to).filter(|_| !self.watch_ended.is_cancelled()) {
+            watch.entries -= 1;
+            if watch.entries == 0 {
+                watch.watch_ended.cancel();
                 watched.remove(&self.to);
             }
         }

@@ -11,8 +11,8 @@ use std::{
 };
 
 use crate::limits::{
-    rate::{Meter, Rate},
-    reached::{Limit, Reached},
+    hits::{Limit, LimitHits},
+    rate::{Rate, RateMeter},
 };
 
 /// Size of a burst of events, in seconds at the allowed rate.
@@ -20,82 +20,82 @@ const BURST_SECONDS: u64 = 10;
 /// Smallest burst of events, whatever the rate.
 const BURST_MIN: u64 = 1000;
 /// Factor by which the packets of a throttled client are read faster than its events are handled.
-const READ_FACTOR: u64 = 4;
+const READ_RATE_FACTOR: u64 = 4;
 /// Longest delay before the next read from a client.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const READ_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Shortest delay that is worth a timer.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+const READ_DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// Rates at which each client of a node may send. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Allowed(Arc<Rates>);
+pub struct ClientRates(Arc<ClientRatesInner>);
 
 #[derive(Debug)]
-struct Rates {
+struct ClientRatesInner {
     /// Rate at which packets are read.
     packets: Rate,
     /// Rate at which events are handled.
     events: Rate,
     bytes: Rate,
-    reached: Reached,
+    limit_hits: LimitHits,
 }
 
-impl Allowed {
+impl ClientRates {
     /// Allows this many events and bytes per second.
-    pub fn new(events: usize, bytes: usize, reached: Reached) -> Self {
+    pub fn new(events: usize, bytes: usize, limit_hits: LimitHits) -> Self {
         let (events, bytes) = (events as u64, bytes as u64);
         let burst = events.saturating_mul(BURST_SECONDS).max(BURST_MIN);
-        Self(Arc::new(Rates {
-            packets: Rate { per_second: events.saturating_mul(READ_FACTOR), burst: burst / 2 },
+        Self(Arc::new(ClientRatesInner {
+            packets: Rate { per_second: events.saturating_mul(READ_RATE_FACTOR), burst: burst / 2 },
             events: Rate { per_second: events, burst },
             bytes: Rate { per_second: bytes, burst: bytes },
-            reached,
+            limit_hits,
         }))
     }
 }
 
-impl Default for Allowed {
+impl Default for ClientRates {
     fn default() -> Self {
-        Self::new(1000, 8 << 20, Reached::default())
+        Self::new(1000, 8 << 20, LimitHits::default())
     }
 }
 
 /// Amounts that one client has sent lately, measured against the allowed rates.
 #[derive(Debug)]
-pub struct ClientPace {
-    allowed: Allowed,
-    packets: Meter,
-    events: Meter,
-    bytes: Meter,
+pub struct ClientRateLimiter {
+    rates: ClientRates,
+    packets: RateMeter,
+    events: RateMeter,
+    bytes: RateMeter,
 }
 
-impl ClientPace {
-    pub fn new(allowed: Allowed) -> Self {
-        Self { allowed, packets: Meter::default(), events: Meter::default(), bytes: Meter::default() }
+impl ClientRateLimiter {
+    pub fn new(rates: ClientRates) -> Self {
+        Self { rates, packets: RateMeter::default(), events: RateMeter::default(), bytes: RateMeter::default() }
     }
 
     /// Counts packets and bytes that were read. Returns the delay before the next read, if one is needed and worth a
     /// timer.
-    pub fn read(&self, packets: usize, bytes: usize, now: Instant) -> Option<Duration> {
-        let rates = &self.allowed.0;
-        let pause = |meter: &Meter, amount, rate, limit| {
-            let pause = meter.spend(amount as u64, rate, PAUSE_MAX, now).unwrap_or(PAUSE_MAX);
-            let pause = Some(pause).filter(|pause| *pause >= PAUSE_MIN)?;
-            rates.reached.count(limit);
-            Some(pause)
+    pub fn record_read(&self, packets: usize, bytes: usize, now: Instant) -> Option<Duration> {
+        let rates = &self.rates.0;
+        let delay = |meter: &RateMeter, amount, rate, limit| {
+            let delay = meter.spend(amount as u64, rate, READ_DELAY_MAX, now).unwrap_or(READ_DELAY_MAX);
+            let delay = Some(delay).filter(|delay| *delay >= READ_DELAY_MIN)?;
+            rates.limit_hits.record(limit);
+            Some(delay)
         };
-        let packets = pause(&self.packets, packets, rates.packets, Limit::Events);
-        packets.max(pause(&self.bytes, bytes, rates.bytes, Limit::Bytes))
+        let packets = delay(&self.packets, packets, rates.packets, Limit::Events);
+        packets.max(delay(&self.bytes, bytes, rates.bytes, Limit::Bytes))
     }
 
     /// Counts an event. Returns false if it exceeds the rate and must be refused.
-    pub fn take_event(&self, now: Instant) -> bool {
-        let rates = &self.allowed.0;
-        let taken = self.events.spend(1, rates.events, Duration::ZERO, now).is_some();
-        if !taken {
-            rates.reached.count(Limit::Events);
+    pub fn admit_event(&self, now: Instant) -> bool {
+        let rates = &self.rates.0;
+        let admitted = self.events.spend(1, rates.events, Duration::ZERO, now).is_some();
+        if !admitted {
+            rates.limit_hits.record(Limit::Events);
         }
-        taken
+        admitted
     }
 }
 
@@ -104,15 +104,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_read_more_slowly_before_anything_is_refused() {
-        let (pace, now) = (ClientPace::new(Allowed::new(10, 1000, Reached::default())), Instant::now());
-        let pause = |pace: &ClientPace, packets, bytes| pace.read(packets, bytes, now).map(|pause| pause.as_millis());
-        assert_eq!([pause(&pace, 500, 0), pause(&pace, 40, 0)], [None, Some(1000)], "40 a second");
-        assert_eq!((0..1100).filter(|_| pace.take_event(now)).count(), 1000, "whatever the rate");
-        assert!(!pace.take_event(now + Duration::from_millis(99)) && pace.take_event(now + Duration::from_millis(200)));
-        let pace = ClientPace::new(pace.allowed);
-        assert_eq!([pause(&pace, 0, 900), pause(&pace, 0, 600)], [None, Some(500)]);
-        assert_eq!(pace.read(0, 1 << 30, now), Some(PAUSE_MAX), "never longer");
-        assert_eq!(pace.allowed.0.reached.counter().with_label_values(&["bytes"]).get(), 2);
+    fn reads_are_throttled_before_events_are_refused() {
+        let (limiter, now) = (ClientRateLimiter::new(ClientRates::new(10, 1000, LimitHits::default())), Instant::now());
+        let delay = |limiter: &ClientRateLimiter, packets, bytes| {
+            limiter.record_read(packets, bytes, now).map(|delay| delay.as_millis())
+        };
+        assert_eq!([delay(&limiter, 500, 0), delay(&limiter, 40, 0)], [None, Some(1000)], "40 a second");
+        assert_eq!((0..1100).filter(|_| limiter.admit_event(now)).count(), 1000, "whatever the rate");
+        assert!(
+            !limiter.admit_event(now + Duration::from_millis(99))
+                && limiter.admit_event(now + Duration::from_millis(200))
+        );
+        let limiter = ClientRateLimiter::new(limiter.rates);
+        assert_eq!([delay(&limiter, 0, 900), delay(&limiter, 0, 600)], [None, Some(500)]);
+        assert_eq!(limiter.record_read(0, 1 << 30, now), Some(READ_DELAY_MAX), "never longer");
+        assert_eq!(limiter.rates.0.limit_hits.counter().with_label_values(&["bytes"]).get(), 2);
     }
 }

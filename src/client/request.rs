@@ -18,25 +18,24 @@ use crate::packet::PATH;
 
 /// Marks a request that another node has forwarded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Relayed;
+pub(super) struct ProxiedMarker;
 
 /// Marks a WebSocket handshake that is not admitted. `client/engineio/handshake.rs` responds to it.
 #[derive(Clone, Copy)]
-pub(super) struct TurnedAway;
+pub(super) struct RejectedMarker;
 
 /// Error response of Engine.IO to a refused request: the JSON text of its body.
 #[derive(PartialEq, Eq)]
-pub(super) struct RefusedRequest(&'static str);
+pub(super) struct EngineIoError(&'static str);
 
-pub(super) const UNKNOWN_TRANSPORT: RefusedRequest = RefusedRequest(r#"{"code":0,"message":"Transport unknown"}"#);
+pub(super) const UNKNOWN_TRANSPORT: EngineIoError = EngineIoError(r#"{"code":0,"message":"Transport unknown"}"#);
 /// This error makes a stock client open a new session and recover.
-pub(super) const UNKNOWN_SID: RefusedRequest = RefusedRequest(r#"{"code":1,"message":"Session ID unknown"}"#);
-pub(super) const BAD_METHOD: RefusedRequest = RefusedRequest(r#"{"code":2,"message":"Bad handshake method"}"#);
-pub(super) const BAD_REQUEST: RefusedRequest = RefusedRequest(r#"{"code":3,"message":"Bad request"}"#);
-pub(super) const BAD_PROTOCOL: RefusedRequest =
-    RefusedRequest(r#"{"code":5,"message":"Unsupported protocol version"}"#);
+pub(super) const UNKNOWN_SID: EngineIoError = EngineIoError(r#"{"code":1,"message":"Session ID unknown"}"#);
+pub(super) const BAD_METHOD: EngineIoError = EngineIoError(r#"{"code":2,"message":"Bad handshake method"}"#);
+pub(super) const BAD_REQUEST: EngineIoError = EngineIoError(r#"{"code":3,"message":"Bad request"}"#);
+pub(super) const BAD_PROTOCOL: EngineIoError = EngineIoError(r#"{"code":5,"message":"Unsupported protocol version"}"#);
 
-impl RefusedRequest {
+impl EngineIoError {
     pub fn response(self) -> Response<Body> {
         let mut response = Response::new(Body::from(self.0));
         *response.status_mut() = StatusCode::BAD_REQUEST;
@@ -48,11 +47,11 @@ impl RefusedRequest {
 /// A parsed request: it opens a session, or is an operation on an existing one.
 pub(super) enum SessionRequest<'a> {
     Open { websocket: bool },
-    Of { id: &'a str, node: u64, sid: Sid, what: Operation },
+    Existing { id: &'a str, node: u64, sid: Sid, operation: SessionOperation },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operation {
+pub(super) enum SessionOperation {
     Poll,
     Post,
     Upgrade,
@@ -64,21 +63,21 @@ pub(super) enum Operation {
 }
 
 /// True if a request opens an Engine.IO session.
-pub(in crate::client) fn is_opening(uri: &Uri) -> bool {
-    is_engine(uri) && query(uri, "sid").is_none()
+pub(in crate::client) fn opens_session(uri: &Uri) -> bool {
+    is_engineio_path(uri) && query_param(uri, "sid").is_none()
 }
 
 /// True if a request is a poll of an open session.
 pub(in crate::client) fn is_poll(method: &Method, uri: &Uri) -> bool {
-    let of_session = || is_engine(uri) && query(uri, "sid").is_some();
-    method == Method::GET && query(uri, "transport") == Some("polling") && of_session()
+    let has_session = || is_engineio_path(uri) && query_param(uri, "sid").is_some();
+    method == Method::GET && query_param(uri, "transport") == Some("polling") && has_session()
 }
 
-pub(super) fn is_engine(uri: &Uri) -> bool {
+pub(super) fn is_engineio_path(uri: &Uri) -> bool {
     uri.path().strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest == "/")
 }
 
-fn query<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
+fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
     let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     pairs.filter(|(k, _)| *k == key).map(|(_, value)| value).next()
 }
@@ -90,38 +89,38 @@ pub(crate) fn names_transport_first(uri: &Uri) -> bool {
 }
 
 /// Determines the operation of a request, or returns the reason for refusing it.
-pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, RefusedRequest> {
-    let websocket = match query(&parts.uri, "transport") {
+pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, EngineIoError> {
+    let websocket = match query_param(&parts.uri, "transport") {
         Some("polling") => false,
         Some("websocket") => true,
         _ => return Err(UNKNOWN_TRANSPORT),
     };
-    let Some(id) = query(&parts.uri, "sid") else { return parse_open(parts, websocket) };
+    let Some(id) = query_param(&parts.uri, "sid") else { return parse_open(parts, websocket) };
     let (node, sid) = polling_id::parse(id).ok_or(UNKNOWN_SID)?;
-    let what = match (websocket, &parts.method) {
-        (_, &Method::DELETE) if parts.extensions.get::<Relayed>().is_some() => Operation::Release,
-        (_, &Method::HEAD) if parts.extensions.get::<Relayed>().is_some() => Operation::Wait,
-        (false, &Method::GET) => Operation::Poll,
-        (false, &Method::POST) => Operation::Post,
-        (true, &Method::GET) if is_upgrade(&parts.headers) => Operation::Upgrade,
+    let operation = match (websocket, &parts.method) {
+        (_, &Method::DELETE) if parts.extensions.get::<ProxiedMarker>().is_some() => SessionOperation::Release,
+        (_, &Method::HEAD) if parts.extensions.get::<ProxiedMarker>().is_some() => SessionOperation::Wait,
+        (false, &Method::GET) => SessionOperation::Poll,
+        (false, &Method::POST) => SessionOperation::Post,
+        (true, &Method::GET) if is_websocket_handshake(&parts.headers) => SessionOperation::Upgrade,
         _ => return Err(BAD_REQUEST),
     };
-    Ok(SessionRequest::Of { id, node, sid, what })
+    Ok(SessionRequest::Existing { id, node, sid, operation })
 }
 
-fn parse_open(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, RefusedRequest> {
+fn parse_open(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, EngineIoError> {
     match () {
         () if parts.method != Method::GET => Err(BAD_METHOD),
-        () if websocket && !is_upgrade(&parts.headers) => Err(BAD_REQUEST),
+        () if websocket && !is_websocket_handshake(&parts.headers) => Err(BAD_REQUEST),
         // Version 4 is the one that stock clients have spoken since 2020.
-        () if query(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL),
+        () if query_param(&parts.uri, "EIO") != Some("4") => Err(BAD_PROTOCOL),
         // Nodes forward only requests of existing sessions.
-        () if parts.extensions.get::<Relayed>().is_some() => Err(BAD_REQUEST),
+        () if parts.extensions.get::<ProxiedMarker>().is_some() => Err(BAD_REQUEST),
         () => Ok(SessionRequest::Open { websocket }),
     }
 }
 
 /// True if a request is a WebSocket handshake.
-pub(in crate::client) fn is_upgrade(headers: &HeaderMap) -> bool {
+pub(in crate::client) fn is_websocket_handshake(headers: &HeaderMap) -> bool {
     headers.contains_key(UPGRADE) && headers.contains_key(SEC_WEBSOCKET_KEY)
 }

@@ -39,45 +39,45 @@ use socketioxide::socket::Sid;
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::polling::{NotNow, PollTurn};
+pub(super) use self::polling::{PollGuard, PollingError};
 use self::{
     connection::{CLOSE_TIMEOUT, Connection, WeakConnection},
-    pause::Rest,
+    pause::PauseReason,
     queue::QueuedBytes,
-    table::Registry,
+    table::WeakTransportTables,
 };
 use super::{
-    address_limit::Place,
-    rate_limit::{Allowed, ClientPace},
-    work::ClientWork,
+    address_limit::AddressSlot,
+    job_tracker::ClientWork,
+    rate_limit::{ClientRateLimiter, ClientRates},
 };
 use crate::{
     limits::{
-        seldom::Seldom,
-        shares::{Share, network},
+        address_quota::{QuotaPermit, client_network},
+        log_throttle::LogThrottle,
     },
     workarounds::outbound::OutboundEditor,
 };
 
 /// Largest size of a packet from an unauthenticated client, which is in no namespace yet. A token and other data of a
 /// CONNECT need far less, and anybody may open connections.
-const STRANGER_BYTES_MAX: usize = 64 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 
 /// Ends a session inside socketioxide. Needed for a session without a connection that could be cut.
-pub(super) type Hangup = Arc<dyn Fn(Sid) + Send + Sync>;
+pub(super) type CloseSessionFn = Arc<dyn Fn(Sid) + Send + Sync>;
 
 /// A handle on one client's transport; see the module. Cheap to clone, and still valid after the transport has ended.
 #[derive(Clone)]
-pub struct Transport(Arc<TransportRecord>);
+pub struct Transport(Arc<TransportInner>);
 
-struct TransportRecord {
+struct TransportInner {
     id: u64,
     /// Largest size of a packet from the client, in bytes, with its attachments.
     packet_max: usize,
     /// Length of the packet that has exceeded `packet_max`, or zero.
-    too_long: AtomicU64,
+    oversized_bytes: AtomicU64,
     /// Counts what the client sends, and limits its rate.
-    pace: ClientPace,
+    rate_limiter: ClientRateLimiter,
     editor: OutboundEditor,
     queue: QueuedBytes,
     work: ClientWork,
@@ -85,22 +85,22 @@ struct TransportRecord {
     progress: Notify,
     /// Wakes the reader of the WebSocket, which may be waiting for a CONNECT reply or for another phase.
     reader: AtomicWaker,
-    hangup: Hangup,
+    hangup: CloseSessionFn,
     state: Mutex<TransportState>,
     /// True if another node proxies the WebSocket.
-    relayed: AtomicBool,
+    proxied: AtomicBool,
     /// Ends a waiting poll with a noop, because the client is about to upgrade, or the node that proxies it is
     /// draining.
-    released: Notify,
+    poll_released: Notify,
     closing: CancellationToken,
     closed: CancellationToken,
     /// True when `closed` is cancelled, or is about to be. This flag is read for each packet, because the token would
     /// take a lock each time.
     is_closed: AtomicBool,
-    registry: Registry,
+    registry: WeakTransportTables,
 }
 
-impl TransportRecord {
+impl TransportInner {
     fn close(&self) {
         self.is_closed.store(true, Release);
         self.closed.cancel();
@@ -109,11 +109,11 @@ impl TransportRecord {
 
 /// Ids of a session that began with long-polling.
 #[derive(Clone, Copy)]
-pub(super) struct Ids {
+pub(super) struct PollingIds {
     /// Id by which the client's requests name the session. Anybody who knows it can act as the client.
     pub secret: Sid,
     /// socketioxide's id, which is no secret: application handlers see it, and may send it to others.
-    pub own: Sid,
+    pub internal: Sid,
 }
 
 struct TransportState {
@@ -121,7 +121,7 @@ struct TransportState {
     /// User that the client claims or proves to be; for operators.
     user: Option<Box<str>>,
     /// Ids of the session, if that began with long-polling.
-    ids: Option<Ids>,
+    ids: Option<PollingIds>,
     /// Weak, because the connection holds its transport.
     websocket: Option<WeakConnection>,
     /// True while a poll is in progress.
@@ -131,27 +131,34 @@ struct TransportState {
     /// True while a WebSocket is offered that the client has not chosen yet.
     offered: bool,
     /// True if the node that proxies the WebSocket is draining.
-    leaving: bool,
+    proxy_draining: bool,
     /// Set while a polling session moves to another process.
-    rest: Option<Rest>,
+    pause: Option<PauseReason>,
     ended: bool,
     /// Packets that socketioxide gave for a poll, kept for the next poll.
-    later: Bytes,
+    backlog: Bytes,
     /// Permit of the quota for sessions that poll and have no namespace yet.
-    newcomer: Option<Share>,
+    pending_permit: Option<QuotaPermit>,
     /// Slot in the limit of the client's address, held until the transport has ended.
-    place: Option<Place>,
+    address_slot: Option<AddressSlot>,
     /// Packet for a waiting poll when the transport ends. `None` stands for "session unknown".
-    last_word: Option<&'static [u8]>,
+    final_packet: Option<&'static [u8]>,
 }
 
 impl Transport {
-    fn new(id: u64, peer: SocketAddr, packet_max: usize, allowed: Allowed, hangup: Hangup, registry: Registry) -> Self {
-        Self(Arc::new(TransportRecord {
+    fn new(
+        id: u64,
+        peer: SocketAddr,
+        packet_max: usize,
+        rates: ClientRates,
+        hangup: CloseSessionFn,
+        registry: WeakTransportTables,
+    ) -> Self {
+        Self(Arc::new(TransportInner {
             id,
             packet_max,
-            too_long: AtomicU64::new(0),
-            pace: ClientPace::new(allowed),
+            oversized_bytes: AtomicU64::new(0),
+            rate_limiter: ClientRateLimiter::new(rates),
             editor: OutboundEditor::default(),
             queue: QueuedBytes::default(),
             work: ClientWork::default(),
@@ -166,16 +173,16 @@ impl Transport {
                 polled: false,
                 posted: false,
                 offered: false,
-                leaving: false,
-                rest: None,
+                proxy_draining: false,
+                pause: None,
                 ended: false,
-                later: Bytes::new(),
-                newcomer: None,
-                place: None,
-                last_word: None,
+                backlog: Bytes::new(),
+                pending_permit: None,
+                address_slot: None,
+                final_packet: None,
             }),
-            relayed: AtomicBool::new(false),
-            released: Notify::new(),
+            proxied: AtomicBool::new(false),
+            poll_released: Notify::new(),
             closing: CancellationToken::new(),
             closed: CancellationToken::new(),
             is_closed: AtomicBool::new(false),
@@ -194,17 +201,17 @@ impl Transport {
     }
 
     /// Stores the permit of the quota for sessions that poll and have no namespace yet.
-    pub(super) fn has_begun(&self, newcomer: Share) {
-        self.lock().newcomer = Some(newcomer);
+    pub(super) fn set_pending_permit(&self, permit: QuotaPermit) {
+        self.lock().pending_permit = Some(permit);
     }
 
     /// Stores the transport's slot in the limit of the client's address.
-    pub(super) fn has_place(&self, place: Option<Place>) {
-        self.lock().place = place;
+    pub(super) fn set_slot(&self, slot: Option<AddressSlot>) {
+        self.lock().address_slot = slot;
     }
 
     /// Sets the client's user, for log lines.
-    pub fn belongs_to(&self, user: &str) {
+    pub fn set_user(&self, user: &str) {
         self.lock().user = Some(user.into());
     }
 
@@ -212,23 +219,23 @@ impl Transport {
     pub(super) fn packet_max(&self) -> usize {
         match self.0.editor.connects.has_connected() {
             true => self.0.packet_max,
-            false => self.0.packet_max.min(STRANGER_BYTES_MAX),
+            false => self.0.packet_max.min(UNAUTHENTICATED_BYTES_MAX),
         }
     }
 
     /// Records that the client has sent a packet of `bytes` bytes, which is more than allowed. It is logged when the transport ends.
-    pub(super) fn said_too_much(&self, bytes: u64) {
-        self.0.too_long.store(bytes, Relaxed);
+    pub(super) fn record_oversized(&self, bytes: u64) {
+        self.0.oversized_bytes.store(bytes, Relaxed);
     }
 
     /// Length of the packet that ended the transport, if one did.
-    pub(super) fn too_long(&self) -> Option<u64> {
-        Some(self.0.too_long.load(Relaxed)).filter(|bytes| *bytes > 0)
+    pub(super) fn oversized_bytes(&self) -> Option<u64> {
+        Some(self.0.oversized_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// Counts packets and bytes that were read. Returns the delay before the next read, if the client sends too fast.
     pub(super) fn count_received(&self, packets: usize, bytes: usize) -> Option<Duration> {
-        self.0.pace.read(packets, bytes, Instant::now())
+        self.0.rate_limiter.record_read(packets, bytes, Instant::now())
     }
 
     /// True if the transport is a WebSocket by now. Otherwise it is long-polling.
@@ -242,16 +249,16 @@ impl Transport {
     }
 
     /// Notifies waiters that all events of the client in one namespace were handled.
-    pub(crate) fn has_become_idle(&self) {
+    pub(crate) fn notify_idle(&self) {
         self.0.progress.notify_waiters();
     }
 
     /// Waits until `condition` is true, or the transport has ended. `condition` is checked again whenever packets were
     /// written, and when the client's packets are all handled.
-    pub(crate) async fn until(&self, mut holds: impl FnMut() -> bool) {
+    pub(crate) async fn wait_until(&self, mut condition: impl FnMut() -> bool) {
         loop {
             let notified = self.0.progress.notified();
-            if self.is_closed() || holds() {
+            if self.is_closed() || condition() {
                 return;
             }
             notified.await;
@@ -259,14 +266,14 @@ impl Transport {
     }
 
     /// True if another node proxies the WebSocket.
-    pub fn is_relayed(&self) -> bool {
-        self.0.relayed.load(Relaxed)
+    pub fn is_proxied(&self) -> bool {
+        self.0.proxied.load(Relaxed)
     }
 
     /// Ends the transport before this function returns, in a way after which a client reconnects: see the module.
     /// Idempotent.
     pub fn cut(&self) {
-        let first = self.end();
+        let first = self.end_once();
         // Done even if another caller has begun to end the transport, because that one may not have come this far yet.
         // Each caller relies on nothing going out after `cut` has returned. (Example: the CONNECTs of two namespaces of
         // one client fail at once, and one of them then writes its 44.)
@@ -280,7 +287,7 @@ impl Transport {
         }
         // Needed even for a session that has just upgraded: socketioxide may not know of the upgrade yet.
         if let Some(ids) = ids.filter(|_| first) {
-            (self.0.hangup)(ids.own);
+            (self.0.hangup)(ids.internal);
         }
     }
 
@@ -288,10 +295,10 @@ impl Transport {
     /// "session unknown" as the response to a poll. Packets that the client sends meanwhile are ignored, because they
     /// could not be acked. A client that does not read everything within [`CLOSE_TIMEOUT`] is cut. Dropping the future
     /// cuts the transport.
-    pub async fn close_gently(&self) {
+    pub async fn close_gracefully(&self) {
         let _cut = CutTransportOnDrop(self);
         match self.websocket() {
-            Some(websocket) => websocket.close_gently().await,
+            Some(websocket) => websocket.close_gracefully().await,
             None => {
                 self.0.closing.cancel();
                 // The transport is cut after this, whether it has ended in time or not.
@@ -301,18 +308,18 @@ impl Transport {
     }
 
     /// Ends a waiting poll with a noop. The client polls again, perhaps through another node, or upgrades.
-    pub(super) fn release(&self) {
-        self.0.released.notify_waiters();
+    pub(super) fn release_poll(&self) {
+        self.0.poll_released.notify_waiters();
     }
 
     /// The application's work in progress for this client.
-    pub fn work(&self) -> &ClientWork {
+    pub fn app_work(&self) -> &ClientWork {
         &self.0.work
     }
 
     /// Counts an event of the client. Returns false if events come too fast and this one must be refused.
-    pub fn take_event(&self) -> bool {
-        self.0.pace.take_event(Instant::now())
+    pub fn admit_event(&self) -> bool {
+        self.0.rate_limiter.admit_event(Instant::now())
     }
 
     /// Waits until the transport has ended.
@@ -325,24 +332,24 @@ impl Transport {
     }
 
     /// True if both handles are of one transport.
-    pub fn same(&self, other: &Transport) -> bool {
+    pub fn is_same(&self, other: &Transport) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// Registers the ids of a session that began with long-polling, so that later requests find it.
-    pub(super) fn name(&self, ids: Ids) {
+    pub(super) fn register_ids(&self, ids: PollingIds) {
         let Some(registry) = self.0.registry.upgrade() else { return };
         let mut tables = table::lock(&registry);
         let mut state = self.lock();
         if !state.ended {
             state.ids = Some(ids);
-            tables.name(ids, self.clone());
+            tables.register_ids(ids, self.clone());
         }
     }
 
     /// Attaches the WebSocket of a client at `peer`, which may come through another node (`proxied`). The transport
     /// ends when the WebSocket ends. Returns false if there is a WebSocket already, or the transport has ended.
-    pub(super) fn upgraded(&self, websocket: &Connection, peer: SocketAddr, relayed: bool) -> bool {
+    pub(super) fn attach_websocket(&self, websocket: &Connection, peer: SocketAddr, proxied: bool) -> bool {
         {
             let mut state = self.lock();
             if state.ended || state.websocket.is_some() {
@@ -351,58 +358,58 @@ impl Transport {
             state.websocket = Some(websocket.downgrade());
             state.peer = peer;
         }
-        self.0.relayed.store(relayed, Relaxed);
+        self.0.proxied.store(proxied, Relaxed);
         websocket.set_transport(self);
         true
     }
 
     /// Records that the node that proxies the WebSocket is draining. Returns true only for the first caller.
-    pub(super) fn begin_leaving(&self) -> bool {
-        !std::mem::replace(&mut self.lock().leaving, true)
+    pub(super) fn begin_proxy_drain(&self) -> bool {
+        !std::mem::replace(&mut self.lock().proxy_draining, true)
     }
 
     /// Waits until a waiting poll must end, because the transport is about to end.
-    pub(super) async fn is_closing(&self) {
+    pub(super) async fn closing(&self) {
         self.0.closing.cancelled().await;
     }
 
     /// True if [`close_gracefully`](Self::close_gracefully) has begun, or the transport has ended. Everything that the
     /// client sends is ignored then.
-    pub(super) fn hears_nothing(&self) -> bool {
+    pub(super) fn is_ending(&self) -> bool {
         self.0.closing.is_cancelled() || self.is_closed()
     }
 
     /// Waits until [`is_ending`](Self::is_ending) is true.
-    pub(super) async fn ends(&self) {
+    pub(super) async fn closing_or_closed(&self) {
         tokio::select! {
             () = self.closed() => {}
-            () = self.is_closing() => {}
+            () = self.closing() => {}
         }
     }
 
-    pub(super) async fn released(&self) {
-        self.0.released.notified().await;
+    pub(super) async fn poll_released(&self) {
+        self.0.poll_released.notified().await;
     }
 
     /// Records that the transport has ended by itself. Nothing has to be cut then.
-    pub(super) fn ended(&self) {
-        self.end();
+    pub(super) fn mark_ended(&self) {
+        self.end_once();
     }
 
     /// Marks the transport as ended, and removes it from the table. Returns true only for the first caller.
-    fn end(&self) -> bool {
+    fn end_once(&self) -> bool {
         let ids = {
             let mut state = self.lock();
             if std::mem::replace(&mut state.ended, true) {
                 return false;
             }
-            state.place = None;
-            state.newcomer = None;
+            state.address_slot = None;
+            state.pending_permit = None;
             state.ids
         };
-        if let Some(bytes) = self.too_long() {
+        if let Some(bytes) = self.oversized_bytes() {
             let state = self.lock();
-            said_too_much(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
+            log_oversized_packet(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
         }
         if let Some(registry) = self.0.registry.upgrade() {
             table::lock(&registry).remove(self.0.id, ids);
@@ -424,9 +431,9 @@ impl std::fmt::Debug for Transport {
 }
 
 /// Logs a packet of `bytes` bytes, where only `max` are allowed.
-pub(super) fn said_too_much(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
-    static TOLD: Seldom = Seldom::new(Duration::from_secs(60));
-    if TOLD.is_due(&format!("{user} at {}", network(peer.ip()))) {
+pub(super) fn log_oversized_packet(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
+    static OVERSIZED_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+    if OVERSIZED_LOG.is_due(&format!("{user} at {}", client_network(peer.ip()))) {
         tracing::warn!(user, %peer, bytes, max, "a client sent a packet that is too long: its connection is closed. See limits.packet");
     }
 }
@@ -442,13 +449,13 @@ impl Drop for CutTransportOnDrop<'_> {
 /// Guard in the request that opened a session. socketioxide keeps that request as long as the session. Dropping the
 /// last clone ends the transport, so the transport ends with the session, whatever the cause.
 #[derive(Clone)]
-pub(crate) struct Opened(Arc<Guard>);
+pub(crate) struct TransportGuard(Arc<EndTransportOnDrop>);
 
-struct Guard(Transport);
+struct EndTransportOnDrop(Transport);
 
-impl Opened {
+impl TransportGuard {
     pub fn new(transport: Transport) -> Self {
-        Self(Arc::new(Guard(transport)))
+        Self(Arc::new(EndTransportOnDrop(transport)))
     }
 
     pub fn transport(&self) -> &Transport {
@@ -456,9 +463,9 @@ impl Opened {
     }
 }
 
-impl Drop for Guard {
+impl Drop for EndTransportOnDrop {
     fn drop(&mut self) {
-        self.0.ended();
+        self.0.mark_ended();
     }
 }
 

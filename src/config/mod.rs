@@ -6,10 +6,10 @@
 //! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
 //! reads the environment. There is no global copy; each part gets the settings that it needs.
 
-mod check;
+pub(crate) mod endpoint;
 pub mod keys;
-pub(crate) mod service;
 mod source;
+mod validation;
 pub mod value;
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
@@ -183,7 +183,7 @@ pub struct Drain {
 impl Drain {
     /// Timeout for application handlers that still work for a client; the client stays connected until then. The rest
     /// of the deadline is needed to close its connection and to call its disconnect handlers.
-    pub(crate) fn for_work(&self) -> Duration {
+    pub(crate) fn handler_timeout(&self) -> Duration {
         self.deadline - self.deadline / 10
     }
 }
@@ -270,8 +270,9 @@ impl Limits {
     /// ASCII, which makes a text up to three times as long.
     pub fn packet_bytes(&self) -> usize {
         /// Bytes of a packet that are not the message's text: names, a token, other fields.
-        const BESIDE_TEXT: usize = 64 << 10;
-        self.packet.unwrap_or_else(|| (self.text * 3 + BESIDE_TEXT).max(SocketIoSettings::default().max_payload))
+        const PACKET_OVERHEAD_BYTES: usize = 64 << 10;
+        self.packet
+            .unwrap_or_else(|| (self.text * 3 + PACKET_OVERHEAD_BYTES).max(SocketIoSettings::default().max_payload))
     }
 }
 
@@ -345,8 +346,9 @@ impl Config {
     ///
     /// # Errors
     /// If these settings contradict each other.
-    pub fn proxies(&self) -> Result<client::Proxies, Problem> {
-        client::Proxies::new(&self.trusted_proxies, &self.forwarded_header, self.proxy_protocol).map_err(Problem::new)
+    pub fn proxies(&self) -> Result<client::TrustedProxies, Problem> {
+        client::TrustedProxies::new(&self.trusted_proxies, &self.forwarded_header, self.proxy_protocol)
+            .map_err(Problem::new)
     }
 
     /// The `host:port` under which operators reach this node.
@@ -355,7 +357,7 @@ impl Config {
     }
 
     /// Fills in defaults that depend on the host and on other settings.
-    pub(crate) fn complete(&mut self) -> Result<(), Problem> {
+    pub(crate) fn fill_defaults(&mut self) -> Result<(), Problem> {
         if self.name.is_empty() {
             let host = host_name().ok_or_else(|| Problem::new("this host has no name; choose one with --name"))?;
             // Nodes on one host differ in their ports. They need different names, or they could not form a cluster.

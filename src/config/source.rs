@@ -50,7 +50,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
-            Self::File(place) => f.write_str(place),
+            Self::File(location) => f.write_str(location),
             Self::Variable(name) => write!(f, "environment {name}"),
             Self::Flag(flag) => f.write_str(flag),
         }
@@ -81,18 +81,18 @@ impl Settings {
         let at = |offset: usize| format!("{path}:{}", line_column(text, offset));
         let table = DeTable::parse(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
-            Problem::new(format!("{}: {}{}", at(offset), error.message(), typography(text, offset)))
+            Problem::new(format!("{}: {}{}", at(offset), error.message(), typography_hint(text, offset)))
         })?;
         let mut found = Vec::new();
-        collect("", table.get_ref(), &mut found);
+        collect_values("", table.get_ref(), &mut found);
         for (name, value, offset) in found {
             let key = keys::find(&name).map_err(|near| {
                 Problem::new(format!("{}: unknown setting \"{name}\"; did you mean \"{near}\"?", at(offset)))
             })?;
-            let text = written(key, value).map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
-            let place = at(value.span().start);
-            keys::set(&mut self.config, key, &text, &format!("{place}: {name}"))?;
-            self.origins.insert(key.name, Origin::File(place));
+            let text = flag_text(key, value).map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
+            let location = at(value.span().start);
+            keys::set(&mut self.config, key, &text, &format!("{location}: {name}"))?;
+            self.origins.insert(key.name, Origin::File(location));
         }
         Ok(self)
     }
@@ -101,14 +101,15 @@ impl Settings {
     /// cannot leave a variable out. An empty one of `ACCESS_SETTINGS` is refused, because its default is more
     /// permissive than a value.
     pub fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Problem> {
-        let is_ours = |(name, text): &(String, String)| is_setting(name) && !(name == "MOIM_ADMIN" && is_to_ask(text));
+        let is_ours =
+            |(name, text): &(String, String)| is_setting(name) && !(name == "MOIM_ADMIN" && is_cli_target(text));
         for (name, text) in variables.into_iter().filter(is_ours) {
             let key = keys::find_variable(&name).map_err(|near| {
                 Problem::new(format!("unknown variable {name} in the environment; did you mean {near}? Else unset it"))
             })?;
             // `docker --env-file` keeps quotes, and a file with Windows line ends adds a carriage return.
             let text = user_file::unquoted(&text);
-            if text.is_empty() && GUARDS.contains(&key.name) {
+            if text.is_empty() && ACCESS_SETTINGS.contains(&key.name) {
                 return Err(Problem::new(format!(
                     "{name} is empty, and its default allows more than a value would: give it one, or unset the variable"
                 )));
@@ -148,15 +149,15 @@ impl Settings {
     pub fn explain(self) -> Result<(Config, Origins), Problem> {
         let origins = KEYS.iter().map(|key| (key, self.origins.get(key.name).cloned().unwrap_or(Origin::Default)));
         let origins = origins.collect();
-        let mut config = self.gathered()?;
-        config.complete()?;
+        let mut config = self.into_unchecked()?;
+        config.fill_defaults()?;
         config.check()?;
         Ok((config, origins))
     }
 
     /// Returns the settings from the sources, neither completed nor checked as a whole.
-    pub(crate) fn gathered(mut self) -> Result<Config, Problem> {
-        self.joins_somebody()?;
+    pub(crate) fn into_unchecked(mut self) -> Result<Config, Problem> {
+        self.refuse_empty_join()?;
         if self.config.auth == Some(Auth::Hook) && !self.origins.contains_key("origins") {
             // The backend identifies clients by cookies, which browsers send for pages of every origin. So only the server's
             // own pages may connect by default.
@@ -167,7 +168,7 @@ impl Settings {
 
     /// Refuses an empty `--join`. `--join "$PEERS"` with an unset variable would otherwise start a cluster of one
     /// instead of joining.
-    fn joins_somebody(&self) -> Result<(), Problem> {
+    fn refuse_empty_join(&self) -> Result<(), Problem> {
         match self.origins.get("join") {
             Some(origin @ (Origin::Flag(_) | Origin::Variable(_))) if self.config.join.is_empty() => {
                 Err(Problem::new(format!(
@@ -202,25 +203,25 @@ impl Config {
     }
 }
 
-type Value<'i> = Spanned<DeValue<'i>>;
+type TomlValue<'i> = Spanned<DeValue<'i>>;
 
 /// Collects all values of a file, each with its full name and the position of that name.
-fn collect<'a, 'i>(section: &str, table: &'a DeTable<'i>, found: &mut Vec<(String, &'a Value<'i>, usize)>) {
+fn collect_values<'a, 'i>(section: &str, table: &'a DeTable<'i>, found: &mut Vec<(String, &'a TomlValue<'i>, usize)>) {
     for (name, value) in table {
         let full =
             if section.is_empty() { name.get_ref().to_string() } else { format!("{section}.{}", name.get_ref()) };
         match value.get_ref() {
-            DeValue::Table(inner) => collect(&full, inner, found),
+            DeValue::Table(inner) => collect_values(&full, inner, found),
             _ => found.push((full, value, name.span().start)),
         }
     }
 }
 
 /// Converts a value from a file to the text that its flag would have.
-fn written(key: &Key, value: &Value<'_>) -> Result<String, String> {
+fn flag_text(key: &Key, value: &TomlValue<'_>) -> Result<String, String> {
     match value.get_ref() {
         DeValue::Array(items) if key.many => {
-            let words: Result<Vec<_>, _> = items.iter().map(|item| written(key, item)).collect();
+            let words: Result<Vec<_>, _> = items.iter().map(|item| flag_text(key, item)).collect();
             Ok(words?.join(","))
         }
         DeValue::String(text) => Ok(text.to_string()),
@@ -231,7 +232,7 @@ fn written(key: &Key, value: &Value<'_>) -> Result<String, String> {
 }
 
 /// Hint for a line with typographic characters, which word processors substitute for plain ones.
-fn typography(text: &str, offset: usize) -> &'static str {
+fn typography_hint(text: &str, offset: usize) -> &'static str {
     let line = text.lines().nth(text.get(..offset).unwrap_or(text).matches('\n').count()).unwrap_or_default();
     match () {
         () if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) => {
@@ -251,12 +252,12 @@ fn line_column(text: &str, offset: usize) -> String {
 }
 
 /// Settings that limit who may connect, and what clients may do.
-const GUARDS: [&str; 7] =
+const ACCESS_SETTINGS: [&str; 7] =
     ["can", "jwt.issuer", "origins", "peer-tls.ca", "peer-tls.names", "rights.namespaces", "rights.rooms"];
 
 /// Variables that are not settings. The first names the configuration file, scripts and container files use the next
 /// three, and CLI commands that send requests to a node read the others.
-const NO_SETTINGS: [&str; 8] = [
+const NON_SETTING_VARIABLES: [&str; 8] = [
     "MOIM_CONFIG",
     "MOIM_BIN",
     "MOIM_VERSION",
@@ -273,12 +274,15 @@ fn is_setting(name: &str) -> bool {
     let kubernetes = || {
         ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part)) || name.ends_with("_PORT")
     };
-    name.starts_with("MOIM_") && !NO_SETTINGS.contains(&name) && !name.starts_with("MOIM_TEST_") && !kubernetes()
+    name.starts_with("MOIM_")
+        && !NON_SETTING_VARIABLES.contains(&name)
+        && !name.starts_with("MOIM_TEST_")
+        && !kubernetes()
 }
 
 /// True for a value of `MOIM_ADMIN` that only a CLI command can use, as the target of its requests: a URL, a host name,
 /// or several addresses. A node needs the IP address at which it listens.
-fn is_to_ask(text: &str) -> bool {
+fn is_cli_target(text: &str) -> bool {
     let is_name = |address: &str| {
         let named = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         named.is_some_and(|(host, _)| host.starts_with(|c: char| c.is_ascii_alphabetic()))

@@ -4,7 +4,7 @@ use super::{
 };
 
 /// A valid value for each key that differs from its default.
-fn other(key: &Key) -> &'static str {
+fn non_default_value(key: &Key) -> &'static str {
     match key.name {
         "client" | "admin" | "peer" => "127.0.0.1:4",
         "advertise-admin" | "advertise-peer" => "node1:3200",
@@ -33,14 +33,14 @@ fn other(key: &Key) -> &'static str {
 }
 
 /// Base settings with which any other key may be set alone.
-fn settings() -> Settings {
+fn base_settings() -> Settings {
     let tls = ["tls", "admin-tls", "peer-tls"].map(|name| format!("[{name}]\ncert = \"a\"\nkey = \"a\"\n")).concat();
     let text = format!("cluster-secret-file = \"a\"\ntrusted-proxies = [\"192.0.2.1\"]\n{tls}ca = \"a\"\n");
     Settings::default().file("beside.toml", &text).expect("valid")
 }
 
 /// The TOML text that sets `key` to `text`.
-fn toml(key: &Key, text: &str) -> String {
+fn toml_text(key: &Key, text: &str) -> String {
     let value = match key.many {
         true => format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", ")),
         false => format!("\"{text}\""),
@@ -55,16 +55,16 @@ fn key(name: &str) -> &'static Key {
     keys::find(name).unwrap_or_else(|_| panic!("{name} is a key"))
 }
 
-fn flags<const N: usize>(given: [(&str, &str); N]) -> Result<Config, Problem> {
+fn config_from_flags<const N: usize>(given: [(&str, &str); N]) -> Result<Config, Problem> {
     Settings::default().flags(given.map(|(name, text)| (key(name), text.to_string())))?.finish()
 }
 
-fn refused<const N: usize>(given: [(&str, &str); N]) -> String {
-    flags(given).expect_err("must be refused").to_string()
+fn flags_error<const N: usize>(given: [(&str, &str); N]) -> String {
+    config_from_flags(given).expect_err("must be refused").to_string()
 }
 
 #[test]
-fn defaults_are_complete_and_keep_every_relation() {
+fn defaults_are_complete_and_valid() {
     let config = Settings::default().finish().expect("defaults are a valid configuration");
     assert_eq!(config.session.ttl, Duration::from_secs(120));
     assert_eq!(config.expect, Some(1));
@@ -73,11 +73,11 @@ fn defaults_are_complete_and_keep_every_relation() {
 }
 
 #[test]
-fn every_key_can_be_set_from_every_source_and_the_stronger_wins() {
+fn every_key_is_set_from_every_source_in_order_of_precedence() {
     for key in KEYS {
-        let (text, default) = (other(key), (key.show)(&Config::default()));
+        let (text, default) = (non_default_value(key), (key.show)(&Config::default()));
         assert_ne!(text, default, "{}", key.name);
-        let file = || settings().file("moim.toml", &toml(key, text)).expect(key.name);
+        let file = || base_settings().file("moim.toml", &toml_text(key, text)).expect(key.name);
         let variable = |text: &str| [(key.variable(), text.to_string())];
         let shown = |settings: Settings| {
             let (config, origins) = settings.explain().expect(key.name);
@@ -90,9 +90,9 @@ fn every_key_can_be_set_from_every_source_and_the_stronger_wins() {
         let wanted = (key.show)(&set);
         // `--peer` off loopback, `--join` and others depend on each other; the values used here fit together.
         assert_eq!(shown(file()).0, wanted, "file: {}", key.name);
-        let by_environment = settings().environment(variable(text)).expect(key.name);
+        let by_environment = base_settings().environment(variable(text)).expect(key.name);
         assert_eq!(shown(by_environment), (wanted.clone(), Origin::Variable(key.variable())));
-        let by_flag = settings().flags([(key, text.to_string())]).expect(key.name);
+        let by_flag = base_settings().flags([(key, text.to_string())]).expect(key.name);
         assert_eq!(shown(by_flag).0, wanted);
 
         if default.is_empty() {
@@ -107,7 +107,7 @@ fn every_key_can_be_set_from_every_source_and_the_stronger_wins() {
 }
 
 #[test]
-fn an_unknown_key_names_its_place_and_the_nearest_one() {
+fn unknown_key_error_has_its_location_and_a_suggestion() {
     let wrong = |text: &str| Settings::default().file("moim.toml", text).err().expect("must be refused").to_string();
     let error = wrong("name = \"a\"\n\n[drain]\n  windw = \"3s\"\n");
     assert_eq!(error, "moim.toml:4:3: unknown setting \"drain.windw\"; did you mean \"drain.window\"?");
@@ -123,19 +123,19 @@ fn an_unknown_key_names_its_place_and_the_nearest_one() {
 }
 
 #[test]
-fn an_unknown_variable_names_the_nearest_and_strangers_are_left_alone() {
+fn unknown_variable_gets_a_suggestion_and_unrelated_ones_are_ignored() {
     let environment = |name: &str| Settings::default().environment([(name.to_string(), "1".to_string())]);
     let error = environment("MOIM_SESION_TTL").err().expect("must be refused").to_string();
     assert!(error.contains("MOIM_SESSION_TTL"), "{error}");
     let error = environment("MOIM_LOG").err().expect("must be refused").to_string();
     assert!(error.contains("did you mean MOIM_LOG_FILTER?"), "{error}");
-    for stranger in ["HOME", "MOIM_SERVICE_HOST", "MOIM_PORT", "MOIM_PORT_3000_TCP_ADDR", "MOIM_CONFIG", "MOIM_BIN"] {
-        assert!(environment(stranger).is_ok(), "{stranger}");
+    for unrelated in ["HOME", "MOIM_SERVICE_HOST", "MOIM_PORT", "MOIM_PORT_3000_TCP_ADDR", "MOIM_CONFIG", "MOIM_BIN"] {
+        assert!(environment(unrelated).is_ok(), "{unrelated}");
     }
 }
 
 #[test]
-fn quotes_and_line_ends_around_a_variable_are_no_part_of_it() {
+fn quotes_and_line_ends_are_stripped_from_variables() {
     for text in ["\"a:1,b:2\"", "'a:1,b:2'\r", " a:1,b:2 "] {
         let settings = Settings::default().environment([("MOIM_JOIN".to_owned(), text.to_owned())]).expect(text);
         assert_eq!(settings.finish().expect(text).join, ["a:1", "b:2"]);
@@ -143,36 +143,36 @@ fn quotes_and_line_ends_around_a_variable_are_no_part_of_it() {
 }
 
 #[test]
-fn relations_are_checked_and_say_what_to_do() {
-    assert!(refused([("session.ttl", "29s")]).contains("set it to 30s or more"));
-    assert!(flags([("session.ttl", "30s")]).is_ok());
-    assert!(refused([("node.timeout", "10s")]).contains("node.isolation"));
-    assert!(refused([("drain.window", "29s")]).contains("shorter than drain.deadline"));
-    assert!(flags([("drain.window", "28s")]).is_ok());
-    assert!(refused([("peer", "10.0.0.1:3200")]).contains("--cluster-secret-file"));
-    assert!(flags([("peer", "10.0.0.1:3200"), ("cluster-secret-file", "secret")]).is_ok());
-    assert!(refused([("peer", "0.0.0.0:3200"), ("cluster-secret-file", "secret")]).contains("--advertise-peer"));
-    assert!(refused([("expect", "3")]).contains("--join"));
-    assert!(refused([("expect", "0")]).contains("leave it out"));
-    assert!(refused([("expect", "3"), ("join", "a:1")]).contains("name them all"));
-    assert!(flags([("expect", "3"), ("join", "a:1,b:1")]).is_ok());
-    assert!(refused([("admin", "127.0.0.1:3200")]).contains("port 3200"));
-    assert!(refused([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
-    assert!(flags([("admin", "0.0.0.0:3100"), ("admin-tokens-file", "operators")]).is_ok());
-    assert!(flags([("admin", "[::1]:3100")]).is_ok());
-    assert!(refused([("limits.queue-bytes", "1KiB")]).contains("limits.text"));
-    assert!(refused([("namespaces", "chat")]).contains("must begin with"));
+fn conflicting_settings_are_refused_with_a_remedy() {
+    assert!(flags_error([("session.ttl", "29s")]).contains("set it to 30s or more"));
+    assert!(config_from_flags([("session.ttl", "30s")]).is_ok());
+    assert!(flags_error([("node.timeout", "10s")]).contains("node.isolation"));
+    assert!(flags_error([("drain.window", "29s")]).contains("shorter than drain.deadline"));
+    assert!(config_from_flags([("drain.window", "28s")]).is_ok());
+    assert!(flags_error([("peer", "10.0.0.1:3200")]).contains("--cluster-secret-file"));
+    assert!(config_from_flags([("peer", "10.0.0.1:3200"), ("cluster-secret-file", "secret")]).is_ok());
+    assert!(flags_error([("peer", "0.0.0.0:3200"), ("cluster-secret-file", "secret")]).contains("--advertise-peer"));
+    assert!(flags_error([("expect", "3")]).contains("--join"));
+    assert!(flags_error([("expect", "0")]).contains("leave it out"));
+    assert!(flags_error([("expect", "3"), ("join", "a:1")]).contains("name them all"));
+    assert!(config_from_flags([("expect", "3"), ("join", "a:1,b:1")]).is_ok());
+    assert!(flags_error([("admin", "127.0.0.1:3200")]).contains("port 3200"));
+    assert!(flags_error([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
+    assert!(config_from_flags([("admin", "0.0.0.0:3100"), ("admin-tokens-file", "operators")]).is_ok());
+    assert!(config_from_flags([("admin", "[::1]:3100")]).is_ok());
+    assert!(flags_error([("limits.queue-bytes", "1KiB")]).contains("limits.text"));
+    assert!(flags_error([("namespaces", "chat")]).contains("must begin with"));
 }
 
 #[test]
 fn tokens_need_keys_and_patterns_of_namespaces_need_rights() {
-    assert!(refused([("auth", "jwt")]).contains("--jwt-keys"));
+    assert!(flags_error([("auth", "jwt")]).contains("--jwt-keys"));
     let keys = ("jwt.keys", "a,b");
-    assert_eq!(flags([("auth", "jwt"), keys]).expect("valid").jwt.keys, ["a", "b"]);
+    assert_eq!(config_from_flags([("auth", "jwt"), keys]).expect("valid").jwt.keys, ["a", "b"]);
     let tenants = ("namespaces", "/,/t/{tenant}/chat");
-    assert!(refused([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
-    assert!(flags([("auth", "jwt"), keys, tenants, ("rights.namespaces", "/")]).is_ok());
-    assert!(flags([("auth", "open"), tenants]).is_ok(), "as released");
+    assert!(flags_error([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
+    assert!(config_from_flags([("auth", "jwt"), keys, tenants, ("rights.namespaces", "/")]).is_ok());
+    assert!(config_from_flags([("auth", "open"), tenants]).is_ok(), "as released");
 
     let file = |text: &str| Settings::default().file("moim.toml", text).and_then(Settings::finish);
     assert!(file("[jwt]\nguests = true").expect("valid").jwt.guests);
@@ -181,35 +181,35 @@ fn tokens_need_keys_and_patterns_of_namespaces_need_rights() {
 }
 
 #[test]
-fn balancers_are_named_before_they_are_believed() {
-    assert!(refused([("tls.cert", "a")]).contains("tls.key"));
-    assert!(refused([("proxy-protocol", "true")]).contains("--trusted-proxies"));
-    assert!(flags([("proxy-protocol", "true"), ("trusted-proxies", "10.0.0.0/8")]).is_ok());
-    assert!(refused([("trusted-proxies", "10.0.0.0/33")]).contains("write one like 10.0.0.0/8"));
-    assert!(refused([("forwarded-header", "x forwarded")]).contains("no name of a header"));
+fn invalid_proxy_and_tls_settings_are_refused() {
+    assert!(flags_error([("tls.cert", "a")]).contains("tls.key"));
+    assert!(flags_error([("proxy-protocol", "true")]).contains("--trusted-proxies"));
+    assert!(config_from_flags([("proxy-protocol", "true"), ("trusted-proxies", "10.0.0.0/8")]).is_ok());
+    assert!(flags_error([("trusted-proxies", "10.0.0.0/33")]).contains("write one like 10.0.0.0/8"));
+    assert!(flags_error([("forwarded-header", "x forwarded")]).contains("no name of a header"));
 }
 
 #[test]
-fn what_a_node_cannot_serve_is_refused() {
+fn out_of_range_settings_are_refused() {
     let text = |size| [("limits.text", size), ("limits.queue-bytes", "4MiB")];
     let longest = value::bytes::show(&moim_raft::propose::TEXT_BYTES_MAX);
-    assert!(flags(text(&longest)).is_ok());
-    assert!(refused(text("1MiB")).contains(&longest));
+    assert!(config_from_flags(text(&longest)).is_ok());
+    assert!(flags_error(text("1MiB")).contains(&longest));
     for key in ["node.timeout", "ping.interval", "ping.timeout"] {
-        assert!(refused([(key, "0s")]).contains(&format!("{key} must be longer than 0s")), "{key}");
-        assert!(flags([(key, "1ms")]).is_ok(), "{key}");
+        assert!(flags_error([(key, "0s")]).contains(&format!("{key} must be longer than 0s")), "{key}");
+        assert!(config_from_flags([(key, "1ms")]).is_ok(), "{key}");
     }
-    assert!(refused([("limits.sessions-per-user", "0")]).contains("nobody could connect"));
+    assert!(flags_error([("limits.sessions-per-user", "0")]).contains("nobody could connect"));
     for namespaces in ["chat", "/t/{", "/t/{a},/t/{b}", ","] {
-        assert!(refused([("namespaces", namespaces)]).starts_with("namespaces"), "{namespaces}");
+        assert!(flags_error([("namespaces", namespaces)]).starts_with("namespaces"), "{namespaces}");
     }
-    assert!(refused([("disk.warn", "95%")]).contains("disk.stop (90%)"));
-    assert!(refused([("disk.stop", "100")]).contains("10% to 99%"));
+    assert!(flags_error([("disk.warn", "95%")]).contains("disk.stop (90%)"));
+    assert!(flags_error([("disk.stop", "100")]).contains("10% to 99%"));
 }
 
 /// Word processors replace plain characters by typographic ones.
 #[test]
-fn quotes_and_spaces_of_text_programs_are_named() {
+fn typographic_quotes_and_spaces_get_a_hint() {
     let file = |text| Settings::default().file("moim.toml", text).map(|_| ()).expect_err("wrong").to_string();
     assert!(file("\n[log]\nfilter = \u{201c}info\u{201d}").ends_with("curly quotes, write straight ones (\")"));
     assert!(file("name\u{a0}= \"a\"").ends_with("no-break space, write an ordinary one"));
@@ -219,16 +219,16 @@ fn quotes_and_spaces_of_text_programs_are_named() {
 #[test]
 fn events_that_moim_or_socket_io_sends_are_not_relayed() {
     // Names that begin with `moim:` were reserved later. A cluster that relays one must still start.
-    assert!(flags([("relay", "cursor,reaction,enter,deleted,moim:error,moim:members,moim:token")]).is_ok());
+    assert!(config_from_flags([("relay", "cursor,reaction,enter,deleted,moim:error,moim:members,moim:token")]).is_ok());
     for taken in ["ready", "joined", "moim:drain", "disconnect", "message", "history", "typing"] {
-        assert!(refused([("relay", &format!("cursor,{taken}"))]).contains(&format!("\"{taken}\"")), "{taken}");
+        assert!(flags_error([("relay", &format!("cursor,{taken}"))]).contains(&format!("\"{taken}\"")), "{taken}");
     }
 }
 
 #[test]
-fn an_empty_list_of_nodes_to_join_is_no_wish_to_be_alone() {
+fn empty_join_flag_is_refused() {
     for nobody in ["", " ", ","] {
-        assert!(refused([("join", nobody)]).starts_with("--join names nobody to join: "), "{nobody:?}");
+        assert!(flags_error([("join", nobody)]).starts_with("--join names nobody to join: "), "{nobody:?}");
     }
     let file = || Settings::default().file("moim.toml", "join = [\"a:1\"]").expect("valid");
     let variable = |text: &str| [("MOIM_JOIN".to_owned(), text.to_owned())];
@@ -244,8 +244,8 @@ fn an_empty_list_of_nodes_to_join_is_no_wish_to_be_alone() {
 }
 
 #[test]
-fn a_node_that_joins_and_expects_nobody_never_forms_a_cluster() {
-    assert_eq!(flags([("join", "a:1")]).expect("valid").expect, None);
+fn join_without_expect_never_forms_a_cluster() {
+    assert_eq!(config_from_flags([("join", "a:1")]).expect("valid").expect, None);
 }
 
 #[test]
@@ -280,30 +280,30 @@ fn values_are_shown_as_they_are_read() {
 }
 
 #[test]
-fn nodes_of_one_host_have_names_of_their_own() {
-    let name = |client: &str| flags([("client", client)]).unwrap().name;
+fn nodes_on_one_host_get_distinct_default_names() {
+    let name = |client: &str| config_from_flags([("client", client)]).unwrap().name;
     assert_eq!(name("127.0.0.1:3001"), format!("{}-3001", name("0.0.0.0:3000")));
-    assert_eq!(flags([("name", "a"), ("client", "127.0.0.1:3001")]).unwrap().name, "a");
+    assert_eq!(config_from_flags([("name", "a"), ("client", "127.0.0.1:3001")]).unwrap().name, "a");
 }
 
 #[test]
 fn an_address_may_have_a_scheme_as_in_other_programs() {
-    let config = flags([("join", "http://127.0.0.1:1,tcp://b:2/"), ("expect", "2")]).expect("valid");
+    let config = config_from_flags([("join", "http://127.0.0.1:1,tcp://b:2/"), ("expect", "2")]).expect("valid");
     assert_eq!(config.join, ["127.0.0.1:1", "b:2"]);
     for wrong in ["http://a", "a/b:1", "://:1", "a b:1"] {
-        assert!(refused([("join", wrong)]).contains("no HOST:PORT"), "{wrong}");
+        assert!(flags_error([("join", wrong)]).contains("no HOST:PORT"), "{wrong}");
     }
 }
 
 #[test]
-fn a_level_of_another_program_is_one_here() {
-    let filter = |text| flags([("log.filter", text)]).map(|config| config.log.filter);
+fn log_level_synonyms_are_accepted_and_typos_refused() {
+    let filter = |text| config_from_flags([("log.filter", text)]).map(|config| config.log.filter);
     assert_eq!(filter("Warning").as_deref(), Ok("warn"));
     assert_eq!(filter("moim=verbose, err").as_deref(), Ok("moim=debug,error"));
     assert_eq!(filter("warn,moim::node::drain=trace").as_deref(), Ok("warn,moim::node::drain=trace"));
-    assert!(refused([("log.filter", "moim=loud")]).contains("no filter"));
+    assert!(flags_error([("log.filter", "moim=loud")]).contains("no filter"));
     for (wrong, level) in [("inof", "info"), ("warn, debugg", "debug"), ("Eror", "error")] {
-        assert!(refused([("log.filter", wrong)]).contains(&format!("did you mean {level}?")), "{wrong}");
+        assert!(flags_error([("log.filter", wrong)]).contains(&format!("did you mean {level}?")), "{wrong}");
     }
     for module in ["moim", "hyper", "tower", "openraft", "off", "3"] {
         assert_eq!(filter(module).as_deref(), Ok(module));
@@ -311,7 +311,7 @@ fn a_level_of_another_program_is_one_here() {
 }
 
 #[test]
-fn an_empty_variable_lets_nobody_in() {
+fn empty_variable_of_an_access_setting_is_refused() {
     let empty = |name: &str| Settings::default().environment([(name.to_owned(), String::new())]).err();
     for guard in ["MOIM_JWT_ISSUER", "MOIM_ORIGINS", "MOIM_RIGHTS_ROOMS", "MOIM_PEER_TLS_CA"] {
         assert!(empty(guard).is_some_and(|why| why.to_string().starts_with(&format!("{guard} is empty"))), "{guard}");
@@ -321,13 +321,13 @@ fn an_empty_variable_lets_nobody_in() {
 
 /// CLI commands read the same variable, and send their requests to the nodes that it names.
 #[test]
-fn an_admin_address_to_ask_is_no_setting() {
+fn admin_variable_meant_for_the_cli_is_ignored() {
     let admin = |text: &str| {
         let settings = Settings::default().environment([("MOIM_ADMIN".to_owned(), text.to_owned())]);
         settings.and_then(Settings::finish).map(|config| config.admin.to_string())
     };
-    for to_ask in ["https://10.0.0.1:3100", "node1:3100", "127.0.0.1:3100,127.0.0.1:3101"] {
-        assert_eq!(admin(to_ask).as_deref(), Ok("127.0.0.1:3100"), "{to_ask}");
+    for cli_target in ["https://10.0.0.1:3100", "node1:3100", "127.0.0.1:3100,127.0.0.1:3101"] {
+        assert_eq!(admin(cli_target).as_deref(), Ok("127.0.0.1:3100"), "{cli_target}");
     }
     assert_eq!(admin("127.0.0.1:3105").as_deref(), Ok("127.0.0.1:3105"));
     assert!(admin("127.0.0.1:310O").is_err());
@@ -346,15 +346,15 @@ fn settings_are_read_back_as_they_were() {
         ("limits.text", "7KiB"),
         ("disk.warn", "70%"),
     ];
-    let given = flags(given).expect("valid");
+    let given = config_from_flags(given).expect("valid");
     for config in [given, Config::default()] {
         assert_eq!(Config::read_back(&config.written()), Ok(config));
     }
 }
 
 #[test]
-fn what_few_people_mean_is_a_warning() {
-    let warnings = |settings: [(&str, &str); 3]| flags(settings).expect("valid").warnings();
+fn risky_settings_cause_warnings() {
+    let warnings = |settings: [(&str, &str); 3]| config_from_flags(settings).expect("valid").warnings();
     let hook = |url, proxies| warnings([("auth", "hook"), ("hook.url", url), ("trusted-proxies", proxies)]);
     assert_eq!(hook("https://app.example/user", "10.0.0.0/8"), Vec::<String>::new());
     assert_eq!(hook("http://127.0.0.1:5000/user", "10.0.0.0/8"), Vec::<String>::new());
@@ -363,22 +363,22 @@ fn what_few_people_mean_is_a_warning() {
         found[0].contains("trusted-proxies = 0.0.0.0/0") && found[1].contains("app.example in clear text"),
         "{found:?}"
     );
-    assert!(refused([("auth", "hook"), ("hook.url", "http://app.example:99999/")]).contains("up to 65535"));
+    assert!(flags_error([("auth", "hook"), ("hook.url", "http://app.example:99999/")]).contains("up to 65535"));
 }
 
 #[test]
-fn a_limit_of_zero_is_not_taken_for_none() {
+fn zero_limit_is_refused_instead_of_meaning_unlimited() {
     for (name, zero) in
         [("history.size", "0"), ("history.ttl", "0s"), ("limits.text", "0"), ("limits.rooms-per-user", "0")]
     {
-        assert!(refused([(name, zero)]).contains("no limit"), "{name}");
+        assert!(flags_error([(name, zero)]).contains("no limit"), "{name}");
     }
 }
 
 #[test]
-fn certificates_between_nodes_need_their_key_an_own_one_and_the_secret() {
-    assert!(refused([("peer-tls.cert", "a")]).contains("peer-tls.cert and peer-tls.key go together"));
-    assert!(refused([("peer-tls.ca", "a")]).contains("this one needs its own too"));
-    assert!(refused([("peer-tls.names", "a")]).contains("with peer-tls.ca"));
-    assert!(refused([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
+fn peer_tls_needs_certificate_key_and_cluster_secret() {
+    assert!(flags_error([("peer-tls.cert", "a")]).contains("peer-tls.cert and peer-tls.key go together"));
+    assert!(flags_error([("peer-tls.ca", "a")]).contains("this one needs its own too"));
+    assert!(flags_error([("peer-tls.names", "a")]).contains("with peer-tls.ca"));
+    assert!(flags_error([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
 }

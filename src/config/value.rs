@@ -16,13 +16,13 @@ pub mod duration {
     const WEEK: (&str, &[&str], u64) = ("w", &["week", "weeks"], 7 * 86_400_000);
 
     pub fn parse(text: &str) -> Result<Duration, String> {
-        sum(text).map(Duration::from_millis).ok_or_else(|| {
+        total_millis(text).map(Duration::from_millis).ok_or_else(|| {
             format!("\"{text}\" is no duration; write a number and a unit, such as 500ms, 120s, 10m or 7d")
         })
     }
 
     /// The sum of all parts in milliseconds. `None` if a part is wrong, or there is none.
-    fn sum(text: &str) -> Option<u64> {
+    fn total_millis(text: &str) -> Option<u64> {
         let (mut rest, mut sum) = (text.trim(), None);
         while !rest.is_empty() {
             let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
@@ -50,14 +50,14 @@ pub mod duration {
 pub mod bytes {
     const UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
     /// Decimal units, which are read but not shown.
-    const DECIMAL: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
+    const DECIMAL_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
     pub fn parse(text: &str) -> Result<usize, String> {
         let wrong = || format!("\"{text}\" is no size; write a number and a unit, such as 512B, 64KiB or 4MiB");
         let trimmed = text.trim();
         let (number, unit) = trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len()));
         let unit = if unit.is_empty() { "B" } else { unit.trim_start() };
-        let mut units = UNITS.iter().chain(&DECIMAL);
+        let mut units = UNITS.iter().chain(&DECIMAL_UNITS);
         let (_, factor) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or_else(wrong)?;
         let number: usize = number.parse().map_err(|_| wrong())?;
         number.checked_mul(*factor).ok_or_else(wrong)
@@ -188,10 +188,10 @@ pub mod networks {
     use ipnet::IpNet;
 
     pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
-        super::list::parse(text)?.iter().map(|item| network(item)).collect()
+        super::list::parse(text)?.iter().map(|item| parse_network(item)).collect()
     }
 
-    fn network(text: &str) -> Result<IpNet, String> {
+    fn parse_network(text: &str) -> Result<IpNet, String> {
         let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
         network.map_err(|_| format!("\"{text}\" is no network; write one like 10.0.0.0/8, 2001:db8::/32 or 192.0.2.1"))
     }
@@ -275,8 +275,8 @@ pub mod log_filter {
     ];
 
     pub fn parse(text: &str) -> Result<String, String> {
-        let filter = text.split(',').map(|part| directive(part.trim())).collect::<Vec<_>>().join(",");
-        if let Some((word, level)) = filter.split(',').find_map(mistyped) {
+        let filter = text.split(',').map(|part| replace_synonym(part.trim())).collect::<Vec<_>>().join(",");
+        if let Some((word, level)) = filter.split(',').find_map(mistyped_level) {
             return Err(format!("\"{word}\" is no level; did you mean {level}?"));
         }
         // An application sets up its own logging, so its filter is not checked here.
@@ -287,13 +287,13 @@ pub mod log_filter {
     }
 
     /// Returns a word that is nearly a level, and that level. tracing would read it as a module as well.
-    fn mistyped(word: &str) -> Option<(&str, &'static str)> {
+    fn mistyped_level(word: &str) -> Option<(&str, &'static str)> {
         let distance = |level: &str| strsim::osa_distance(&word.to_ascii_lowercase(), level);
         let near = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| distance(level) <= 2)?;
         (distance(near) > 0).then_some((word, near))
     }
 
-    fn directive(text: &str) -> String {
+    fn replace_synonym(text: &str) -> String {
         let (module, level) = text.rsplit_once('=').map_or(("", text), |(module, level)| (module, level));
         let synonym = SYNONYMS.iter().find(|(word, _)| word.eq_ignore_ascii_case(level));
         match (synonym, module) {

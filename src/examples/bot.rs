@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 
 const ROOM: &str = "help";
 /// Interval at which the room is polled.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
     let handlers = Handlers::default();
-    tokio::spawn(bot(handlers.cluster().namespace("/")));
+    tokio::spawn(run_bot(handlers.cluster().namespace("/")));
     let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
     println!("The chat is at http://{}", server.addresses().client);
     server.run().await
@@ -33,14 +33,14 @@ async fn main() -> Result<(), moim::Error> {
 /// The bot has no memory of its own: an answer's `mid` names the question, and the room keeps both. So the bot can run on
 /// every node, and another node answers if one dies before it has. If two nodes answer at once, the room gets the first
 /// answer.
-async fn bot(chat: Namespace) {
+async fn run_bot(chat: Namespace) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let messages = chat.history(ROOM, None, 100);
         for question in &messages {
             let mid = format!("answer to {}", question["id"].as_str().unwrap_or_default());
             let is_answered = messages.iter().any(|message| message["mid"] == *mid);
-            let Some(text) = answer(question, &chat).filter(|_| !is_answered) else { continue };
+            let Some(text) = answer_question(question, &chat).filter(|_| !is_answered) else { continue };
             if chat.publish(ROOM, &json!({ "text": text, "mid": mid })).await.is_err() {
                 // The next poll retries this question first, so answers keep the order of their questions.
                 break;
@@ -49,7 +49,7 @@ async fn bot(chat: Namespace) {
     }
 }
 
-fn answer(question: &Value, chat: &Namespace) -> Option<String> {
+fn answer_question(question: &Value, chat: &Namespace) -> Option<String> {
     match question["text"].as_str()?.split_once(' ').unwrap_or((question["text"].as_str()?, "")) {
         ("!help", _) => Some("Ask !who, or !add with numbers.".to_owned()),
         ("!who", _) => {

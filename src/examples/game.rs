@@ -41,23 +41,23 @@ struct Answer {
 
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
-    let handlers = Handlers::default().on("/quiz", connected).event("/quiz", "answer", answered);
-    tokio::spawn(referee(handlers.cluster().namespace("/quiz")));
+    let handlers = Handlers::default().on("/quiz", on_connect).event("/quiz", "answer", on_answer);
+    tokio::spawn(run_referee(handlers.cluster().namespace("/quiz")));
     let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
     println!("The quiz is at http://{}/quiz", server.addresses().client);
     server.run().await
 }
 
 /// Makes each player a member of the room. Members get every message, after a reconnect also those that they missed.
-async fn connected(socket: SocketRef, quiz: Namespace) {
+async fn on_connect(socket: SocketRef, quiz: Namespace) {
     if let Err(why) = quiz.join(socket.user(), ROOM).await {
         eprintln!("{} cannot play: {why}", socket.user());
     }
 }
 
-async fn answered(socket: SocketRef, quiz: Namespace, Data(answer): Data<Answer>, ack: AckSender) {
+async fn on_answer(socket: SocketRef, quiz: Namespace, Data(answer): Data<Answer>, ack: AckSender) {
     // If the cluster is unavailable, the client gets no ack, and sends the event again.
-    if let Ok(has_won) = wins(socket.user(), &quiz, answer).await {
+    if let Ok(has_won) = claim_win(socket.user(), &quiz, answer).await {
         // An error here means that the client has gone.
         ack.send(&has_won).ok();
     }
@@ -65,40 +65,40 @@ async fn answered(socket: SocketRef, quiz: Namespace, Data(answer): Data<Answer>
 
 /// Publishes the winner of a round. Two players may be right at the same time, on two nodes. Their messages have the same
 /// `mid`, so the room gets the first one, and the other is refused.
-async fn wins(player: &str, quiz: &Namespace, Answer { round, answer }: Answer) -> Result<bool, CallError> {
-    let Some(mut game) = newest(quiz).filter(|game| game.round == round) else { return Ok(false) };
+async fn claim_win(player: &str, quiz: &Namespace, Answer { round, answer }: Answer) -> Result<bool, CallError> {
+    let Some(mut game) = load_game(quiz).filter(|game| game.round == round) else { return Ok(false) };
     if game.winner.is_some() || answer != game.sum.0 + game.sum.1 {
         return Ok(game.winner.as_deref() == Some(player));
     }
     game.winner = Some(player.to_owned());
     *game.points.entry(player.to_owned()).or_default() += 1;
-    publish(quiz, &format!("end of {round}"), &game).await
+    publish_game(quiz, &format!("end of {round}"), &game).await
 }
 
 /// Begins the next round when one is over. This runs on every node, so it does not matter which of them are there. All of
 /// them publish the same round with the same `mid`, and the room gets it once.
-async fn referee(quiz: Namespace) {
+async fn run_referee(quiz: Namespace) {
     quiz.cluster().started().await;
     loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let game = newest(&quiz).unwrap_or_default();
+        let game = load_game(&quiz).unwrap_or_default();
         let is_over = game.round == 0 || game.winner.is_some();
         if is_over && quiz.members(ROOM).iter().any(|player| player.online) {
             let round = game.round + 1;
             let next = Game { round, sum: (round * 7 % 10, round * 3 % 8), winner: None, points: game.points };
             // An error needs no handling, because the loop retries.
-            publish(&quiz, &format!("round {round}"), &next).await.ok();
+            publish_game(&quiz, &format!("round {round}"), &next).await.ok();
         }
     }
 }
 
-fn newest(quiz: &Namespace) -> Option<Game> {
+fn load_game(quiz: &Namespace) -> Option<Game> {
     let message = quiz.history(ROOM, None, 1).pop()?;
     serde_json::from_value(message["text"].clone()).ok()
 }
 
 /// Returns false if another message has this `mid`. An error means that the cluster cannot take a message now.
-async fn publish(quiz: &Namespace, mid: &str, game: &Game) -> Result<bool, CallError> {
+async fn publish_game(quiz: &Namespace, mid: &str, game: &Game) -> Result<bool, CallError> {
     match quiz.publish(ROOM, &json!({ "text": game, "mid": mid })).await {
         Err(why) if why.retry => Err(why),
         published => Ok(published.is_ok()),

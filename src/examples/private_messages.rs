@@ -16,10 +16,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// Room that notifies all users when others come and go. Nobody writes there.
-const EVERYBODY: &str = "everybody";
+const PRESENCE_ROOM: &str = "everybody";
 
 #[derive(Deserialize)]
-struct Private {
+struct PrivateMessage {
     to: String,
     text: Value,
     /// Id that the client has chosen. A message that is sent again with the same one appears only once.
@@ -28,35 +28,39 @@ struct Private {
 
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
-    let handlers = Handlers::default().on("/", connected).middleware("/", judge).event("/", "private message", written);
+    let handlers = Handlers::default().on("/", on_connect).middleware("/", filter_event).event(
+        "/",
+        "private message",
+        on_private_message,
+    );
     let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
     println!("Users connect to http://{}", server.addresses().client);
     server.run().await
 }
 
 /// Sends the list of users, with the messages that were exchanged with each.
-async fn connected(socket: SocketRef, chat: Namespace) {
+async fn on_connect(socket: SocketRef, chat: Namespace) {
     let me = socket.user();
-    if let Err(why) = chat.join(me, EVERYBODY).await {
+    if let Err(why) = chat.join(me, PRESENCE_ROOM).await {
         eprintln!("{me} does not see who comes and goes: {why}");
     }
-    let others = chat.members(EVERYBODY).into_iter().filter(|other| other.user != me);
+    let others = chat.members(PRESENCE_ROOM).into_iter().filter(|other| other.user != me);
     let users = others.map(|other| {
-        let messages = chat.history(&room(me, &other.user), None, 100);
+        let messages = chat.history(&room_name(me, &other.user), None, 100);
         json!({ "user": other.user, "online": other.online, "messages": messages })
     });
     socket.emit("users", &[users.collect::<Vec<_>>()]).ok();
 }
 
 /// Rejects the chat's built-in events: with `join`, everybody could read everybody's messages.
-async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
+async fn filter_event(_: SocketRef, event: Event) -> Result<(), &'static str> {
     match event.name.as_str() {
         "private message" => Ok(()),
         _ => Err("this server only takes private messages"),
     }
 }
 
-async fn written(socket: SocketRef, chat: Namespace, Data(private): Data<Private>, ack: AckSender) {
+async fn on_private_message(socket: SocketRef, chat: Namespace, Data(private): Data<PrivateMessage>, ack: AckSender) {
     let sent = match send(socket.user(), &chat, private).await {
         Ok(published) => ack.send(&published),
         Err(why) => ack.send(&why),
@@ -66,8 +70,12 @@ async fn written(socket: SocketRef, chat: Namespace, Data(private): Data<Private
 }
 
 /// Publishes a message in the room of two users. All of their tabs get it, and a user who is away gets it later.
-async fn send(from: &str, chat: &Namespace, Private { to, text, mid }: Private) -> Result<Published, CallError> {
-    let room = room(from, &to);
+async fn send(
+    from: &str,
+    chat: &Namespace,
+    PrivateMessage { to, text, mid }: PrivateMessage,
+) -> Result<Published, CallError> {
+    let room = room_name(from, &to);
     for user in [from, &to] {
         chat.join(user, &room).await?;
     }
@@ -75,7 +83,7 @@ async fn send(from: &str, chat: &Namespace, Private { to, text, mid }: Private) 
 }
 
 /// Name of the room of two users, the same for both.
-fn room(one: &str, other: &str) -> String {
+fn room_name(one: &str, other: &str) -> String {
     let (first, second) = if one < other { (one, other) } else { (other, one) };
     json!([first, second]).to_string()
 }

@@ -15,11 +15,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 const EDITORS: [&str; 2] = ["ada", "grace"];
-const RUDE: [&str; 2] = ["darn", "heck"];
+const RUDE_WORDS: [&str; 2] = ["darn", "heck"];
 
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
-    let handlers = Handlers::default().middleware("/", judge);
+    let handlers = Handlers::default().middleware("/", check_event);
     let config = Config { can: Ability::ALL.to_vec(), ..Config::from_env()? };
     let server = Server::builder(config).handlers(handlers).build()?;
     println!("The chat is at http://{}", server.addresses().client);
@@ -42,7 +42,7 @@ struct Reaction {
 }
 
 /// Checks each event before the chat gets it. An error refuses the event, and the client gets the reason.
-async fn judge(socket: SocketRef, event: Event) -> Result<(), &'static str> {
+async fn check_event(socket: SocketRef, event: Event) -> Result<(), &'static str> {
     // A payload that cannot be read is refused. The chat may read it in another way, so it could get around the rules.
     let text = match event.name.as_str() {
         "message" | "edit" => {
@@ -58,7 +58,7 @@ async fn judge(socket: SocketRef, event: Event) -> Result<(), &'static str> {
     };
     let text = text.to_lowercase();
     let mut words = text.split(|c: char| !c.is_alphanumeric());
-    if words.any(|word| RUDE.contains(&word)) {
+    if words.any(|word| RUDE_WORDS.contains(&word)) {
         return Err("say it in a friendly way");
     }
     Ok(())

@@ -13,12 +13,12 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{CallError, Handlers, Namespace, SocketIo, extract::from_socket, server_side::Answers};
 use crate::{
-    chat::{Chat, Shared, app::Own},
+    chat::{Chat, SharedState, app::SocketHandlers},
     socketio::PeerAdapter,
 };
 
 /// Timeout for the node to start in its cluster.
-const START: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster to which this program's node belongs. It may be kept from before the node runs: calls wait up to 5
 /// seconds for it. Cheap to clone.
@@ -27,7 +27,7 @@ pub struct Cluster(Arc<watch::Sender<NodeHandle>>);
 
 #[derive(Default)]
 struct NodeHandle {
-    chat: Weak<Shared>,
+    chat: Weak<SharedState>,
     /// Reason why the node has ended, if it has failed.
     failure: Option<String>,
 }
@@ -41,10 +41,10 @@ impl Handlers {
 
     /// Connects the handlers with the node that runs them. Call it when the node has started in its cluster, because its
     /// copy of the state may be old before that.
-    pub(crate) fn runs(&self, chat: &Chat) {
-        self.clusters().for_each(|cluster| cluster.runs(chat));
+    pub(crate) fn attach_node(&self, chat: &Chat) {
+        self.clusters().for_each(|cluster| cluster.set_node(chat));
         chat.hub.on_server_side(self.server_side.clone());
-        if let Some(state) = self.state_twice {
+        if let Some(state) = self.duplicate_state {
             tracing::warn!(
                 "{state} was given twice, and all handlers get the second value. Give each value a type of its own"
             );
@@ -87,7 +87,7 @@ impl Cluster {
     /// # Errors
     /// If this node is not in its cluster.
     pub async fn io(&self) -> Result<SocketIo, CallError> {
-        let io = self.chat().await?.hub.io().ok_or_else(|| CallError::passing("this node stops"))?;
+        let io = self.chat().await?.hub.io().ok_or_else(|| CallError::transient("this node stops"))?;
         Ok(SocketIo::new(io, self.clone()))
     }
 
@@ -109,20 +109,20 @@ impl Cluster {
         data: &(impl Serialize + ?Sized),
     ) -> Result<Answers<A>, CallError> {
         let data = serde_json::to_string(data).map_err(|why| CallError::refused("bad_request", why))?;
-        Answers::ask(&self.chat().await?, event, data).await
+        Answers::request_all(&self.chat().await?, event, data).await
     }
 
     /// The cluster of a socket's node.
-    pub(super) fn of(socket: &Socket<PeerAdapter>) -> Self {
+    pub(super) fn of_socket(socket: &Socket<PeerAdapter>) -> Self {
         let cluster = Self::default();
-        if let Some(own) = Own::of(socket) {
-            cluster.runs(&own.chat);
+        if let Some(handlers) = SocketHandlers::of(socket) {
+            cluster.set_node(&handlers.chat);
         }
         cluster
     }
 
     /// Sets the node that runs the calls.
-    pub(super) fn runs(&self, chat: &Chat) {
+    pub(super) fn set_node(&self, chat: &Chat) {
         self.0.send_replace(NodeHandle { chat: Arc::downgrade(&chat.0), failure: None });
     }
 
@@ -142,37 +142,37 @@ impl Cluster {
     /// # Errors
     /// If the node fails first, with its reason.
     pub async fn try_started(&self) -> Result<(), CallError> {
-        self.node().await.map(drop)
+        self.wait_for_node().await.map(drop)
     }
 
     /// Waits until this node begins to shut down. The shutdown waits for running handlers and requests up to
     /// `drain.deadline`, so one that never ends by itself should end when this returns.
     pub async fn stopping(&self) {
-        if let Ok(told) = self.node().await.map(|chat| chat.told_to_stop.clone()) {
-            told.cancelled().await;
+        if let Ok(stop_requested) = self.wait_for_node().await.map(|chat| chat.told_to_stop.clone()) {
+            stop_requested.cancelled().await;
         }
     }
 
     /// The node, without waiting; `None` before it has started in its cluster.
-    pub(super) fn now(&self) -> Option<Chat> {
+    pub(super) fn try_chat(&self) -> Option<Chat> {
         self.0.borrow().chat.upgrade().map(Chat)
     }
 
     /// The node, once it has started in its cluster.
     pub(super) async fn chat(&self) -> Result<Chat, CallError> {
-        let late = |_| CallError::passing("this node does not run, or has not joined its cluster yet");
-        timeout(START, self.node()).await.map_err(late)?
+        let late = |_| CallError::transient("this node does not run, or has not joined its cluster yet");
+        timeout(START_TIMEOUT, self.wait_for_node()).await.map_err(late)?
     }
 
     /// Waits until the node takes part in its cluster, or has failed.
-    async fn node(&self) -> Result<Chat, CallError> {
+    async fn wait_for_node(&self) -> Result<Chat, CallError> {
         let mut node = self.0.subscribe();
         loop {
             if let Some(why) = &node.borrow_and_update().failure {
                 return Err(CallError::refused("unavailable", format!("this node has ended: {why}")));
             }
             let started = async {
-                let chat = self.now()?;
+                let chat = self.try_chat()?;
                 chat.store.started().wait_for(|started| *started).await.ok()?;
                 Some(chat)
             };
@@ -186,10 +186,10 @@ impl Cluster {
     }
 }
 
-from_socket!({} Cluster, Infallible, socket => Ok(Self::of(socket)));
+from_socket!({} Cluster, Infallible, socket => Ok(Self::of_socket(socket)));
 
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster").field("runs", &self.now().is_some()).finish()
+        f.debug_struct("Cluster").field("runs", &self.try_chat().is_some()).finish()
     }
 }

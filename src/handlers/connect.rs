@@ -8,7 +8,7 @@ use socketioxide::{
     socket::{DisconnectReason, Socket},
 };
 
-use crate::{chat::app::Run, socketio::PeerAdapter};
+use crate::{chat::app::HandlerFuture, socketio::PeerAdapter};
 
 /// An asynchronous function that handles a connection. It takes up to 16 of socketioxide's extractors, such as
 /// [`SocketRef`](super::SocketRef), [`State<T>`](super::State) and `Data<T>`, which reads the client's `auth`.
@@ -23,7 +23,7 @@ pub trait ConnectHandler<T>: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason if the connection does not have these arguments.
-    fn read(&self, socket: &Arc<Socket<PeerAdapter>>, auth: &Option<Value>) -> Result<Run, String>;
+    fn read(&self, socket: &Arc<Socket<PeerAdapter>>, auth: &Option<Value>) -> Result<HandlerFuture, String>;
 
     /// Names of the types that the function takes.
     fn takes() -> Vec<&'static str>;
@@ -40,7 +40,7 @@ pub trait DisconnectHandler<T>: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason if the socket does not have these arguments.
-    fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<Run, String>;
+    fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<HandlerFuture, String>;
 }
 
 macro_rules! connect_handler {
@@ -52,7 +52,7 @@ macro_rules! connect_handler {
             Fut: Future<Output = ()> + Send + 'static,
             $($part: FromConnectParts<PeerAdapter> + Send + 'static,)*
         {
-            fn read(&self, socket: &Arc<Socket<PeerAdapter>>, auth: &Option<Value>) -> Result<Run, String> {
+            fn read(&self, socket: &Arc<Socket<PeerAdapter>>, auth: &Option<Value>) -> Result<HandlerFuture, String> {
                 $(let $part = $part::from_connect_parts(socket, auth).map_err(|e| e.to_string())?;)*
                 let handler = self.clone();
                 Ok(async move { handler($($part,)*).await }.boxed())
@@ -70,7 +70,7 @@ macro_rules! connect_handler {
             Fut: Future<Output = ()> + Send + 'static,
             $($part: FromDisconnectParts<PeerAdapter> + Send + 'static,)*
         {
-            fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<Run, String> {
+            fn read(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) -> Result<HandlerFuture, String> {
                 $(let $part = $part::from_disconnect_parts(socket, reason).map_err(|e| e.to_string())?;)*
                 let handler = self.clone();
                 Ok(async move { handler($($part,)*).await }.boxed())

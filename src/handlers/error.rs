@@ -6,8 +6,8 @@ use moim_raft::command::Refusal;
 use serde::{Serialize, Serializer};
 
 use crate::chat::{
-    external::change::NotDone,
-    wire::{refusal::Refused, server_events},
+    external::change::ChangeError,
+    wire::{refusal::ChatRefusal, server_events},
 };
 
 /// Reason why a call did not succeed. A handler can give it to an ack, which is then like that of a refused event of the
@@ -41,7 +41,7 @@ impl CallError {
     }
 
     /// A transient error: the call could not be made now.
-    pub(super) fn passing(why: impl Display) -> Self {
+    pub(super) fn transient(why: impl Display) -> Self {
         Self { code: "unavailable", message: why.to_string(), retry: true }
     }
 }
@@ -56,26 +56,26 @@ impl std::error::Error for CallError {}
 
 impl Serialize for CallError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        server_events::refusal(self.code, &self.message, self.retry).serialize(serializer)
+        server_events::error_body(self.code, &self.message, self.retry).serialize(serializer)
     }
 }
 
-impl From<Refused> for CallError {
-    fn from(Refused { code, message, retry }: Refused) -> Self {
+impl From<ChatRefusal> for CallError {
+    fn from(ChatRefusal { code, message, retry }: ChatRefusal) -> Self {
         Self { code, message: message.into_owned(), retry }
     }
 }
 
-impl From<NotDone> for CallError {
-    fn from(why: NotDone) -> Self {
+impl From<ChangeError> for CallError {
+    fn from(why: ChangeError) -> Self {
         match &why {
-            NotDone::Refused(Refusal::NotMember) => Self::refused("not_member", why),
-            NotDone::Refused(Refusal::TooManyRooms) => Self::refused("too_many_rooms", why),
-            NotDone::Refused(Refusal::MidReused) => Self::refused("mid_reused", why),
-            NotDone::Refused(Refusal::NotFound) => Self::refused("not_found", why),
-            NotDone::Refused(Refusal::Forbidden) => Self::refused("forbidden", why),
-            NotDone::Refused(Refusal::Blocked) => Self::refused("blocked", why),
-            NotDone::Refused(_) | NotDone::NotKnown(_) | NotDone::Unavailable(_) => Self::passing(why),
+            ChangeError::Refused(Refusal::NotMember) => Self::refused("not_member", why),
+            ChangeError::Refused(Refusal::TooManyRooms) => Self::refused("too_many_rooms", why),
+            ChangeError::Refused(Refusal::MidReused) => Self::refused("mid_reused", why),
+            ChangeError::Refused(Refusal::NotFound) => Self::refused("not_found", why),
+            ChangeError::Refused(Refusal::Forbidden) => Self::refused("forbidden", why),
+            ChangeError::Refused(Refusal::Blocked) => Self::refused("blocked", why),
+            ChangeError::Refused(_) | ChangeError::NotKnown(_) | ChangeError::Unavailable(_) => Self::transient(why),
         }
     }
 }

@@ -9,7 +9,7 @@ use socketioxide::{
 };
 
 use crate::{
-    chat::app::{Run, socket_handlers::OnEvent},
+    chat::app::{HandlerFuture, socket_handlers::OnEvent},
     socketio::PeerAdapter,
 };
 
@@ -27,14 +27,14 @@ pub trait EventHandler<T>: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason if the event does not have these arguments.
-    fn read(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, ack: Option<i64>) -> Result<Run, String>;
+    fn read(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, ack: Option<i64>) -> Result<HandlerFuture, String>;
 
     /// Names of the types that the function takes.
     fn takes() -> Vec<&'static str>;
 }
 
 /// Erases the handler's type, so that the chat can call it.
-pub fn on_event<T: 'static>(handler: impl EventHandler<T>) -> OnEvent {
+pub fn boxed_handler<T: 'static>(handler: impl EventHandler<T>) -> OnEvent {
     Arc::new(move |socket, data, ack| handler.read(socket, data, ack))
 }
 
@@ -43,7 +43,7 @@ where
     F: FnOnce() -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    fn read(&self, _: Arc<Socket<PeerAdapter>>, _: Value, _: Option<i64>) -> Result<Run, String> {
+    fn read(&self, _: Arc<Socket<PeerAdapter>>, _: Value, _: Option<i64>) -> Result<HandlerFuture, String> {
         let handler = self.clone();
         Ok(async move { handler().await }.boxed())
     }
@@ -63,7 +63,7 @@ macro_rules! event_handler {
             $($part: FromMessageParts<PeerAdapter> + Send + 'static,)*
             $last: FromMessage<PeerAdapter, M> + Send + 'static,
         {
-            fn read(&self, socket: Arc<Socket<PeerAdapter>>, mut data: Value, ack: Option<i64>) -> Result<Run, String> {
+            fn read(&self, socket: Arc<Socket<PeerAdapter>>, mut data: Value, ack: Option<i64>) -> Result<HandlerFuture, String> {
                 $(let $part = $part::from_message_parts(&socket, &mut data, &ack).map_err(|e| e.to_string())?;)*
                 let $last = $last::from_message(socket, data, ack).map_err(|e| e.to_string())?;
                 let handler = self.clone();

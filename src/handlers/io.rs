@@ -10,7 +10,7 @@ use socketioxide::{
 use socketioxide_core::adapter::RoomParam;
 
 use super::{Answers, BroadcastOperators, CallError, Cluster, FetchedSocket, SocketRef, extract::from_socket};
-use crate::{peer::Unsendable, socketio, socketio::PeerAdapter};
+use crate::{peer::PeerSendError, socketio, socketio::PeerAdapter};
 
 /// All namespaces of the server. Everything that socketioxide's `SocketIo` has can be called on it; the functions below
 /// replace those of the same name.
@@ -28,11 +28,11 @@ impl SocketIo {
     /// The server of a socket.
     pub(super) fn of_socket(socket: &Arc<Socket<PeerAdapter>>) -> Self {
         let Ok(io) = socketio::SocketIo::from_connect_parts(socket, &None);
-        Self::new(io, Cluster::of(socket))
+        Self::new(io, Cluster::of_socket(socket))
     }
 
     fn select(&self, selected: socketioxide::operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
-        BroadcastOperators(selected, self.cluster.now().map(|chat| chat.hub.clone()))
+        BroadcastOperators(selected, self.cluster.try_chat().map(|chat| chat.hub.clone()))
     }
 
     /// Selects all sockets of a namespace. `None` if this node does not serve it, or has no client there yet.
@@ -94,7 +94,7 @@ impl SocketIo {
     ///
     /// # Errors
     /// If the request cannot be sent to the other nodes.
-    pub async fn fetch_sockets_with_data(&self) -> Result<Vec<FetchedSocket>, Unsendable> {
+    pub async fn fetch_sockets_with_data(&self) -> Result<Vec<FetchedSocket>, PeerSendError> {
         self.broadcast().fetch_sockets_with_data().await
     }
 
@@ -114,7 +114,7 @@ impl SocketIo {
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
-    pub async fn join(self, rooms: impl RoomParam) -> Result<(), Unsendable> {
+    pub async fn join(self, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         self.io.join(rooms).await
     }
 
@@ -122,7 +122,7 @@ impl SocketIo {
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
-    pub async fn leave(self, rooms: impl RoomParam) -> Result<(), Unsendable> {
+    pub async fn leave(self, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         self.io.leave(rooms).await
     }
 }

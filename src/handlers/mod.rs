@@ -48,16 +48,16 @@
 #![doc = include_str!("from-node.md")]
 
 mod cluster;
+pub(crate) mod compat;
 mod connect;
 mod data;
 mod error;
 mod event;
 mod extract;
-mod fetched;
+mod fetched_socket;
 mod io;
 mod namespace;
 mod operators;
-pub(crate) mod released;
 mod server_side;
 mod socket;
 mod state;
@@ -72,7 +72,7 @@ pub use self::{
     data::{Data, TryData},
     error::CallError,
     event::EventHandler,
-    fetched::FetchedSocket,
+    fetched_socket::FetchedSocket,
     io::SocketIo,
     namespace::{Member, Namespace, Published},
     operators::{BroadcastOperators, ConfOperators},
@@ -80,15 +80,15 @@ pub use self::{
     socket::SocketRef,
     state::State,
 };
-use self::{event::on_event, state::missing};
+use self::{event::boxed_handler, state::find_missing_state};
 pub use crate::chat::app::{
     handshake::{Handshake, Refusal},
     middleware::Event,
     session_end::{EndReason, SessionEnd},
 };
 use crate::{
-    chat::app::{Of, Team, middleware::Middleware, states::States},
-    socketio::ServerSide,
+    chat::app::{AppHandlers, NamespaceHandlers, middleware::Middleware, states::AppStateMap},
+    socketio::ServerSideHandlers,
 };
 
 /// An application's handlers by namespace. Cheap to clone.
@@ -97,15 +97,15 @@ use crate::{
 /// `/t/{tenant}/game` matches many namespaces, and its handlers run before theirs. The leading slash may be left out.
 #[derive(Clone, Default)]
 pub struct Handlers {
-    team: Team,
-    server_side: ServerSide,
+    app: AppHandlers,
+    server_side: ServerSideHandlers,
     cluster: Cluster,
     /// Clusters of the handlers that were merged into these. The program may have kept any of them.
     merged: Vec<Cluster>,
     /// Name of a state that was given twice.
-    state_twice: Option<&'static str>,
+    duplicate_state: Option<&'static str>,
     /// Namespaces with the names of the types that their handlers take.
-    taken: Vec<(String, Vec<&'static str>)>,
+    extractor_types: Vec<(String, Vec<&'static str>)>,
 }
 
 impl Handlers {
@@ -120,9 +120,9 @@ impl Handlers {
         H: ConnectHandler<T>,
         T: 'static,
     {
-        self.taken.push((ns.to_owned(), H::takes()));
-        self.of_mut(ns).is_generic |= H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
-        self.of_mut(ns).connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
+        self.extractor_types.push((ns.to_owned(), H::takes()));
+        self.namespace_mut(ns).is_generic |= H::takes().contains(&std::any::type_name::<crate::socketio::SocketRef>());
+        self.namespace_mut(ns).connect.push(Arc::new(move |socket, auth| handler.read(socket, auth)));
         self
     }
 
@@ -134,7 +134,7 @@ impl Handlers {
         F: Fn(SocketRef) -> Fut + Send + Sync + 'static, // `Handlers::on` takes functions over socketioxide's `SocketRef<A>`
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.of_mut(ns).connect.push(Arc::new(move |socket, _| Ok(handler(socket.clone().into()).boxed())));
+        self.namespace_mut(ns).connect.push(Arc::new(move |socket, _| Ok(handler(socket.clone().into()).boxed())));
         self
     }
 
@@ -145,8 +145,8 @@ impl Handlers {
         H: EventHandler<T>,
         T: 'static,
     {
-        self.taken.push((ns.to_owned(), H::takes()));
-        self.of_mut(ns).events.entry(event.to_owned()).or_default().push(on_event(handler));
+        self.extractor_types.push((ns.to_owned(), H::takes()));
+        self.namespace_mut(ns).events.entry(event.to_owned()).or_default().push(boxed_handler(handler));
         self
     }
 
@@ -171,51 +171,53 @@ impl Handlers {
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: std::fmt::Display,
     {
-        self.of_mut(ns).middleware.push(Middleware::new(move |socket, event| judge(SocketRef::from(socket), event)));
+        self.namespace_mut(ns)
+            .middleware
+            .push(Middleware::new(move |socket, event| judge(SocketRef::from(socket), event)));
         self
     }
 
     /// Gives all handlers a value, which they take as [`State<T>`](State). There is one value of each type. Each handler
     /// gets a copy, so share what changes in an `Arc`.
     pub fn state<T: Clone + Send + Sync + 'static>(mut self, value: T) -> Self {
-        let mut one = States::default();
+        let mut one = AppStateMap::default();
         one.set::<State<T>, T>(value);
-        self.state_twice = self.team.states.append(one).or(self.state_twice);
+        self.duplicate_state = self.app.states.append(one).or(self.duplicate_state);
         self
     }
 
     /// Switches the chat off in a namespace: its clients cannot send `join`, `message` and the like, and get no `ready`.
     /// They still have sessions, with the same `id` after a reconnect.
     pub fn without_chat(mut self, ns: &str) -> Self {
-        self.of_mut(ns).without_chat = true;
+        self.namespace_mut(ns).without_chat = true;
         self
     }
 
     /// Keeps the broadcasts of a namespace, so that a client that recovers gets those that it missed: see
     /// [Recovery](self#recovery). Each broadcast is then written to the log, like a message of the chat.
     pub fn keep_events(mut self, ns: &str) -> Self {
-        self.of_mut(ns).keeps_events = true;
+        self.namespace_mut(ns).keeps_events = true;
         self
     }
 
     /// Keeps the WebSockets of a namespace open through an [upgrade in place](self#restarts-and-upgrades). This includes
     /// [`keep_events`](Self::keep_events), because the clients do not notice the gap.
     pub fn keep_connections(mut self, ns: &str) -> Self {
-        self.of_mut(ns).keeps_connections = true;
+        self.namespace_mut(ns).keeps_connections = true;
         self.keep_events(ns)
     }
 
     /// Adds other handlers after these, such as those of another module.
     pub fn merge(mut self, others: Self) -> Self {
-        let Self { team, server_side, cluster, merged, state_twice, taken } = others;
-        for (ns, of) in team.by_namespace {
-            self.of_mut(&ns).append(Arc::unwrap_or_clone(of));
+        let Self { app, server_side, cluster, merged, duplicate_state, extractor_types } = others;
+        for (ns, handlers) in app.by_namespace {
+            self.namespace_mut(&ns).append(Arc::unwrap_or_clone(handlers));
         }
-        self.state_twice = self.team.states.append(team.states).or(self.state_twice).or(state_twice);
+        self.duplicate_state = self.app.states.append(app.states).or(self.duplicate_state).or(duplicate_state);
         self.server_side.append(server_side);
         // A server exposes the newest cluster, because clones of one builder share the first.
         self.merged.extend(merged.into_iter().chain([std::mem::replace(&mut self.cluster, cluster)]));
-        self.taken.extend(taken);
+        self.extractor_types.extend(extractor_types);
         self
     }
 
@@ -236,7 +238,7 @@ impl Handlers {
         F: Fn(Handshake) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
     {
-        self.of_mut(ns).admit.push(Arc::new(move |client| decide(client).boxed()));
+        self.namespace_mut(ns).admit.push(Arc::new(move |client| decide(client).boxed()));
         self
     }
 
@@ -266,24 +268,28 @@ impl Handlers {
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.of_mut(ns).ended.push(Arc::new(move |end| handler(end).boxed()));
+        self.namespace_mut(ns).ended.push(Arc::new(move |end| handler(end).boxed()));
         self
     }
 
-    fn of_mut(&mut self, ns: &str) -> &mut Of {
+    fn namespace_mut(&mut self, ns: &str) -> &mut NamespaceHandlers {
         let slash = if ns.starts_with('/') { "" } else { "/" };
-        Arc::make_mut(self.team.by_namespace.entry(format!("{slash}{ns}")).or_default())
+        Arc::make_mut(self.app.by_namespace.entry(format!("{slash}{ns}")).or_default())
     }
 
     /// The handlers as the chat calls them.
-    pub(crate) fn team(&self) -> &Team {
-        &self.team
+    pub(crate) fn app(&self) -> &AppHandlers {
+        &self.app
     }
 
     /// # Errors
     /// Names a state that a handler takes and that was not given.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        match self.taken.iter().find_map(|(ns, types)| Some((ns, missing(&self.team.states, types)?))) {
+    pub(crate) fn check_states(&self) -> Result<(), String> {
+        match self
+            .extractor_types
+            .iter()
+            .find_map(|(ns, types)| Some((ns, find_missing_state(&self.app.states, types)?)))
+        {
             Some((ns, missing)) => Err(format!(
                 "a handler of {ns} takes {missing}, which does not exist: give the handlers its value with state(value), and take it as \
                  moim::State"

@@ -16,14 +16,14 @@ use super::{CallError, Cluster, extract::from_socket};
 use crate::{
     chat::{
         Chat,
-        external::{change::NotDone, emit::Emit, post::said},
-        wire::{refusal::Refused, server_events},
+        external::{change::ChangeError, emit::Emit, post::command_from_json},
+        wire::{refusal::ChatRefusal, server_events},
     },
-    socketio::{PeerAdapter, name_rule},
+    socketio::{PeerAdapter, invalid_name_message},
 };
 
 /// Maximum number of rows in one read of the state, because the log waits meanwhile.
-const READ: usize = 500;
+const READ_BATCH: usize = 500;
 
 /// The rooms and users of one namespace, the same on every node. Cheap to clone.
 ///
@@ -80,8 +80,8 @@ impl Namespace {
     }
 
     /// The namespace of a socket.
-    pub(super) fn of(socket: &Socket<PeerAdapter>) -> Self {
-        Self::new(Cluster::of(socket), socket.ns())
+    pub(super) fn of_socket(socket: &Socket<PeerAdapter>) -> Self {
+        Self::new(Cluster::of_socket(socket), socket.ns())
     }
 
     /// Its name, such as `/game`.
@@ -100,12 +100,12 @@ impl Namespace {
     /// # Errors
     /// `too_many_rooms` if the user is in as many as `limits.rooms-per-user` allows.
     pub async fn join(&self, user: &str, room: &str) -> Result<u64, CallError> {
-        let (user, room) = (named(user)?, room_named(room)?);
-        let (chat, ns) = self.here().await?;
-        let (user, room) = (chat.user_meant(user), chat.room_meant(&ns, room));
-        match chat.change(Command::Grant { ns, user, room }).await?.reply {
+        let (user, room) = (parse_user(user)?, parse_room(room)?);
+        let (chat, ns) = self.resolve().await?;
+        let (user, room) = (chat.resolve_user(user), chat.resolve_room(&ns, room));
+        match chat.commit_change(Command::Grant { ns, user, room }).await?.reply {
             Reply::Joined { count } => Ok(count),
-            other => Err(CallError::passing(format!("the log gave an unexpected reply: {other:?}"))),
+            other => Err(CallError::transient(format!("the log gave an unexpected reply: {other:?}"))),
         }
     }
 
@@ -114,11 +114,11 @@ impl Namespace {
     /// # Errors
     /// If a name is invalid, or there is no majority.
     pub async fn leave(&self, user: &str, room: &str) -> Result<(), CallError> {
-        let (user, room) = (named(user)?, room_named(room)?);
-        let (chat, ns) = self.here().await?;
-        let (user, room) = (chat.user_meant(user), chat.room_meant(&ns, room));
-        match chat.change(Command::Revoke { ns, user, room }).await {
-            Ok(_) | Err(NotDone::Refused(Refusal::NotMember)) => Ok(()),
+        let (user, room) = (parse_user(user)?, parse_room(room)?);
+        let (chat, ns) = self.resolve().await?;
+        let (user, room) = (chat.resolve_user(user), chat.resolve_room(&ns, room));
+        match chat.commit_change(Command::Revoke { ns, user, room }).await {
+            Ok(_) | Err(ChangeError::Refused(Refusal::NotMember)) => Ok(()),
             Err(why) => Err(why.into()),
         }
     }
@@ -139,7 +139,7 @@ impl Namespace {
     /// # Errors
     /// `mid_reused` if another message had this `mid`. If there is no `mid`, `retry` is false when the outcome is unknown.
     pub async fn publish(&self, room: &str, message: &(impl Serialize + ?Sized)) -> Result<Published, CallError> {
-        self.say(User::SERVER, room, message).await
+        self.post_message(User::SERVER, room, message).await
     }
 
     /// The same as [`Namespace::publish`], for a user, who need not be in the room.
@@ -152,22 +152,27 @@ impl Namespace {
         room: &str,
         message: &(impl Serialize + ?Sized),
     ) -> Result<Published, CallError> {
-        self.say(named(user)?, room, message).await
+        self.post_message(parse_user(user)?, room, message).await
     }
 
-    async fn say(&self, user: User, room: &str, message: &(impl Serialize + ?Sized)) -> Result<Published, CallError> {
+    async fn post_message(
+        &self,
+        user: User,
+        room: &str,
+        message: &(impl Serialize + ?Sized),
+    ) -> Result<Published, CallError> {
         let json = serde_json::to_string(message).map_err(|why| CallError::refused("bad_request", why))?;
-        let room = room_named(room)?;
-        let (chat, ns) = self.here().await?;
-        let (user, room) = (chat.user_meant(user), chat.room_meant(&ns, room));
-        let command = said(ns, room, user, &json, chat.settings.text_bytes_max)?;
+        let room = parse_room(room)?;
+        let (chat, ns) = self.resolve().await?;
+        let (user, room) = (chat.resolve_user(user), chat.resolve_room(&ns, room));
+        let command = command_from_json(ns, room, user, &json, chat.settings.text_bytes_max)?;
         let has_mid = matches!(command, Command::Post { mid: Some(_), .. });
-        match chat.post(command, "(the application)").await {
+        match chat.post_message(command, "(the application)").await {
             Ok((id, at)) => Ok(Published { id: id.to_string(), at }),
-            Err(NotDone::Unavailable(why)) if !has_mid => {
+            Err(ChangeError::Unavailable(why)) if !has_mid => {
                 let message =
                     format!("{why}; the message may have been sent, and can only be repeated if it has a mid");
-                Err(CallError { retry: false, ..CallError::passing(message) })
+                Err(CallError { retry: false, ..CallError::transient(message) })
             }
             Err(why) => Err(why.into()),
         }
@@ -184,8 +189,8 @@ impl Namespace {
         event: &str,
         data: &(impl Serialize + ?Sized),
     ) -> Result<usize, CallError> {
-        let (user, args) = (named(user)?, arguments(event, data)?);
-        let (chat, ns) = self.here().await?;
+        let (user, args) = (parse_user(user)?, encode_arguments(event, data)?);
+        let (chat, ns) = self.resolve().await?;
         Ok(Emit::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
@@ -199,40 +204,40 @@ impl Namespace {
         event: &str,
         data: &(impl Serialize + ?Sized),
     ) -> Result<usize, CallError> {
-        let (room, args) = (room_named(room)?, arguments(event, data)?);
-        let (chat, ns) = self.here().await?;
+        let (room, args) = (parse_room(room)?, encode_arguments(event, data)?);
+        let (chat, ns) = self.resolve().await?;
         Ok(Emit::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
     /// The rooms that a user is a member of, in the order of their names.
     pub fn rooms(&self, user: &str) -> Vec<String> {
-        let rooms =
-            User::new(user).and_then(|user| self.read(|state, ns| state.rooms_of_user(ns, &state.user_meant(user))));
+        let rooms = User::new(user)
+            .and_then(|user| self.read_state(|state, ns| state.rooms_of_user(ns, &state.resolve_user(user))));
         rooms.unwrap_or_default().iter().map(|room| room.as_str().to_owned()).collect()
     }
 
     /// The members of a room, in the order of their names.
     pub fn members(&self, room: &str) -> Vec<Member> {
-        let room = Room::new(room).and_then(|room| self.read(|state, ns| state.room_meant(ns, room)));
+        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.resolve_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
-        self.all(|state, ns, after| state.members(ns, &room, after, READ))
+        self.collect_members(|state, ns, after| state.members(ns, &room, after, READ_BATCH))
     }
 
     /// The users of the namespace, in the order of their names: all who have a session or a room, or lately had a room.
     pub fn users(&self) -> Vec<Member> {
-        self.all(|state, ns, after| state.users_after(ns, "", after).take(READ).collect())
+        self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(READ_BATCH).collect())
     }
 
     /// Reads users in batches, until `next` returns fewer than [`READ_BATCH`].
-    fn all(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
+    fn collect_members(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
         let (mut all, mut last) = (Vec::new(), None);
         loop {
-            let found = self.read(|state, ns| {
+            let found = self.read_state(|state, ns| {
                 let users = next(state, ns, last.as_ref());
                 users.into_iter().map(|user| (state.is_online(ns, &user), user)).collect::<Vec<_>>()
             });
             let found = found.unwrap_or_default();
-            let is_over = found.len() < READ;
+            let is_over = found.len() < READ_BATCH;
             last = found.last().map(|(_, user)| user.clone());
             all.extend(found.into_iter().map(|(online, user)| Member { user: user.as_str().to_owned(), online }));
             if is_over {
@@ -243,33 +248,34 @@ impl Namespace {
 
     /// True if a client of the user is connected, or was a moment ago (`presence.grace`).
     pub fn is_online(&self, user: &str) -> bool {
-        let online = |user| self.read(|state, ns| state.is_online(ns, &state.user_meant(user)));
+        let online = |user| self.read_state(|state, ns| state.is_online(ns, &state.resolve_user(user)));
         User::new(user).and_then(online).unwrap_or(false)
     }
 
     /// The newest messages of a room, at most `limit` (up to 500), oldest first. If `before` is the id of a message, they are
     /// the newest ones before that. Each is an object like the one that clients get.
     pub fn history(&self, room: &str, before: Option<&str>, limit: usize) -> Vec<serde_json::Value> {
-        let room = Room::new(room).and_then(|room| self.read(|state, ns| state.room_meant(ns, room)));
+        let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.resolve_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
         let read = |state: &State, ns: &command::Namespace| {
-            let (entries, _) = state.history(ns, &room, None, before, limit.clamp(1, READ), EntryKind::Message);
+            let (entries, _) = state.history(ns, &room, None, before, limit.clamp(1, READ_BATCH), EntryKind::Message);
             entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
-        let messages = self.read(read).unwrap_or_default();
-        let messages = messages.iter().map(|(reactions, entry)| server_events::message_with(&room, entry, reactions));
+        let messages = self.read_state(read).unwrap_or_default();
+        let messages =
+            messages.iter().map(|(reactions, entry)| server_events::message_with_reactions(&room, entry, reactions));
         messages.filter_map(|message| serde_json::from_str(message.get()).ok()).collect()
     }
 
-    fn read<T>(&self, read: impl FnOnce(&State, &command::Namespace) -> T) -> Option<T> {
-        let (chat, ns) = (self.cluster.now()?, command::Namespace::new(&self.name)?);
+    fn read_state<T>(&self, read: impl FnOnce(&State, &command::Namespace) -> T) -> Option<T> {
+        let (chat, ns) = (self.cluster.try_chat()?, command::Namespace::new(&self.name)?);
         Some(chat.store.read(|state| read(state, &ns)))
     }
 
     /// Waits for the node that runs a call, and checks that it serves this namespace. Returns both.
-    async fn here(&self) -> Result<(Chat, command::Namespace), CallError> {
-        let wrong = || CallError::refused("bad_request", name_rule("a namespace", &self.name));
+    async fn resolve(&self) -> Result<(Chat, command::Namespace), CallError> {
+        let wrong = || CallError::refused("bad_request", invalid_name_message("a namespace", &self.name));
         let ns = command::Namespace::new(&self.name).ok_or_else(wrong)?;
         let chat = self.cluster.chat().await?;
         if chat.hub.serves(ns.as_str()) {
@@ -280,16 +286,16 @@ impl Namespace {
     }
 }
 
-fn named(user: &str) -> Result<User, CallError> {
-    User::new(user).ok_or_else(|| CallError::refused("bad_request", name_rule("a user's name", user)))
+fn parse_user(user: &str) -> Result<User, CallError> {
+    User::new(user).ok_or_else(|| CallError::refused("bad_request", invalid_name_message("a user's name", user)))
 }
 
-fn room_named(room: &str) -> Result<Room, CallError> {
-    Room::new(room).ok_or_else(|| Refused::room_name(room).into())
+fn parse_room(room: &str) -> Result<Room, CallError> {
+    Room::new(room).ok_or_else(|| ChatRefusal::bad_room_name(room).into())
 }
 
 /// Encodes the arguments of an event as JSON. socketioxide's encoder turns a tuple into several arguments.
-fn arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<RawValue>>, CallError> {
+fn encode_arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<RawValue>>, CallError> {
     let wrong = |why: &dyn std::fmt::Display| CallError::refused("bad_request", why);
     match CommonParser.encode_value(data, Some(event)).map_err(|why| wrong(&why))? {
         Value::Str(json, None) => {
@@ -301,4 +307,4 @@ fn arguments(event: &str, data: &(impl Serialize + ?Sized)) -> Result<Vec<Box<Ra
     }
 }
 
-from_socket!({} Namespace, Infallible, socket => Ok(Self::of(socket)));
+from_socket!({} Namespace, Infallible, socket => Ok(Self::of_socket(socket)));

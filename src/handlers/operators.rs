@@ -14,7 +14,7 @@ use socketioxide_core::adapter::{Room, RoomParam};
 
 use super::{FetchedSocket, SocketRef};
 use crate::{
-    peer::Unsendable,
+    peer::PeerSendError,
     socketio::{Hub, PeerAdapter, service, service::ACK_TIMEOUT},
 };
 
@@ -34,7 +34,7 @@ pub struct ConfOperators<'a>(
 );
 
 /// Defines the methods that select sockets. Each delegates to socketioxide.
-macro_rules! selects {
+macro_rules! selector_methods {
     () => {
         /// Selects the sockets in any of these rooms, except the sender.
         pub fn to(self, rooms: impl RoomParam) -> BroadcastOperators {
@@ -76,7 +76,7 @@ macro_rules! selects {
 }
 
 impl BroadcastOperators {
-    selects!();
+    selector_methods!();
 
     /// Sets the timeout of acks.
     #[must_use]
@@ -132,7 +132,7 @@ impl BroadcastOperators {
     ///
     /// # Errors
     /// If the request cannot be sent to the other nodes.
-    pub async fn fetch_sockets(self) -> Result<Vec<RemoteSocket<PeerAdapter>>, Unsendable> {
+    pub async fn fetch_sockets(self) -> Result<Vec<RemoteSocket<PeerAdapter>>, PeerSendError> {
         self.0.fetch_sockets().await
     }
 
@@ -140,18 +140,18 @@ impl BroadcastOperators {
     ///
     /// # Errors
     /// If the request cannot be sent to the other nodes.
-    pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, Unsendable> {
+    pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, PeerSendError> {
         let ns = self.ns_path().to_owned();
         let hub =
-            self.1.ok_or_else(|| Unsendable("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
-        FetchedSocket::describe(&hub, &ns, self.0.fetch_sockets().await?).await
+            self.1.ok_or_else(|| PeerSendError("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
+        FetchedSocket::fetch_details(&hub, &ns, self.0.fetch_sockets().await?).await
     }
 
     /// The rooms of these sockets.
     ///
     /// # Errors
     /// If the request cannot be sent to the other nodes.
-    pub async fn rooms(self) -> Result<Vec<Room>, Unsendable> {
+    pub async fn rooms(self) -> Result<Vec<Room>, PeerSendError> {
         self.0.rooms().await
     }
 
@@ -159,7 +159,7 @@ impl BroadcastOperators {
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
-    pub fn join(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), Unsendable>> + Send {
+    pub fn join(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), PeerSendError>> + Send {
         self.0.join(rooms)
     }
 
@@ -167,7 +167,7 @@ impl BroadcastOperators {
     ///
     /// # Errors
     /// If the other nodes cannot be notified.
-    pub fn leave(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), Unsendable>> + Send {
+    pub fn leave(self, rooms: impl RoomParam) -> impl Future<Output = Result<(), PeerSendError>> + Send {
         self.0.leave(rooms)
     }
 
@@ -181,7 +181,7 @@ impl BroadcastOperators {
 }
 
 impl ConfOperators<'_> {
-    selects!();
+    selector_methods!();
 
     /// Sets the timeout of the ack.
     #[must_use]
@@ -213,7 +213,7 @@ impl ConfOperators<'_> {
         if let Some(transport) =
             self.1.filter(|socket| socket.connected()).and_then(|socket| service::transport(socket))
         {
-            transport.work().expect_ack(self.2);
+            transport.app_work().expect_ack(self.2);
         }
         self.0.emit_with_ack(event, data)
     }

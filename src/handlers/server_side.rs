@@ -9,11 +9,11 @@ use super::{CallError, Handlers};
 use crate::{
     chat::Chat,
     peer::{PeerRequest, PeerResponse},
-    socketio::Reach,
+    socketio::TargetNodes,
 };
 
 /// Timeout for the responses of the other nodes.
-const ANSWERS: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an event's data.
 const DATA_BYTES_MAX: usize = 1 << 20;
 
@@ -52,23 +52,23 @@ pub struct Answers<A> {
 
 impl<A: DeserializeOwned> Answers<A> {
     /// Sends an event to all other live nodes. `data` is JSON.
-    pub(super) async fn ask(chat: &Chat, event: &str, data: String) -> Result<Self, CallError> {
+    pub(super) async fn request_all(chat: &Chat, event: &str, data: String) -> Result<Self, CallError> {
         if data.len() > DATA_BYTES_MAX {
             let why = format!("the data has {} bytes as JSON, and {DATA_BYTES_MAX} can be sent", data.len());
             return Err(CallError::refused("too_large", why));
         }
         let me = chat.store.node();
         let nodes = chat.store.read(|state| state.nodes());
-        let question = PeerRequest::ServerSide { event: event.to_owned(), data };
-        let answers = chat.hub.ask_within(Reach::Everywhere, question, ANSWERS).await;
-        let mut answers: BTreeMap<NodeId, PeerResponse> = answers.into_iter().collect();
+        let request = PeerRequest::ServerSide { event: event.to_owned(), data };
+        let responses = chat.hub.ask_within(TargetNodes::All, request, RESPONSE_TIMEOUT).await;
+        let mut responses: BTreeMap<NodeId, PeerResponse> = responses.into_iter().collect();
         let mut all = Self { answers: Vec::new(), missing: Vec::new() };
         for node in nodes.into_iter().filter(|node| node.live && node.id != me) {
             let name = node.info.name;
-            match answers.remove(&node.id) {
+            match responses.remove(&node.id) {
                 Some(PeerResponse::Unknown) => {}
                 Some(PeerResponse::ServerSide(Some(json))) => match serde_json::from_str(&json) {
-                    Ok(answer) => all.answers.push((name, answer)),
+                    Ok(response) => all.answers.push((name, response)),
                     Err(why) => {
                         tracing::warn!(event, node = name, %why, "another node's response does not have the type that the caller expects");
                         all.missing.push(name);

@@ -1,6 +1,6 @@
 //! A socket as application handlers see it.
 
-mod register;
+mod registration;
 
 use std::{
     convert::Infallible,
@@ -24,7 +24,7 @@ use socketioxide_core::adapter::{Room, RoomParam};
 use super::{BroadcastOperators, ConfOperators, Namespace, extract::from_socket};
 use crate::{
     auth::Rights,
-    chat::app::{handshake::HandshakeAuth, socket_handlers::Own},
+    chat::app::{handshake::HandshakeAuth, socket_handlers::SocketHandlers},
     socketio,
     socketio::{Hub, PeerAdapter, SavedSocket, public_sid, service, service::ACK_TIMEOUT},
 };
@@ -37,13 +37,13 @@ pub struct SocketRef {
     /// node.
     pub id: Sid,
     socket: socketio::SocketRef,
-    own: Option<Arc<Own>>,
+    handlers: Option<Arc<SocketHandlers>>,
 }
 
 impl SocketRef {
     /// The client's user, as the setting `auth` has found it or a check has named it. Empty for a socket without a session.
     pub fn user(&self) -> &str {
-        self.own.as_ref().map_or("", |own| own.seat.user.as_str())
+        self.handlers.as_ref().map_or("", |handlers| handlers.seat.user.as_str())
     }
 
     /// Reads the `auth` of the client's handshake. A client without one counts as one with an empty object.
@@ -57,13 +57,13 @@ impl SocketRef {
     /// True if the client has come back to its session, with the same `id`, rooms and data. It gets the messages of the chat
     /// that it missed, and the broadcasts too if they are [kept](super::Handlers::keep_events).
     pub fn recovered(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| own.seat.holder.generation > 1)
+        self.handlers.as_ref().is_some_and(|handlers| handlers.seat.holder.generation > 1)
     }
 
     /// The rooms of the chat whose messages this client gets. `rooms` has those that handlers put the socket into.
     pub fn chat_rooms(&self) -> Vec<String> {
-        let Some(own) = &self.own else { return Vec::new() };
-        let rooms = own.chat.seats.rooms(&own.seat.holder);
+        let Some(handlers) = &self.handlers else { return Vec::new() };
+        let rooms = handlers.chat.seats.rooms(&handlers.seat.holder);
         let mut rooms: Vec<String> = rooms.iter().map(|room| room.as_str().to_owned()).collect();
         rooms.sort_unstable();
         rooms
@@ -71,24 +71,24 @@ impl SocketRef {
 
     /// The rooms and users of this socket's namespace, the same on every node.
     pub fn namespace(&self) -> Namespace {
-        Namespace::of(&self.socket)
+        Namespace::of_socket(&self.socket)
     }
 
     /// True if the client may read in this room of the chat, whether it is there or not.
     pub fn may_read(&self, room: &str) -> bool {
-        self.may(room, Rights::may_read)
+        self.has_right(room, Rights::may_read)
     }
 
     /// True if the client may send messages to this room of the chat, whether it is there or not.
     pub fn may_write(&self, room: &str) -> bool {
-        self.may(room, Rights::may_write)
+        self.has_right(room, Rights::may_write)
     }
 
-    fn may(&self, room: &str, right: fn(&Rights, &str) -> bool) -> bool {
-        let (Some(own), Some(name)) = (&self.own, command::Room::new(room)) else { return false };
-        let (seats, holder) = (&own.chat.seats, &own.seat.holder);
-        let name = own.chat.room_meant(&own.seat.ns, name);
-        seats.rights(holder).is_some_and(|rights| right(&rights, room)) || seats.is_granted(holder, &name)
+    fn has_right(&self, room: &str, right: fn(&Rights, &str) -> bool) -> bool {
+        let (Some(handlers), Some(name)) = (&self.handlers, command::Room::new(room)) else { return false };
+        let (seats, epoch) = (&handlers.chat.seats, &handlers.seat.holder);
+        let name = handlers.chat.resolve_room(&handlers.seat.ns, name);
+        seats.rights(epoch).is_some_and(|rights| right(&rights, room)) || seats.is_granted(epoch, &name)
     }
 
     /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.
@@ -135,7 +135,7 @@ impl SocketRef {
             true => self.socket.join(rooms.clone()),
             false => self.socket.leave(rooms.clone()),
         }
-        saved.inspect(|saved| saved.moved(&rooms, joins));
+        saved.inspect(|saved| saved.save_room_change(&rooms, joins));
     }
 
     /// Emits an event to the socket, and returns its ack. A planned stop of the node waits for the ack.
@@ -152,13 +152,13 @@ impl SocketRef {
 
     /// The rooms that this socket is in. A disconnect handler gets those that it was in.
     pub fn rooms(&self) -> Vec<Room> {
-        let left = self.own.as_ref().and_then(|own| own.left(self));
+        let left = self.handlers.as_ref().and_then(|handlers| handlers.final_rooms(self));
         left.unwrap_or_else(|| self.socket.rooms())
     }
 
     /// Selects the other sockets in any of these rooms, on all nodes.
     pub fn to(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.others(self.socket.to(rooms))
+        self.except_self(self.socket.to(rooms))
     }
 
     /// Selects the sockets in any of these rooms, with this one, on all nodes.
@@ -168,7 +168,7 @@ impl SocketRef {
 
     /// Selects the other sockets of the namespace that are in none of these rooms, on all nodes.
     pub fn except(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.others(self.socket.except(rooms))
+        self.except_self(self.socket.except(rooms))
     }
 
     /// Selects sockets of this node alone.
@@ -178,16 +178,16 @@ impl SocketRef {
 
     /// Selects the other sockets of the namespace, on all nodes.
     pub fn broadcast(&self) -> BroadcastOperators {
-        self.others(self.socket.broadcast())
+        self.except_self(self.socket.broadcast())
     }
 
     /// Leaves this socket's client out of a selection. It may have a new socket already if this one has ended.
-    fn others(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
+    fn except_self(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
         BroadcastOperators(if self.connected() { selected } else { selected.except(self.id) }, self.hub())
     }
 
     pub(super) fn hub(&self) -> Option<Hub> {
-        self.own.as_ref().map(|own| own.chat.hub.clone())
+        self.handlers.as_ref().map(|handlers| handlers.chat.hub.clone())
     }
 
     /// Sets the ack timeout of the next `emit_with_ack`.
@@ -211,10 +211,10 @@ impl SocketRef {
 
 impl From<socketio::SocketRef> for SocketRef {
     fn from(socket: socketio::SocketRef) -> Self {
-        let own = Own::of(&socket);
+        let handlers = SocketHandlers::of(&socket);
         // A socket without a session has only this id. So has a session of an earlier version, whose id is too long.
         let id = public_sid(&socket).unwrap_or(socket.id);
-        Self { id, socket, own }
+        Self { id, socket, handlers }
     }
 }
 

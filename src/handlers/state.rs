@@ -11,7 +11,7 @@ use socketioxide::socket::Socket;
 
 use super::extract::from_socket;
 use crate::{
-    chat::app::{Own, states::States},
+    chat::app::{SocketHandlers, states::AppStateMap},
     socketio::PeerAdapter,
 };
 
@@ -21,7 +21,7 @@ pub struct State<T>(pub T);
 
 /// The first of these types that is a [`State`] without a value, or socketioxide's own `State`, which has none here. The types
 /// are known by their names alone, because extractors are of any type.
-pub fn missing<'a>(states: &States, types: &[&'a str]) -> Option<&'a str> {
+pub fn find_missing_state<'a>(states: &AppStateMap, types: &[&'a str]) -> Option<&'a str> {
     let any = type_name::<State<()>>().trim_end_matches("()>");
     let is_foreign = |name: &str| name.starts_with("socketioxide::extract::state::State<");
     types.iter().copied().find(|name| is_foreign(name) || name.starts_with(any) && !states.has(name))
@@ -40,13 +40,13 @@ impl fmt::Display for NoState {
 impl std::error::Error for NoState {}
 
 impl<T: Clone + 'static> State<T> {
-    fn of(socket: &Socket<PeerAdapter>) -> Result<Self, NoState> {
-        let value = Own::of(socket).and_then(|own| own.chat.team.states.get());
+    fn of_socket(socket: &Socket<PeerAdapter>) -> Result<Self, NoState> {
+        let value = SocketHandlers::of(socket).and_then(|handlers| handlers.chat.team.states.get());
         value.map(Self).ok_or(NoState(type_name::<T>()))
     }
 }
 
-from_socket!({T: Clone + 'static} State<T>, NoState, socket => Self::of(socket));
+from_socket!({T: Clone + 'static} State<T>, NoState, socket => Self::of_socket(socket));
 
 impl<T> Deref for State<T> {
     type Target = T;
@@ -67,14 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_without_a_value_is_found() {
-        let mut states = States::default();
+    fn state_without_a_value_is_reported_as_missing() {
+        let mut states = AppStateMap::default();
         states.set::<State<u64>, u64>(7);
         let known = type_name::<State<u64>>();
-        assert_eq!(missing(&states, &["u8", known]), None);
+        assert_eq!(find_missing_state(&states, &["u8", known]), None);
         // socketioxide's own extractor compiles here, but never finds a value.
         for missing in [type_name::<State<u8>>(), "socketioxide::extract::state::State<u64>"] {
-            assert_eq!(super::missing(&states, &[known, missing]), Some(missing));
+            assert_eq!(super::find_missing_state(&states, &[known, missing]), Some(missing));
         }
     }
 }

@@ -12,18 +12,18 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Number of descriptors that are reserved for the store, the other nodes and operators. It is more than they need, but at
 /// most half of the limit.
-const RESERVE: u64 = 512;
+const RESERVED_FILES: u64 = 512;
 
 /// Raises the limit as far as the system allows. [`file_limit`] returns the result.
-pub(crate) fn raise_quietly() {
+pub(crate) fn raise_limit_quietly() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
 }
 
 /// Raises the limit as far as the system allows, and warns if it is still too low for `clients`.
-pub fn raise(clients: usize) {
-    raise_quietly();
-    let (limit, wanted) = (limit(), clients as u64 + RESERVE);
+pub fn raise_limit(clients: usize) {
+    raise_limit_quietly();
+    let (limit, wanted) = (file_limit(), clients as u64 + RESERVED_FILES);
     if limit < wanted {
         tracing::warn!(
             "this process may have only {limit} files open, and each client is one: allow {wanted} for {clients} clients \
@@ -34,16 +34,16 @@ pub fn raise(clients: usize) {
 
 /// True if a connection has one of the reserved descriptors.
 pub fn is_reserved(connection: &impl AsRawFd) -> bool {
-    let limit = limit();
-    connection.as_raw_fd() as u64 >= limit - RESERVE.min(limit / 2)
+    let limit = file_limit();
+    connection.as_raw_fd() as u64 >= limit - RESERVED_FILES.min(limit / 2)
 }
 
 /// True if the next connection would get one of the reserved descriptors.
-pub fn are_used_up() -> bool {
+pub fn is_exhausted() -> bool {
     UnixDatagram::unbound().map_or(true, |next| is_reserved(&next))
 }
 
 /// Number of files that this process may have open.
-pub fn limit() -> u64 {
+pub fn file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

@@ -8,9 +8,9 @@
 //! | `hits` | counts how often each limit on clients was reached |
 //! | `log_throttle` | keeps log lines about clients from filling the disk |
 
+pub mod address_quota;
+pub mod capacity;
 pub mod descriptors;
+pub mod hits;
+pub mod log_throttle;
 pub(crate) mod rate;
-pub mod reached;
-pub mod room;
-pub mod seldom;
-pub mod shares;

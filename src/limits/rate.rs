@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Time zero of all meters.
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+static TIME_ZERO: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Rate at which something may be spent.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    fn nanos(self, amount: u64) -> u64 {
+    fn cost_nanos(self, amount: u64) -> u64 {
         amount.saturating_mul(1_000_000_000) / self.per_second.max(1)
     }
 }
@@ -28,14 +28,14 @@ impl Rate {
 /// Amount that one client or one node has spent, stored as the moment (in nanoseconds) at which it would have been
 /// spent at exactly the allowed rate.
 #[derive(Debug, Default)]
-pub struct Meter(AtomicU64);
+pub struct RateMeter(AtomicU64);
 
-impl Meter {
+impl RateMeter {
     /// Spends `amount`, and returns how long to wait until that is within the rate. The wait is zero within the burst.
     /// Returns `None` and spends nothing if the wait would be longer than `wait_max`.
     pub fn spend(&self, amount: u64, rate: Rate, wait_max: Duration, now: Instant) -> Option<Duration> {
-        let now = now.saturating_duration_since(*START).as_nanos() as u64;
-        let (cost, burst) = (rate.nanos(amount), rate.nanos(rate.burst));
+        let now = now.saturating_duration_since(*TIME_ZERO).as_nanos() as u64;
+        let (cost, burst) = (rate.cost_nanos(amount), rate.cost_nanos(rate.burst));
         let mut wait = Duration::ZERO;
         let spent = self.0.fetch_update(Relaxed, Relaxed, |level| {
             let next = level.max(now).saturating_add(cost);
@@ -46,8 +46,8 @@ impl Meter {
     }
 
     /// True if the whole burst is available again.
-    pub fn is_empty(&self, now: Instant) -> bool {
-        self.0.load(Relaxed) <= now.saturating_duration_since(*START).as_nanos() as u64
+    pub fn is_replenished(&self, now: Instant) -> bool {
+        self.0.load(Relaxed) <= now.saturating_duration_since(*TIME_ZERO).as_nanos() as u64
     }
 }
 
@@ -56,8 +56,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_is_free_and_then_the_rate_holds() {
-        let (meter, start, rate) = (Meter::default(), Instant::now(), Rate { per_second: 100, burst: 50 });
+    fn burst_needs_no_wait_and_then_the_rate_applies() {
+        let (meter, start, rate) = (RateMeter::default(), Instant::now(), Rate { per_second: 100, burst: 50 });
         let spend = |amount, after: u64| {
             let wait = meter.spend(amount, rate, Duration::from_secs(1), start + Duration::from_millis(after));
             wait.map(|wait| wait.as_millis())

@@ -19,7 +19,7 @@ use moim_raft::{
     Store,
     cluster::majority,
     command::{Command, Refusal, Reply},
-    limits::READY_WITHIN,
+    limits::READINESS_TIMEOUT,
 };
 use tokio::{
     task::{JoinHandle, JoinSet},
@@ -29,15 +29,15 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     chat::{Chat, delivery::graceful_close},
-    client::{Balancers, Relay, Transport, accept::listener::OwnRoutes},
+    client::{BalancerProbes, Proxy, Transport, accept::listener::AppRequests},
     config,
     observe::health::Health,
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
-const TOKEN: Duration = Duration::from_secs(1);
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a condition is polled.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a drain was refused. The text says what to do.
 #[derive(Debug)]
@@ -46,12 +46,12 @@ pub struct DrainRefused(pub String);
 /// Drains this node, and takes it back into service.
 pub struct Drainer {
     pub chat: Chat,
-    pub relay: Relay,
-    pub balancers: Balancers,
+    pub proxy: Proxy,
+    pub balancers: BalancerProbes,
     pub health: Health,
     pub settings: config::Drain,
     pub tasks: TaskTracker,
-    pub routes: OwnRoutes,
+    pub routes: AppRequests,
 }
 
 impl Drainer {
@@ -64,14 +64,14 @@ impl Drainer {
     ///
     /// # Errors
     /// Returns the reason if a drain would not be safe.
-    pub async fn ask(self: &Arc<Self>, others_ready: usize, force: bool) -> Result<(), DrainRefused> {
+    pub async fn start(self: &Arc<Self>, others_ready: usize, force: bool) -> Result<(), DrainRefused> {
         if self.health.is_draining() {
             return Ok(());
         }
         let me = self.store().node();
         // The log decides who gets the token. This check only gives a better error in the usual case.
-        if let Some(held) = self.store().read(|state| state.drain()).filter(|held| held.node != me && !force) {
-            return Err(DrainRefused(self.held_by(held.node)));
+        if let Some(held) = self.store().read(|state| state.drain_token()).filter(|held| held.node != me && !force) {
+            return Err(DrainRefused(self.token_held_message(held.node)));
         }
         let voters = self.store().status().voters.len();
         let quorum = majority(voters);
@@ -84,7 +84,7 @@ impl Drainer {
         self.take_token(force).await?;
         self.health.set_draining(true);
         let drain = self.clone();
-        self.spawn(async move { drain.empty().await });
+        self.spawn(async move { drain.move_clients().await });
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl Drainer {
     }
 
     /// Waits until all spawned work has ended. Called when the node stops.
-    pub async fn ended(&self) {
+    pub async fn join_tasks(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }
@@ -104,14 +104,14 @@ impl Drainer {
     /// # Errors
     /// If another node has it, or the command cannot be committed.
     pub async fn take_token(&self, force: bool) -> Result<(), DrainRefused> {
-        match self.store().call(Command::TakeDrain { force }).await.map(|applied| applied.reply) {
-            Ok(Reply::Refused(Refusal::DrainHeld(node))) => Err(DrainRefused(self.held_by(node))),
+        match self.store().execute(Command::TakeDrain { force }).await.map(|applied| applied.reply) {
+            Ok(Reply::Refused(Refusal::DrainHeld(node))) => Err(DrainRefused(self.token_held_message(node))),
             Ok(_) => Ok(()),
             Err(e) => Err(DrainRefused(format!("the drain token could not be obtained: {e}"))),
         }
     }
 
-    fn held_by(&self, node: u64) -> String {
+    fn token_held_message(&self, node: u64) -> String {
         let name = self.store().read(|state| state.node(node)).map_or("another node".to_owned(), |n| n.info.name);
         format!("{name} is being drained or restarted; wait until it is back, or undrain it")
     }
@@ -120,145 +120,148 @@ impl Drainer {
     ///
     /// # Errors
     /// If the process is shutting down, or the command cannot be committed.
-    pub async fn undo(&self) -> Result<(), DrainRefused> {
+    pub async fn undrain(&self) -> Result<(), DrainRefused> {
         if self.chat.told_to_stop.is_cancelled() {
             return Err(DrainRefused("this node was told to stop; start it again when it has".to_owned()));
         }
-        let ended = self.store().call(self.store().undrain(self.store().incarnation())).await;
+        let ended = self.store().execute(self.store().undrain_command(self.store().incarnation())).await;
         ended.map_err(|e| DrainRefused(format!("the drain token could not be given back: {e}")))?;
         self.health.set_draining(false);
         Ok(())
     }
 
     /// Drains a node that is shutting down, with or without the token.
-    pub async fn for_stop(&self) {
+    pub async fn drain_for_shutdown(&self) {
         self.chat.told_to_stop.cancel();
         if !self.health.is_draining() {
             self.health.set_draining(true);
-            if tokio::time::timeout(TOKEN, self.store().call(Command::TakeDrain { force: false })).await.is_err() {
+            if tokio::time::timeout(TOKEN_TIMEOUT, self.store().execute(Command::TakeDrain { force: false }))
+                .await
+                .is_err()
+            {
                 tracing::warn!("the request for the drain token timed out, so this node stops without it");
             }
         }
         tokio::select! {
             biased;
-            () = self.alone() => match self.health.has_served() {
+            () = self.wait_until_isolated() => match self.health.has_served() {
                 true => tracing::warn!("stopping without a quorum. The next start records which sessions have lost their connection"),
                 false => tracing::info!("stopping before this node had any clients"),
             },
-            () = self.empty() => {}
+            () = self.move_clients() => {}
         }
         self.routes.close.cancel();
-        self.routes.requests.idle().await;
-        self.handlers_returned().await;
+        self.routes.in_flight.wait_until_idle().await;
+        self.wait_for_handlers().await;
     }
 
     /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.
-    pub(crate) async fn handlers_returned(&self) {
-        self.chat.hub.lifetimes().disconnected().await;
-        self.chat.hub.work().so_far().await;
+    pub(crate) async fn wait_for_handlers(&self) {
+        self.chat.hub.lifetimes().wait_for_closed().await;
+        self.chat.hub.work().wait_for_running().await;
     }
 
     /// True if an application handler or a request to the application's routes is running.
     pub(crate) fn has_work(&self) -> bool {
-        !(self.chat.hub.work().is_idle() && self.routes.requests.is_idle())
+        !(self.chat.hub.work().is_idle() && self.routes.in_flight.is_idle())
     }
 
     /// Waits until this node has neither a transport nor a quorum. Then nothing can get into the log, and nothing
     /// needs to: the start of the node's next incarnation ends all of its sessions. This makes a stop of all nodes
     /// quick.
-    async fn alone(&self) {
-        let silent = || self.health.silent_for().is_none_or(|silent| silent >= READY_WITHIN);
+    async fn wait_until_isolated(&self) {
+        let silent = || self.health.silent_for().is_none_or(|silent| silent >= READINESS_TIMEOUT);
         while !(silent() && self.chat.transports.is_empty()) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Transfers leadership and closes every transport.
-    async fn empty(&self) {
-        let until = Instant::now() + self.settings.for_work();
-        self.store().hand_over().await;
-        self.noticed().await;
-        self.health.close_door();
-        self.close_all(until).await;
+    async fn move_clients(&self) {
+        let deadline = Instant::now() + self.settings.handler_timeout();
+        self.store().transfer_leadership().await;
+        self.wait_for_balancers().await;
+        self.health.stop_admitting();
+        self.close_transports(deadline).await;
         self.chat.marks.flush(self.store()).await;
-        self.chat.losses.settled().await;
+        self.chat.losses.wait_until_committed().await;
     }
 
     /// Waits until balancers send no more clients. This takes `drain.delay`, or no time if there are no clients. If
     /// balancers that poll `/readyz` need longer, the wait is extended, as long as the deadline leaves time to close
     /// all transports.
-    async fn noticed(&self) {
+    async fn wait_for_balancers(&self) {
         let config::Drain { delay, window, deadline } = self.settings;
-        let needed = self.balancers.notice().min(deadline.saturating_sub(window));
+        let needed = self.balancers.detection_time().min(deadline.saturating_sub(window));
         let since = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
         while since(needed) || since(delay) && !self.chat.transports.is_empty() {
-            tokio::time::sleep(LOOK.min(delay.max(needed))).await;
+            tokio::time::sleep(POLL_INTERVAL.min(delay.max(needed))).await;
         }
     }
 
     /// False once the node was taken back into service. Then the remaining transports stay open.
-    fn goes_on(&self) -> bool {
+    fn is_active(&self) -> bool {
         self.health.is_draining() || self.chat.told_to_stop.is_cancelled()
     }
 
     /// Closes every transport. Waits for the application's work for a client until `deadline`.
-    async fn close_all(&self, until: Instant) {
+    async fn close_transports(&self, deadline: Instant) {
         let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin = |transport: Transport, seats| {
             if begun.insert(transport.id()) {
-                closing.spawn(graceful_close::close_after_work(transport, seats, until));
+                closing.spawn(graceful_close::close_after_work(transport, seats, deadline));
             }
         };
         let mut transports = self.chat.seats.transports();
         transports.retain(|(transport, _)| !transport.is_closed());
-        let passing = self.relay.websockets();
-        tracing::info!(transports = transports.len(), passing, "moving all clients to other nodes");
+        let proxied = self.proxy.websocket_count();
+        tracing::info!(transports = transports.len(), passing = proxied, "moving all clients to other nodes");
         shuffle(&mut transports);
-        transports.sort_by_key(|(transport, _)| !transport.is_relayed());
+        transports.sort_by_key(|(transport, _)| !transport.is_proxied());
         // The clients of a lone node have nowhere else to go. They wait for its next start, so the window is skipped.
         let window = if self.chat.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
-        let mut moments = moments(window, transports.len() + passing);
-        self.relay.leave(&mut moments).await;
-        for ((transport, seats), moment) in transports.into_iter().zip(moments) {
+        let mut times = close_times(window, transports.len() + proxied);
+        self.proxy.drain(&mut times).await;
+        for ((transport, seats), close_at) in transports.into_iter().zip(times) {
             tokio::select! {
                 biased;
                 () = transport.closed() => continue,
-                () = tokio::time::sleep_until(moment) => {}
+                () = tokio::time::sleep_until(close_at) => {}
             }
-            if !self.goes_on() {
+            if !self.is_active() {
                 break;
             }
             begin(transport, seats);
         }
         // These clients had sent their CONNECT when the drain began.
-        while self.goes_on() && !self.chat.seats.is_empty() {
+        while self.is_active() && !self.chat.seats.is_empty() {
             for (transport, seats) in self.chat.seats.transports() {
                 begin(transport, seats);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         while closing.join_next().await.is_some() {}
-        self.pass_out(until).await;
+        self.drain_proxied(deadline).await;
     }
 
     /// Waits until this node proxies no more connections. The wait has a deadline, because a balancer may notice the
-    /// drain late or never, and still send some. A WebSocket may stay until `for_work`, for the handlers on its node.
-    async fn pass_out(&self, for_work: Instant) {
-        let until = Instant::now() + self.settings.delay + graceful_close::REST;
-        let may_work = || !self.chat.team.is_empty() && self.relay.websockets() > 0 && Instant::now() < for_work;
-        while self.goes_on() && !self.relay.is_empty() && (Instant::now() < until || may_work()) {
-            self.relay.leave(std::iter::repeat_with(Instant::now)).await;
-            tokio::time::sleep(LOOK).await;
+    /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
+    async fn drain_proxied(&self, for_work: Instant) {
+        let deadline = Instant::now() + self.settings.delay + graceful_close::CLOSE_TIMEOUT;
+        let may_work = || !self.chat.team.is_empty() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
+        while self.is_active() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
+            self.proxy.drain(std::iter::repeat_with(Instant::now)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Times at which transports are closed: the first at once, each other one with random jitter in its part of the
 /// window. If there are more than `count`, the rest are closed at the end of the window.
-fn moments(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
-    let (begin, share) = (Instant::now(), window / count.max(1) as u32);
-    let within = move |nth: u32| share * nth + share.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX));
+fn close_times(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
+    let (begin, interval) = (Instant::now(), window / count.max(1) as u32);
+    let within = move |nth: u32| interval * nth + interval.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX));
     std::iter::once(begin).chain((0..).map(move |nth| begin + within(nth).min(window)))
 }
 
@@ -280,7 +283,7 @@ mod tests {
     #[test]
     fn transports_are_closed_one_after_another_within_the_window() {
         let (window, count) = (Duration::from_secs(10), 5);
-        let all: Vec<Instant> = moments(window, count).take(count + 3).collect();
+        let all: Vec<Instant> = close_times(window, count).take(count + 3).collect();
         assert!(all.is_sorted() && all[0] <= Instant::now(), "the first is not kept waiting");
         assert!(all[count - 1] - all[0] <= window / 5 * 4, "the last one has its part of the window left");
         assert_eq!(all[count + 2] - all[0], window, "more than were counted do not make it longer");

@@ -10,29 +10,29 @@
 //!
 //! [`server`](crate::server) starts a node and runs it.
 
-pub(crate) mod agreement;
 pub mod drain;
-pub mod handover;
-pub(crate) mod parts;
+pub(crate) mod loaded_settings;
 pub(crate) mod ports;
-pub(crate) mod prepared;
+pub(crate) mod settings_check;
+pub mod upgrade;
+pub(crate) mod wiring;
 
 use std::{sync::Arc, time::Instant};
 
 use moim_raft::Store;
 
-pub use self::prepared::check;
-use self::{agreement::Access, drain::Drainer, handover::Handover};
+pub use self::loaded_settings::check_config;
+use self::{drain::Drainer, settings_check::AccessCheck, upgrade::UpgradeState};
 /// Paths of earlier versions. Programs that use them still compile.
 #[doc(hidden)]
 pub use crate::server::{Ended, ExitReason, REMOVED, run, run_in_place};
 use crate::{
     auth::operators::Operators,
-    chat::{Chat, delivery::player::Records},
-    client::Relay,
+    chat::{Chat, delivery::player::PlayObservers},
+    client::Proxy,
     config::Config,
     handlers::Handlers,
-    limits::room::Room,
+    limits::capacity::ConnectionCapacity,
     observe::{health::Health, metrics::PortCertificate, timeline::Timeline},
 };
 
@@ -45,15 +45,15 @@ pub struct Node {
     pub store: Store,
     pub chat: Chat,
     pub health: Health,
-    pub room: Room,
-    pub relay: Relay,
+    pub capacity: ConnectionCapacity,
+    pub proxy: Proxy,
     pub drain: Arc<Drainer>,
-    pub records: Records,
+    pub records: PlayObservers,
     /// Number of clients of each node in the last minutes.
     pub timeline: Timeline,
-    pub handover: Handover,
+    pub upgrade: UpgradeState,
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificate>,
     pub started_at: Instant,
-    pub(crate) access: Access,
+    pub(crate) access_check: AccessCheck,
 }

@@ -21,8 +21,8 @@ use crate::config::Config;
 const BACKLOG: i32 = 4096;
 
 /// Total time for which binding a port that is in use is retried.
-const IN_USE_MAX: Duration = Duration::from_millis(500);
-const RETRY: Duration = Duration::from_millis(20);
+const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Listeners of the standard library, so that they can be opened outside of a runtime.
 pub struct Ports {
@@ -47,7 +47,7 @@ impl Ports {
 /// # Errors
 /// Names the reason, and says what to do about it. `Unavailable` if the error may be transient.
 pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
-    listen(address).map_err(|error| cannot_open(name, address, &error))
+    listen_with_retry(address).map_err(|error| open_error(name, address, &error))
 }
 
 /// Checks that the successor can open the port of the setting `name`. If the port number `is_ours`, this process still
@@ -55,14 +55,14 @@ pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
 ///
 /// # Errors
 /// The same as for [`open`].
-pub fn try_out(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
+pub fn probe(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
     let port = if is_ours { 0 } else { address.port() };
-    let tried = listen(SocketAddr::new(address.ip(), port));
-    tried.map(drop).map_err(|error| cannot_open(name, address, &error))
+    let tried = listen_with_retry(SocketAddr::new(address.ip(), port));
+    tried.map(drop).map_err(|error| open_error(name, address, &error))
 }
 
-fn cannot_open(name: &str, address: SocketAddr, error: &io::Error) -> Error {
-    const OUT_OF: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
+fn open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error {
+    const RESOURCE_ERRORS: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
     let why = |advice: &str| format!("--{name} {address}: {error}; {advice}");
     match error.kind() {
         PermissionDenied => {
@@ -74,7 +74,7 @@ fn cannot_open(name: &str, address: SocketAddr, error: &io::Error) -> Error {
             "this machine does not have that address: choose one that it has, or 0.0.0.0 for all",
         )),
         AddrInUse => Error::unavailable(why("stop what listens there or choose another")),
-        _ if Errno::from_io_error(error).is_some_and(|errno| OUT_OF.contains(&errno)) => {
+        _ if Errno::from_io_error(error).is_some_and(|errno| RESOURCE_ERRORS.contains(&errno)) => {
             Error::unavailable(why("this machine has no more to give: see its limits on open files and memory"))
         }
         _ => Error::refused(why("choose another address")),
@@ -83,22 +83,22 @@ fn cannot_open(name: &str, address: SocketAddr, error: &io::Error) -> Error {
 
 /// Opens the client port on `::1` too if it is open on `127.0.0.1`, because `localhost` means either. `None` if the machine has no
 /// IPv6, or another program listens there.
-pub fn on_localhost(client: &tokio::net::TcpListener) -> Option<tokio::net::TcpListener> {
+pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::net::TcpListener> {
     let address = client.local_addr().ok()?;
     let is_local = matches!(address.ip(), IpAddr::V4(ip) if ip.is_unspecified() || ip.is_loopback());
     let port = is_local.then(|| listen_once((Ipv6Addr::LOCALHOST, address.port()).into()))?;
     port.inspect_err(|error| tracing::debug!(%error, "the client port does not listen on ::1"))
         .ok()
-        .and_then(|port| serve(port).ok())
+        .and_then(|port| into_tokio(port).ok())
 }
 
 /// Opens a port, and retries briefly if it is in use: the previous process may still hold it, and so does each process
 /// that is being spawned, until it has closed its inherited descriptors.
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let until = Instant::now() + IN_USE_MAX;
+fn listen_with_retry(address: SocketAddr) -> io::Result<TcpListener> {
+    let deadline = Instant::now() + BIND_RETRY_TIMEOUT;
     loop {
         match listen_once(address) {
-            Err(e) if e.kind() == AddrInUse && Instant::now() < until => std::thread::sleep(RETRY),
+            Err(e) if e.kind() == AddrInUse && Instant::now() < deadline => std::thread::sleep(BIND_RETRY_DELAY),
             opened => return opened,
         }
     }
@@ -114,7 +114,7 @@ fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Registers a listener with the current tokio runtime.
-pub fn serve(port: TcpListener) -> Result<tokio::net::TcpListener> {
+pub fn into_tokio(port: TcpListener) -> Result<tokio::net::TcpListener> {
     let served = port.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(port));
     served.map_err(|e| Error::fatal(format!("a port cannot be served: {e}")))
 }

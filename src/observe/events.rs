@@ -9,14 +9,16 @@
 //!   too slow misses the oldest events, and is notified of that.
 //! - Node events are also kept in a separate ring, so that messages cannot evict them.
 
-mod kept;
+mod buffer;
 
 use moim_raft::{
     NodeId,
-    command::{Effect, MessageChange, Namespace, Position, Room, RoomEntry, Sid, Stamp, Unseated, User, What as Entry},
+    command::{
+        Effect, EntryBody as Entry, MessageChange, Namespace, Position, Room, RoomEntry, Sid, Stamp, UnseatReason, User,
+    },
 };
 
-pub use self::kept::{Cursor, Events, ReadEvents, Scope};
+pub use self::buffer::{Cursor, EventBatch, EventBuffer, EventScope};
 
 /// One event.
 #[derive(Debug)]
@@ -24,11 +26,11 @@ pub struct ClusterEvent {
     /// Position of the command that caused it.
     pub position: Position,
     pub at: Stamp,
-    pub what: Happening,
+    pub kind: EventKind,
 }
 
 #[derive(Debug)]
-pub enum Happening {
+pub enum EventKind {
     /// A session was opened or resumed on `node`. For a resume, `gap_ms` is the time without a transport.
     Attached {
         ns: Namespace,
@@ -43,7 +45,7 @@ pub enum Happening {
         ns: Namespace,
         user: User,
         sid: Sid,
-        why: Unseated,
+        why: UnseatReason,
     },
     /// A message, a deletion, a join or a leave.
     Entry {
@@ -68,8 +70,8 @@ pub enum Happening {
     },
 }
 
-impl Happening {
-    fn of(effect: &Effect) -> Option<Self> {
+impl EventKind {
+    fn from_effect(effect: &Effect) -> Option<Self> {
         Some(match effect {
             Effect::Seated(attached) => Self::Attached {
                 ns: attached.ns.clone(),
@@ -80,9 +82,9 @@ impl Happening {
                 gap_ms: attached.gap_ms,
             },
             // The session is attached again by the same command.
-            Effect::Unseated { why: Unseated::Resumed, .. } => return None,
-            Effect::Unseated { holder, ns, user, why } => {
-                Self::Detached { ns: ns.clone(), user: user.clone(), sid: holder.sid.clone(), why: *why }
+            Effect::Unseated { why: UnseatReason::Resumed, .. } => return None,
+            Effect::Unseated { holder: epoch, ns, user, why } => {
+                Self::Detached { ns: ns.clone(), user: user.clone(), sid: epoch.sid.clone(), why: *why }
             }
             // A deleted room is left by each of its members.
             Effect::Entry { ns, room, entry } | Effect::RoomDeleted { ns, room, entry } => {
@@ -103,8 +105,8 @@ impl Happening {
         match self {
             Self::Attached { resumed: false, .. } => "opened",
             Self::Attached { resumed: true, .. } => "resumed",
-            Self::Detached { why: Unseated::Lost | Unseated::Resumed, .. } => "lost",
-            Self::Detached { why: Unseated::Expired, .. } => "expired",
+            Self::Detached { why: UnseatReason::Lost | UnseatReason::Resumed, .. } => "lost",
+            Self::Detached { why: UnseatReason::Expired, .. } => "expired",
             Self::Detached { .. } => "closed",
             Self::Entry { entry, .. } => match &entry.what {
                 Entry::Joined => "joined",
@@ -125,13 +127,13 @@ impl Happening {
     }
 
     /// True for an event of a node, and false for one of a client.
-    fn is_of_node(&self) -> bool {
+    fn is_node_event(&self) -> bool {
         matches!(self, Self::Up(_) | Self::Down(_) | Self::Draining(..) | Self::Leader { .. })
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Self::Entry { entry, .. } => entry.what.message().map_or(0, |said| said.bytes()),
+            Self::Entry { entry, .. } => entry.what.message().map_or(0, |message| message.bytes()),
             Self::Changed { change, .. } => change.bytes(),
             _ => 0,
         }
@@ -139,7 +141,7 @@ impl Happening {
 }
 
 /// Names of all event types. The last ones are node events.
-pub const NAMES: [&str; 16] = [
+pub const EVENT_TYPES: [&str; 16] = [
     "opened",
     "resumed",
     "lost",
@@ -160,6 +162,6 @@ pub const NAMES: [&str; 16] = [
 
 impl ClusterEvent {
     fn is_leader_at(&self, position: Position) -> bool {
-        self.position == position && matches!(self.what, Happening::Leader { .. })
+        self.position == position && matches!(self.kind, EventKind::Leader { .. })
     }
 }

@@ -21,18 +21,18 @@ use std::{
 
 use moim_raft::{
     NodeId, Status, Store,
-    clock::OFF_MAX_MS,
+    clock::SKEW_MAX_MS,
     cluster::majority,
-    divergence::KEEP,
-    limits::{LAG_MAX, READY_WITHIN},
+    divergence::DIVERGENCE_ADVICE,
+    limits::{LAG_MAX, READINESS_TIMEOUT},
     raft::Peer,
 };
 use parking_lot::Mutex;
 
-use crate::limits::room::Room;
+use crate::limits::capacity::ConnectionCapacity;
 
 /// Interval at which [`Health::watch`] checks whether the leader is silent.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a node is not ready: a word for balancers, a sentence for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Health(Arc<HealthInner>);
 
 struct HealthInner {
     store: Store,
-    room: Room,
+    capacity: ConnectionCapacity,
     /// Time at which the current drain began.
     draining: Mutex<Option<Instant>>,
     /// True once the current drain rejects new clients.
@@ -56,17 +56,17 @@ struct HealthInner {
     /// True once the namespaces are registered and the player runs.
     serving: AtomicBool,
     /// True after a silence of the leader, until this node has everything that was committed meanwhile.
-    returning: AtomicBool,
+    catching_up: AtomicBool,
     /// True once this node was ready.
-    settled: AtomicBool,
+    was_ready: AtomicBool,
 }
 
 impl Health {
-    pub fn new(store: Store, room: Room) -> Self {
+    pub fn new(store: Store, capacity: ConnectionCapacity) -> Self {
         let no = || AtomicBool::new(false);
         let draining = Mutex::default();
-        let (closed, stopping, serving, returning, settled) = (no(), no(), no(), no(), no());
-        Self(Arc::new(HealthInner { store, room, draining, closed, stopping, serving, returning, settled }))
+        let (closed, stopping, serving, catching_up, was_ready) = (no(), no(), no(), no(), no());
+        Self(Arc::new(HealthInner { store, capacity, draining, closed, stopping, serving, catching_up, was_ready }))
     }
 
     /// Begins or ends a drain. Idempotent: beginning it twice keeps the first start time.
@@ -77,7 +77,7 @@ impl Health {
     }
 
     /// Rejects new clients from now on, until the drain ends.
-    pub fn close_door(&self) {
+    pub fn stop_admitting(&self) {
         self.0.closed.store(true, Ordering::Relaxed);
     }
 
@@ -106,59 +106,59 @@ impl Health {
     /// All reasons why balancers should send no clients, the most important one first. A full node is healthy, but has
     /// no capacity for them.
     pub fn reasons_for_balancers(&self) -> Vec<NotReady> {
-        let full = self.0.room.is_full().map(|why| NotReady { word: "full", why });
+        let full = self.0.capacity.full_reason().map(|why| NotReady { word: "full", why });
         self.reasons().into_iter().chain(full).collect()
     }
 
     /// All reasons why the node is not ready, the most important one first.
     pub fn reasons(&self) -> Vec<NotReady> {
         let mut found = Vec::new();
-        let mut say = |word, why: String| found.push(NotReady { word, why });
+        let mut add = |word, why: String| found.push(NotReady { word, why });
         if self.0.stopping.load(Ordering::Relaxed) {
-            say("stopping", "this node is stopping".to_owned());
+            add("stopping", "this node is stopping".to_owned());
         }
         if self.is_draining() {
-            say("draining", "this node is being taken out of service".to_owned());
+            add("draining", "this node is being taken out of service".to_owned());
         }
         let status = self.0.store.status();
         if !status.waiting.is_empty() {
-            say("forming", status.waiting.clone());
+            add("forming", status.waiting.clone());
         } else if !status.started || !self.has_served() {
-            say("starting", starting(status.entering));
+            add("starting", starting_reason(status.entering));
         }
         if !status.elsewhere.is_empty() {
-            say("elsewhere", status.elsewhere.clone());
+            add("elsewhere", status.elsewhere.clone());
         }
         match status.silent_for {
-            Some(silent) if silent < READY_WITHIN && self.0.returning.load(Ordering::Relaxed) => {
-                say("behind", "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
+            Some(silent) if silent < READINESS_TIMEOUT && self.0.catching_up.load(Ordering::Relaxed) => {
+                add("behind", "this node was cut off, and does not know yet what was committed meanwhile".to_owned());
             }
-            Some(silent) if silent < READY_WITHIN => {
+            Some(silent) if silent < READINESS_TIMEOUT => {
                 if let Some(time) = status.stuck_for {
-                    say("stuck", stuck(time));
+                    add("stuck", stuck_reason(time));
                 }
             }
-            silent => say("isolated", isolated(silent, status.refused)),
+            silent => add("isolated", isolated_reason(silent, status.refused)),
         }
-        if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > OFF_MAX_MS) {
-            say("clock", wrong_clock(off));
+        if let Some(off) = status.clock_off_ms.filter(|off| off.abs() > SKEW_MAX_MS) {
+            add("clock", clock_reason(off));
         }
         if let Some(found) = status.diverged.filter(|found| found.wrong.contains(&status.node)) {
-            say("diverged", wrong_state(found.index));
+            add("diverged", diverged_reason(found.index));
         }
         if let Some(why) = status.disk_full {
-            say("disk", why);
+            add("disk", why);
         }
         let lag = status.committed.saturating_sub(status.applied);
         if lag > LAG_MAX {
-            say("behind", format!("{lag} committed entries are not applied yet"));
+            add("behind", format!("{lag} committed entries are not applied yet"));
         }
-        if !self.0.settled.load(Ordering::Relaxed) {
+        if !self.0.was_ready.load(Ordering::Relaxed) {
             let live =
                 self.0.store.read(|state| state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect());
-            match needed_vote(status.node, &status.voters, &status.peers, &live) {
+            match no_vote_reason(status.node, &status.voters, &status.peers, &live) {
                 Some(why) => found.push(NotReady { word: NO_VOTE, why }),
-                None => self.0.settled.store(found.is_empty(), Ordering::Relaxed),
+                None => self.0.was_ready.store(found.is_empty(), Ordering::Relaxed),
             }
         }
         found
@@ -166,15 +166,16 @@ impl Health {
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
     pub async fn watch(&self) {
-        let mut look = tokio::time::interval(LOOK);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let returning = &self.0.returning;
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
+        poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let catching_up = &self.0.catching_up;
         loop {
-            look.tick().await;
-            if self.silent_for().is_none_or(|silent| silent >= READY_WITHIN) {
-                returning.store(self.has_served(), Ordering::Relaxed);
-            } else if returning.load(Ordering::Relaxed) && self.0.store.linearizable().await.is_ok() && self.is_live() {
-                returning.store(false, Ordering::Relaxed);
+            poll.tick().await;
+            if self.silent_for().is_none_or(|silent| silent >= READINESS_TIMEOUT) {
+                catching_up.store(self.has_served(), Ordering::Relaxed);
+            } else if catching_up.load(Ordering::Relaxed) && self.0.store.linearizable().await.is_ok() && self.is_live()
+            {
+                catching_up.store(false, Ordering::Relaxed);
             }
         }
     }
@@ -210,7 +211,7 @@ const NO_VOTE: &str = "no_vote";
 
 /// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster
 /// would lose its quorum if one more live voter stopped.
-fn needed_vote(
+fn no_vote_reason(
     node: NodeId,
     voters: &BTreeSet<NodeId>,
     peers: &[(NodeId, Peer)],
@@ -233,18 +234,18 @@ fn needed_vote(
 }
 
 /// The leader, if this node had contact with it recently. A node that was cut off still remembers the previous one.
-pub fn leader(status: &Status) -> Option<NodeId> {
-    status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READY_WITHIN))
+pub fn live_leader(status: &Status) -> Option<NodeId> {
+    status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READINESS_TIMEOUT))
 }
 
-fn starting(why: String) -> String {
+fn starting_reason(why: String) -> String {
     match why.is_empty() {
         true => "this node has not started in its cluster yet".to_owned(),
         false => format!("this node has not started in its cluster yet: {why}"),
     }
 }
 
-fn isolated(silent: Option<Duration>, refused: Option<String>) -> String {
+fn isolated_reason(silent: Option<Duration>, refused: Option<String>) -> String {
     let heard = match silent {
         Some(silent) => format!("no leader with a quorum was heard for {} ms", silent.as_millis()),
         None => "no leader with a quorum was heard yet".to_owned(),
@@ -255,7 +256,7 @@ fn isolated(silent: Option<Duration>, refused: Option<String>) -> String {
     }
 }
 
-fn stuck(time: Duration) -> String {
+fn stuck_reason(time: Duration) -> String {
     format!(
         "a leader is heard, but nothing that this node proposes has got into the log for {} ms: see that it can connect to the \
          peer addresses of the other nodes, and not only they to its own",
@@ -263,16 +264,16 @@ fn stuck(time: Duration) -> String {
     )
 }
 
-fn wrong_state(index: u64) -> String {
-    format!("this node's state differs from that of the majority (compared at index {index}): {KEEP}")
+fn diverged_reason(index: u64) -> String {
+    format!("this node's state differs from that of the majority (compared at index {index}): {DIVERGENCE_ADVICE}")
 }
 
-fn wrong_clock(off_ms: i64) -> String {
+fn clock_reason(off_ms: i64) -> String {
     let (seconds, side) = (off_ms.unsigned_abs() / 1000, if off_ms > 0 { "ahead of" } else { "behind" });
     format!(
         "this node's wall clock is {seconds} s {side} the median of the voters, {} s are allowed: set it, and see that it is \
          kept (chrony, ntpd); then the node is ready again by itself",
-        OFF_MAX_MS / 1000
+        SKEW_MAX_MS / 1000
     )
 }
 
@@ -285,7 +286,7 @@ mod tests {
         let peer = |id: NodeId, name: &str| (id, Peer { name: name.to_owned(), addr: String::new() });
         let peers = [peer(1, "a"), peer(2, "b"), peer(3, "c"), peer(4, "c"), peer(5, "d")];
         let needed = |node, voters: &[NodeId], live: &[NodeId]| {
-            needed_vote(node, &voters.iter().copied().collect(), &peers, &live.iter().copied().collect()).is_some()
+            no_vote_reason(node, &voters.iter().copied().collect(), &peers, &live.iter().copied().collect()).is_some()
         };
         assert!(needed(4, &[1, 2, 3], &[1, 2, 3, 4]), "it replaces c, which may not be missed yet");
         assert!(needed(5, &[1, 2, 3], &[1, 2, 5]), "two of three voters run");

@@ -11,25 +11,26 @@ use std::{
     time::Duration,
 };
 
-use moim_raft::{Observation, Status, state::Applied};
+use moim_raft::{Observation, Status, state::AppliedCommand};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
     core::Collector,
 };
 
 use self::gauges::Gauges;
-pub use self::gauges::{CurrentValues, PortCertificate};
-use super::vitals::Slowest;
-use crate::{auth::hook::HookOutcome, limits::reached::Reached};
+pub use self::gauges::{GaugeValues, PortCertificate};
+use super::vitals::RecentMax;
+use crate::{auth::hook::HookOutcome, limits::hits::LimitHits};
 
 /// Buckets for durations, from half a millisecond to half a minute.
-const SECONDS: [f64; 15] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+const DURATION_BUCKETS: [f64; 15] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 /// Buckets for numbers of commands, up to the largest batch.
-const COMMANDS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
+const BATCH_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
 /// Reason why a session was without a transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum GapCause {
     /// Its node was taken out of service. The gap starts at the loss that the log has recorded.
     Drain,
     /// The transport was lost. The gap starts at the loss that the log has recorded.
@@ -40,7 +41,7 @@ pub enum Cause {
     Takeover,
 }
 
-impl Cause {
+impl GapCause {
     const ALL: [Self; 4] = [Self::Drain, Self::Lost, Self::Killed, Self::Takeover];
 
     fn as_str(self) -> &'static str {
@@ -54,46 +55,46 @@ impl Cause {
 }
 
 /// Reasons why a client could not resume its session (`chat/connect.rs`, `moim_raft::state::replay`).
-const REFUSALS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
+const REPLAY_REFUSALS: [&str; 5] = ["foreign", "future", "trimmed", "too_long", "contested"];
 
 /// Reasons why a client was not admitted.
-const NOT_LET_IN: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
+const CONNECT_REFUSALS: [&str; 4] = ["too_many_sessions", "unauthorized", "banned", "not_admitted"];
 
 /// Reasons why a request to the admin port was refused.
-const OPERATORS: [&str; 3] = ["no_token", "unknown_token", "role"];
+const ADMIN_REFUSALS: [&str; 3] = ["no_token", "unknown_token", "role"];
 
 pub struct Metrics {
     registry: Registry,
     accepted: IntCounter,
     delivered: IntCounter,
-    elections: GrowingCounter,
-    snapshots: GrowingCounter,
-    pub reached: Reached,
+    elections: DeltaCounter,
+    snapshots: DeltaCounter,
+    pub limit_hits: LimitHits,
     gap: HistogramVec,
-    not_let_in: IntCounterVec,
-    operators: IntCounterVec,
+    connections_refused: IntCounterVec,
+    admin_refused: IntCounterVec,
     hook: HistogramVec,
-    resumed: IntCounter,
+    session_resumed: IntCounter,
     refused: IntCounterVec,
     replayed: IntCounter,
     slow: IntCounter,
     commit: Histogram,
     sync: Histogram,
     batch: Histogram,
-    slowest_commit: Slowest,
-    slowest_sync: Slowest,
-    states: Gauges,
+    slowest_commit: RecentMax,
+    slowest_sync: RecentMax,
+    gauges: Gauges,
 }
 
 /// A counter that follows the increases of a monotonic value.
-struct GrowingCounter {
+struct DeltaCounter {
     last: AtomicU64,
     counter: IntCounter,
 }
 
-impl GrowingCounter {
+impl DeltaCounter {
     /// Adds `by(increase)` if the value has risen. The first value only sets the baseline.
-    fn see(&self, now: u64, by: impl Fn(u64) -> u64) {
+    fn update(&self, now: u64, by: impl Fn(u64) -> u64) {
         let last = self.last.swap(now, Relaxed);
         if last > 0 && now > last {
             self.counter.inc_by(by(now - last));
@@ -102,26 +103,26 @@ impl GrowingCounter {
 }
 
 /// Creates metrics and registers each of them.
-struct Make(Registry);
+struct MetricFactory(Registry);
 
-impl Make {
+impl MetricFactory {
     fn counter(&self, name: &str, help: &str) -> IntCounter {
-        self.add(IntCounter::new(name, help))
+        self.register(IntCounter::new(name, help))
     }
 
     fn gauge(&self, name: &str, help: &str) -> IntGauge {
-        self.add(IntGauge::new(name, help))
+        self.register(IntGauge::new(name, help))
     }
 
     fn histogram(&self, name: &str, help: &str, buckets: &[f64]) -> Histogram {
-        self.add(Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec())))
+        self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec())))
     }
 
-    fn seen(&self, name: &str, help: &str) -> GrowingCounter {
-        GrowingCounter { last: AtomicU64::new(0), counter: self.counter(name, help) }
+    fn delta_counter(&self, name: &str, help: &str) -> DeltaCounter {
+        DeltaCounter { last: AtomicU64::new(0), counter: self.counter(name, help) }
     }
 
-    fn add<M: Collector + Clone + 'static>(&self, metric: prometheus::Result<M>) -> M {
+    fn register<M: Collector + Clone + 'static>(&self, metric: prometheus::Result<M>) -> M {
         let metric = metric.expect("names, labels and buckets are constants");
         self.0.register(Box::new(metric.clone())).expect("each name is made once");
         metric
@@ -130,116 +131,119 @@ impl Make {
 
 impl Default for Metrics {
     fn default() -> Self {
-        let make = Make(Registry::new());
+        let factory = MetricFactory(Registry::new());
         let gap = HistogramOpts::new(
             "moim_session_gap_seconds",
             "From a transport's loss to the same session live again on this node, by cause.",
         );
-        let gap: HistogramVec = make.add(HistogramVec::new(gap.buckets(SECONDS.to_vec()), &["cause"]));
+        let gap: HistogramVec = factory.register(HistogramVec::new(gap.buckets(DURATION_BUCKETS.to_vec()), &["cause"]));
         let refused = Opts::new(
             "moim_replays_refused_total",
             "Sessions begun anew, because what the client missed could not be replayed whole, or others kept taking its own.",
         );
-        let refused: IntCounterVec = make.add(IntCounterVec::new(refused, &["cause"]));
+        let refused: IntCounterVec = factory.register(IntCounterVec::new(refused, &["cause"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
-        Cause::ALL.iter().for_each(|cause| _ = gap.with_label_values(&[cause.as_str()]));
-        REFUSALS.iter().for_each(|cause| _ = refused.with_label_values(&[*cause]));
-        let not_let_in =
+        GapCause::ALL.iter().for_each(|cause| _ = gap.with_label_values(&[cause.as_str()]));
+        REPLAY_REFUSALS.iter().for_each(|cause| _ = refused.with_label_values(&[*cause]));
+        let connections_refused =
             Opts::new("moim_connections_refused_total", "Clients that were not admitted to a namespace, by cause.");
-        let not_let_in: IntCounterVec = make.add(IntCounterVec::new(not_let_in, &["cause"]));
-        NOT_LET_IN.iter().for_each(|cause| _ = not_let_in.with_label_values(&[*cause]));
-        let operators = Opts::new(
+        let connections_refused: IntCounterVec = factory.register(IntCounterVec::new(connections_refused, &["cause"]));
+        CONNECT_REFUSALS.iter().for_each(|cause| _ = connections_refused.with_label_values(&[*cause]));
+        let admin_refused = Opts::new(
             "moim_admin_refused_total",
             "Requests to the admin port that were refused for want of a token or its role, by cause.",
         );
-        let operators: IntCounterVec = make.add(IntCounterVec::new(operators, &["cause"]));
-        OPERATORS.iter().for_each(|cause| _ = operators.with_label_values(&[*cause]));
+        let admin_refused: IntCounterVec = factory.register(IntCounterVec::new(admin_refused, &["cause"]));
+        ADMIN_REFUSALS.iter().for_each(|cause| _ = admin_refused.with_label_values(&[*cause]));
         let hook = HistogramOpts::new(
             "moim_hook_seconds",
             "From a request to your backend (hook.url) to its response, by outcome.",
         );
-        let hook: HistogramVec = make.add(HistogramVec::new(hook.buckets(SECONDS.to_vec()), &["outcome"]));
+        let hook: HistogramVec =
+            factory.register(HistogramVec::new(hook.buckets(DURATION_BUCKETS.to_vec()), &["outcome"]));
         HookOutcome::ALL.iter().for_each(|outcome| _ = hook.with_label_values(&[outcome.as_str()]));
-        let reached = Reached::default();
-        make.add(Ok(reached.counter()));
+        let limit_hits = LimitHits::default();
+        factory.register(Ok(limit_hits.counter()));
         Self {
-            reached,
+            limit_hits,
             gap,
-            not_let_in,
-            operators,
+            connections_refused,
+            admin_refused,
             hook,
             refused,
-            accepted: make.counter(
+            accepted: factory.counter(
                 "moim_messages_accepted_total",
                 "Messages that came to this node and were stored. A repeated one counts once.",
             ),
-            delivered: make.counter(
+            delivered: factory.counter(
                 "moim_messages_delivered_total",
                 "Messages that this node has delivered, once for each socket. Replayed ones are counted apart.",
             ),
-            elections: make.seen(
+            elections: factory.delta_counter(
                 "moim_raft_elections_total",
                 "Terms that have begun since this node's start: each begins with an election.",
             ),
-            snapshots: make
-                .seen("moim_raft_snapshots_total", "Snapshots that this node has written or received since its start."),
-            resumed: make.counter(
+            snapshots: factory.delta_counter(
+                "moim_raft_snapshots_total",
+                "Snapshots that this node has written or received since its start.",
+            ),
+            session_resumed: factory.counter(
                 "moim_sessions_resumed_total",
                 "Sessions that were resumed over a new connection on this node.",
             ),
-            replayed: make.counter(
+            replayed: factory.counter(
                 "moim_messages_replayed_total",
                 "Entries of rooms that were sent again to clients that had missed them.",
             ),
-            slow: make.counter(
+            slow: factory.counter(
                 "moim_slow_consumers_disconnected_total",
                 "Connections cut because the client did not take what was sent to it.",
             ),
-            commit: make.histogram(
+            commit: factory.histogram(
                 "moim_commit_seconds",
                 "From a batch of this node leaving it to its being committed by a quorum and applied here.",
-                &SECONDS,
+                &DURATION_BUCKETS,
             ),
-            sync: make.histogram("moim_sync_seconds", "One sync of the log to disk.", &SECONDS),
-            batch: make.histogram("moim_batch_commands", "Commands in one batch of this node.", &COMMANDS),
-            slowest_commit: Slowest::default(),
-            slowest_sync: Slowest::default(),
-            states: Gauges::new(&make),
-            registry: make.0,
+            sync: factory.histogram("moim_sync_seconds", "One sync of the log to disk.", &DURATION_BUCKETS),
+            batch: factory.histogram("moim_batch_commands", "Commands in one batch of this node.", &BATCH_BUCKETS),
+            slowest_commit: RecentMax::default(),
+            slowest_sync: RecentMax::default(),
+            gauges: Gauges::new(&factory),
+            registry: factory.0,
         }
     }
 }
 
 impl Metrics {
     /// Records that a session is live again.
-    pub fn resumed(&self, cause: Cause, gap: Duration, replayed: usize) {
+    pub fn session_resumed(&self, cause: GapCause, gap: Duration, replayed: usize) {
         self.gap.with_label_values(&[cause.as_str()]).observe(gap.as_secs_f64());
-        self.resumed.inc();
+        self.session_resumed.inc();
         self.replayed.inc_by(replayed as u64);
     }
 
     /// Counts a refused replay. `why` is one of `REPLAY_REFUSALS`.
-    pub fn replay_refused(&self, why: &str) {
+    pub fn count_refused_replay(&self, why: &str) {
         self.refused.with_label_values(&[why]).inc();
     }
 
     /// Counts a refused connection. `why` is one of `CONNECT_REFUSALS`.
-    pub fn connection_refused(&self, why: &str) {
-        self.not_let_in.with_label_values(&[why]).inc();
+    pub fn count_refused_connection(&self, why: &str) {
+        self.connections_refused.with_label_values(&[why]).inc();
     }
 
     /// Counts a refused request to the admin port. `why` is one of `ADMIN_REFUSALS`.
-    pub fn operator_refused(&self, why: &str) {
-        self.operators.with_label_values(&[why]).inc();
+    pub fn count_refused_operator(&self, why: &str) {
+        self.admin_refused.with_label_values(&[why]).inc();
     }
 
     /// Records a request to the application's backend about a client.
-    pub fn asked_hook(&self, outcome: HookOutcome, took: Duration) {
+    pub fn record_hook_request(&self, outcome: HookOutcome, took: Duration) {
         self.hook.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
 
     /// Counts an applied command if it is a new message.
-    pub fn applied(&self, applied: &Applied) {
+    pub fn record_applied(&self, applied: &AppliedCommand) {
         if applied.is_new_message() {
             self.accepted.inc();
         }
@@ -251,9 +255,9 @@ impl Metrics {
     }
 
     /// Counts new elections and snapshots. Called periodically.
-    pub fn look(&self, status: &Status) {
-        self.elections.see(status.term, |terms| terms);
-        self.snapshots.see(status.snapshot + 1, |_| 1);
+    pub fn update_from_status(&self, status: &Status) {
+        self.elections.update(status.term, |terms| terms);
+        self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 
     /// Counter of slow clients that were cut off.
@@ -277,18 +281,18 @@ impl Metrics {
 
     /// The slowest commit and the slowest sync of the last seconds.
     pub fn slowest(&self) -> (Duration, Duration) {
-        (self.slowest_commit.lately(), self.slowest_sync.lately())
+        (self.slowest_commit.get(), self.slowest_sync.get())
     }
 
     /// Number of sessions that could not be continued, for all causes.
     pub fn replays_refused(&self) -> u64 {
-        REFUSALS.iter().map(|cause| self.refused.with_label_values(&[*cause]).get()).sum()
+        REPLAY_REFUSALS.iter().map(|cause| self.refused.with_label_values(&[*cause]).get()).sum()
     }
 
     /// All metrics in Prometheus' text format.
-    pub fn text(&self, now: &CurrentValues) -> String {
-        self.states.set(now);
-        self.look(&now.status);
+    pub fn encode_text(&self, now: &GaugeValues) -> String {
+        self.gauges.set(now);
+        self.update_from_status(&now.status);
         // Encoding fails only for a metric without a name, and there is none.
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
     }

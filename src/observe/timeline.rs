@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 /// Maximum number of samples that are kept.
-const KEPT: usize = 90;
+const SAMPLES_MAX: usize = 90;
 
 /// States of all nodes as this one saw them, every two seconds.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl Timeline {
     pub fn add(&self, mut seen: Vec<Seen>) {
         seen.sort_by(|a, b| a.name.cmp(&b.name));
         let mut kept = self.0.lock();
-        if kept.len() == KEPT {
+        if kept.len() == SAMPLES_MAX {
             kept.pop_front();
         }
         kept.push_back((Instant::now(), seen));

@@ -9,51 +9,51 @@ use moim_raft::space;
 use parking_lot::Mutex;
 
 /// Length of one window. The maximum of the current and the previous window is reported.
-const PERIOD: Duration = Duration::from_secs(15);
+const WINDOW_LENGTH: Duration = Duration::from_secs(15);
 
 /// Maximum of the durations that were observed in the last 15 to 30 seconds.
-pub struct Slowest(Mutex<Periods>);
+pub struct RecentMax(Mutex<MaxWindows>);
 
-struct Periods {
+struct MaxWindows {
     since: Instant,
-    now: Duration,
-    before: Duration,
+    current: Duration,
+    previous: Duration,
 }
 
-impl Default for Slowest {
+impl Default for RecentMax {
     fn default() -> Self {
-        Self(Mutex::new(Periods { since: Instant::now(), now: Duration::ZERO, before: Duration::ZERO }))
+        Self(Mutex::new(MaxWindows { since: Instant::now(), current: Duration::ZERO, previous: Duration::ZERO }))
     }
 }
 
-impl Slowest {
+impl RecentMax {
     pub fn observe(&self, took: Duration) {
-        let mut periods = self.0.lock();
-        periods.turn(Instant::now());
-        periods.now = periods.now.max(took);
+        let mut windows = self.0.lock();
+        windows.rotate(Instant::now());
+        windows.current = windows.current.max(took);
     }
 
-    pub fn lately(&self) -> Duration {
-        let mut periods = self.0.lock();
-        periods.turn(Instant::now());
-        periods.now.max(periods.before)
+    pub fn get(&self) -> Duration {
+        let mut windows = self.0.lock();
+        windows.rotate(Instant::now());
+        windows.current.max(windows.previous)
     }
 }
 
-impl Periods {
-    fn turn(&mut self, at: Instant) {
+impl MaxWindows {
+    fn rotate(&mut self, at: Instant) {
         let passed = at.saturating_duration_since(self.since);
-        if passed < PERIOD {
+        if passed < WINDOW_LENGTH {
             return;
         }
-        self.before = if passed < PERIOD * 2 { self.now } else { Duration::ZERO };
-        self.now = Duration::ZERO;
+        self.previous = if passed < WINDOW_LENGTH * 2 { self.current } else { Duration::ZERO };
+        self.current = Duration::ZERO;
         self.since = at;
     }
 }
 
 /// Percentage of the file system of `folder` that is in use. `None` if the system does not report it.
-pub fn disk_used(folder: &Path) -> Option<u8> {
+pub fn disk_used_percent(folder: &Path) -> Option<u8> {
     space::used_percent(folder).ok()?.try_into().ok()
 }
 
@@ -62,25 +62,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_is_forgotten_after_two_periods() {
+    fn maximum_expires_after_two_windows() {
         let start = Instant::now();
         let slow = Duration::from_secs(2);
-        let mut periods = Periods { since: start, now: slow, before: Duration::ZERO };
+        let mut windows = MaxWindows { since: start, current: slow, previous: Duration::ZERO };
         let mut longest = |at| {
-            periods.turn(start + at);
-            periods.now.max(periods.before)
+            windows.rotate(start + at);
+            windows.current.max(windows.previous)
         };
-        assert_eq!(longest(PERIOD / 2), slow);
-        assert_eq!(longest(PERIOD), slow);
-        assert_eq!(longest(PERIOD * 2), Duration::ZERO);
-        let mut idle = Periods { since: start, now: slow, before: Duration::ZERO };
-        idle.turn(start + PERIOD * 3);
-        assert_eq!(idle.before, Duration::ZERO);
+        assert_eq!(longest(WINDOW_LENGTH / 2), slow);
+        assert_eq!(longest(WINDOW_LENGTH), slow);
+        assert_eq!(longest(WINDOW_LENGTH * 2), Duration::ZERO);
+        let mut idle = MaxWindows { since: start, current: slow, previous: Duration::ZERO };
+        idle.rotate(start + WINDOW_LENGTH * 3);
+        assert_eq!(idle.previous, Duration::ZERO);
     }
 
     #[test]
-    fn a_disk_is_between_empty_and_full() {
-        assert!(disk_used(Path::new(".")).is_some_and(|percent| (1..=100).contains(&percent)));
-        assert_eq!(disk_used(Path::new("/nowhere")), None);
+    fn disk_usage_is_a_percentage() {
+        assert!(disk_used_percent(Path::new(".")).is_some_and(|percent| (1..=100).contains(&percent)));
+        assert_eq!(disk_used_percent(Path::new("/nowhere")), None);
     }
 }

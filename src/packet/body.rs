@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::frame::{Edit, Packet, frame_bytes};
+use super::frame::{Packet, PacketEdit, frame_bytes};
 
 /// Separator between two packets of a body.
 const SEPARATOR: u8 = 0x1e;
@@ -17,13 +17,13 @@ pub const NOOP: &[u8] = b"6";
 pub const CLOSE: &[u8] = b"1";
 
 /// Applies `edit` to each packet of `body`. `None` if nothing changes.
-pub fn edit(body: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option<Vec<u8>> {
+pub fn edit(body: &[u8], edit: impl Fn(Packet<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     replace(body, |packet| {
         let read = if packet.starts_with(b"b") { Packet::Attachment } else { Packet::Text(packet) };
         Some(match edit(read)? {
-            Edit::Instead(other) => other,
-            Edit::After(next) => [packet, &[SEPARATOR], &next].concat(),
-            Edit::Frames(_) => return None,
+            PacketEdit::Replace(other) => other,
+            PacketEdit::Append(next) => [packet, &[SEPARATOR], &next].concat(),
+            PacketEdit::ReplaceWithFrames(_) => return None,
         })
     })
 }
@@ -49,7 +49,7 @@ pub(crate) fn replace(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>
 }
 
 /// Size that the packets of `body` would have as WebSocket frames. Queued packets are counted in the same way.
-pub fn counted(body: &[u8]) -> usize {
+pub fn framed_bytes(body: &[u8]) -> usize {
     packets(body).map(|packet| frame_bytes(packet.len())).sum()
 }
 
@@ -94,9 +94,9 @@ mod tests {
     }
 
     #[test]
-    fn a_body_counts_as_its_frames() {
-        assert_eq!(counted(b"2"), 3);
-        assert_eq!(counted(b"42[1]\x1e6"), 7 + 3);
-        assert_eq!(counted(&[b'x'; 200]), 204);
+    fn body_is_counted_as_websocket_frames() {
+        assert_eq!(framed_bytes(b"2"), 3);
+        assert_eq!(framed_bytes(b"42[1]\x1e6"), 7 + 3);
+        assert_eq!(framed_bytes(&[b'x'; 200]), 204);
     }
 }

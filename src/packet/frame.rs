@@ -7,20 +7,20 @@ use bytes::Bytes;
 pub const CLOSE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
 /// The reason with which a packet of more than `max` bytes is rejected.
-pub fn too_large(max: usize) -> String {
+pub fn too_large_reason(max: usize) -> String {
     format!("Payload too large: at most {max} bytes")
 }
 
 /// A close frame with code 1009, "message too big", and the reason.
-pub fn close_too_big(max: usize) -> Vec<u8> {
-    let reason = too_large(max);
+pub fn close_too_big_frame(max: usize) -> Vec<u8> {
+    let reason = too_large_reason(max);
     [&[0x88, 2 + reason.len() as u8, 0x03, 0xf1], reason.as_bytes()].concat()
 }
 
 /// First byte of a whole text frame: FIN and opcode 1.
-const TEXT: u8 = 0x81;
+const TEXT_FIRST_BYTE: u8 = 0x81;
 /// First byte of a whole binary frame: FIN and opcode 2.
-const BINARY: u8 = 0x82;
+const BINARY_FIRST_BYTE: u8 = 0x82;
 
 /// Length on the wire of an unmasked frame with `payload` bytes of payload, header included.
 pub const fn frame_bytes(payload: usize) -> usize {
@@ -37,17 +37,17 @@ pub const fn frame_bytes(payload: usize) -> usize {
 /// # Panics
 /// Panics if `payload` is longer than 65,535 bytes. The packets for which this function is made, such as CONNECT
 /// replies, are shorter.
-pub fn text(payload: &[u8]) -> Vec<u8> {
+pub fn text_frame(payload: &[u8]) -> Vec<u8> {
     let length = u16::try_from(payload.len()).expect("moim's own packets are far below 64 KiB");
     let mut frame = Vec::with_capacity(frame_bytes(payload.len()));
-    begin_text(&mut frame, length);
+    write_text_header(&mut frame, length);
     frame.extend(payload);
     frame
 }
 
 /// Appends the header of a text frame whose payload has this length.
-pub(crate) fn begin_text(frames: &mut Vec<u8>, length: u16) {
-    frames.push(TEXT);
+pub(crate) fn write_text_header(frames: &mut Vec<u8>, length: u16) {
+    frames.push(TEXT_FIRST_BYTE);
     match length {
         0..126 => frames.push(length as u8),
         _ => {
@@ -61,8 +61,8 @@ pub(crate) fn begin_text(frames: &mut Vec<u8>, length: u16) {
 ///
 /// # Panics
 /// The same as [`text_frame`].
-pub fn masked(payload: &[u8]) -> Vec<u8> {
-    let mut frame = text(payload);
+pub fn masked_frame(payload: &[u8]) -> Vec<u8> {
+    let mut frame = text_frame(payload);
     let header = frame.len() - payload.len();
     frame[1] |= 0x80;
     frame.splice(header..header, [0; 4]);
@@ -70,7 +70,7 @@ pub fn masked(payload: &[u8]) -> Vec<u8> {
 }
 
 /// Length on the wire of a small text frame that a client writes, with `payload` bytes of payload.
-pub const fn masked_bytes(payload: usize) -> usize {
+pub const fn masked_frame_bytes(payload: usize) -> usize {
     2 + 4 + payload
 }
 
@@ -79,8 +79,9 @@ pub const fn masked_bytes(payload: usize) -> usize {
 pub fn unmask(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, rest) = frame.split_at_checked(2)?;
     let (mask, payload) = rest.split_at_checked(4)?;
-    let right = header[0] == TEXT && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
-    right.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
+    let is_valid =
+        header[0] == TEXT_FIRST_BYTE && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
+    is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
 }
 
 /// A packet as a frame carries it.
@@ -90,37 +91,37 @@ pub enum Packet<'a> {
 }
 
 /// A change to an outbound packet.
-pub enum Edit {
+pub enum PacketEdit {
     /// Another packet is written instead. An empty one removes the packet, because no packet is empty.
-    Instead(Vec<u8>),
+    Replace(Vec<u8>),
     /// One more packet is written after it.
-    After(Vec<u8>),
+    Append(Vec<u8>),
     /// These frames are written instead. Applies only to a WebSocket.
-    Frames(Bytes),
+    ReplaceWithFrames(Bytes),
 }
 
 /// Applies `edit` to each packet in `written`. Returns `None` if nothing changes.
 ///
 /// `written` must begin at the start of a frame. This function walks from frame to frame, so that the same bytes inside
 /// a message are never taken for a frame.
-pub fn edit(written: &[u8], edit: impl Fn(Packet<'_>) -> Option<Edit>) -> Option<Vec<u8>> {
+pub fn edit(written: &[u8], edit: impl Fn(Packet<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     let mut edited: Option<Vec<u8>> = None;
     let (mut at, mut copied) = (0, 0);
     while let Some((header, length)) = frame_length(&written[at..]) {
         let end = at + length;
         let change = match written[at] {
-            TEXT => edit(Packet::Text(&written[at + header..end])),
-            BINARY => edit(Packet::Attachment),
+            TEXT_FIRST_BYTE => edit(Packet::Text(&written[at + header..end])),
+            BINARY_FIRST_BYTE => edit(Packet::Attachment),
             _ => None,
         };
         if let Some(change) = change {
             let out = edited.get_or_insert_with(|| Vec::with_capacity(written.len() + 64));
-            let kept = if matches!(change, Edit::After(_)) { end } else { at };
+            let kept = if matches!(change, PacketEdit::Append(_)) { end } else { at };
             out.extend(&written[copied..kept]);
             match change {
-                Edit::Instead(packet) if packet.is_empty() => {}
-                Edit::Instead(packet) | Edit::After(packet) => out.extend(text(&packet)),
-                Edit::Frames(frames) => out.extend_from_slice(&frames),
+                PacketEdit::Replace(packet) if packet.is_empty() => {}
+                PacketEdit::Replace(packet) | PacketEdit::Append(packet) => out.extend(text_frame(&packet)),
+                PacketEdit::ReplaceWithFrames(frames) => out.extend_from_slice(&frames),
             }
             copied = end;
         }
@@ -152,9 +153,9 @@ mod tests {
     fn a_clients_frame_is_unmasked() {
         let frame = [0x81, 0x82, 1, 2, 3, 4, b'h' ^ 1, b'i' ^ 2];
         assert_eq!(unmask(&frame).as_deref(), Some(&b"hi"[..]));
-        assert_eq!(frame.len(), masked_bytes(2));
-        assert_eq!(unmask(&masked(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
-        assert_eq!(masked(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
+        assert_eq!(frame.len(), masked_frame_bytes(2));
+        assert_eq!(unmask(&masked_frame(b"40/game,")).as_deref(), Some(&b"40/game,"[..]));
+        assert_eq!(masked_frame(&[b'x'; 300])[..9], [0x81, 0xfe, 1, 44, 0, 0, 0, 0, b'x']);
         for (at, wrong) in [(0, 0x82), (0, 0x01), (0, 0x88), (1, 0x02), (1, 0x83)] {
             let mut other = frame;
             other[at] = wrong;
@@ -171,7 +172,7 @@ mod tests {
             assert_eq!(frame_bytes(payload), payload + header);
         }
         for payload in [0, 125, 126, 65535] {
-            assert_eq!(text(&vec![0; payload]).len(), frame_bytes(payload));
+            assert_eq!(text_frame(&vec![0; payload]).len(), frame_bytes(payload));
         }
     }
 }

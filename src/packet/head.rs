@@ -17,7 +17,7 @@ pub enum PacketKind {
     Event,
     Ack,
     /// CONNECT_ERROR
-    Refusal,
+    ConnectError,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,11 +32,11 @@ pub struct PacketHead<'a> {
 
 /// Reason why the head of a packet cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NoHead {
+pub enum HeadError {
     /// The available bytes end before the packet's namespace.
-    Short,
+    Incomplete,
     /// The packet is not a Socket.IO packet.
-    Other,
+    NotSocketIo,
 }
 
 /// True if a packet, or the start of one, is an ack.
@@ -46,23 +46,23 @@ pub fn is_ack(packet: &[u8]) -> bool {
 
 impl<'a> PacketHead<'a> {
     /// Parses the head of a packet, from the whole packet or from a prefix of it.
-    pub fn read(packet: &'a [u8]) -> Result<Self, NoHead> {
+    pub fn read(packet: &'a [u8]) -> Result<Self, HeadError> {
         let (kind, rest) = match packet {
-            [] | [b'4'] => return Err(NoHead::Short),
+            [] | [b'4'] => return Err(HeadError::Incomplete),
             [b'4', kind, rest @ ..] => (*kind, rest),
-            _ => return Err(NoHead::Other),
+            _ => return Err(HeadError::NotSocketIo),
         };
         let (kind, has_attachments) = match kind {
             b'0' => (PacketKind::Connect, false),
             b'1' => (PacketKind::Disconnect, false),
             b'2' => (PacketKind::Event, false),
             b'3' => (PacketKind::Ack, false),
-            b'4' => (PacketKind::Refusal, false),
+            b'4' => (PacketKind::ConnectError, false),
             b'5' => (PacketKind::Event, true),
             b'6' => (PacketKind::Ack, true),
-            _ => return Err(NoHead::Other),
+            _ => return Err(HeadError::NotSocketIo),
         };
-        let (attachments, rest) = if has_attachments { count(rest)? } else { (0, rest) };
+        let (attachments, rest) = if has_attachments { parse_attachment_count(rest)? } else { (0, rest) };
         let (ns, rest) = match rest {
             [b'/', ..] => match rest.iter().position(|byte| *byte == b',') {
                 Some(comma) => (&rest[..comma], Some(&rest[comma + 1..])),
@@ -75,26 +75,26 @@ impl<'a> PacketHead<'a> {
 }
 
 /// Parses the number of attachments and the dash after it.
-fn count(rest: &[u8]) -> Result<(usize, &[u8]), NoHead> {
-    let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(NoHead::Short)?;
+fn parse_attachment_count(rest: &[u8]) -> Result<(usize, &[u8]), HeadError> {
+    let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(HeadError::Incomplete)?;
     let number = std::str::from_utf8(&rest[..digits]).ok().and_then(|digits| digits.parse().ok());
     match (number, rest[digits]) {
         (Some(number), b'-') => Ok((number, &rest[digits + 1..])),
-        _ => Err(NoHead::Other),
+        _ => Err(HeadError::NotSocketIo),
     }
 }
 
 /// A namespace as written in a packet: nothing for `/`, else its name and a comma (Socket.IO protocol, packet
 /// encoding).
-pub struct Prefix<'a>(pub &'a str);
+pub struct NamespacePrefix<'a>(pub &'a str);
 
-impl Prefix<'_> {
+impl NamespacePrefix<'_> {
     pub fn len(&self) -> usize {
         if self.0 == "/" { 0 } else { self.0.len() + 1 }
     }
 }
 
-impl std::fmt::Display for Prefix<'_> {
+impl std::fmt::Display for NamespacePrefix<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             "/" => Ok(()),
@@ -118,16 +118,16 @@ mod tests {
         assert_eq!(head("461-7[]"), read(PacketKind::Ack, 1, "/", Some("7[]")));
         assert_eq!(head("40"), read(PacketKind::Connect, 0, "/", Some("")));
         assert_eq!(head("41/g"), read(PacketKind::Disconnect, 0, "/g", None));
-        assert_eq!(head("44/g,{}"), read(PacketKind::Refusal, 0, "/g", Some("{}")));
+        assert_eq!(head("44/g,{}"), read(PacketKind::ConnectError, 0, "/g", Some("{}")));
     }
 
     #[test]
-    fn a_packet_without_a_head_says_whether_more_of_it_would_help() {
+    fn incomplete_head_is_distinguished_from_invalid_head() {
         for short in ["", "4", "45", "4512"] {
-            assert_eq!(PacketHead::read(short.as_bytes()), Err(NoHead::Short), "{short}");
+            assert_eq!(PacketHead::read(short.as_bytes()), Err(HeadError::Incomplete), "{short}");
         }
         for other in ["2", "b4A", "47", "45-[]", "451[]", "4599999999999999999999-[]"] {
-            assert_eq!(PacketHead::read(other.as_bytes()), Err(NoHead::Other), "{other}");
+            assert_eq!(PacketHead::read(other.as_bytes()), Err(HeadError::NotSocketIo), "{other}");
         }
     }
 }

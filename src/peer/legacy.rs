@@ -61,7 +61,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use moim_raft::command::{Holder, Sid};
+    use moim_raft::command::{SessionEpoch, Sid};
     use serde_json::json;
 
     use super::*;
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn requests_have_the_json_of_released_versions() {
-        let session = Holder { sid: Sid::parse("AnnsSession_0001").unwrap(), generation: 2 };
+        let session = SessionEpoch { sid: Sid::parse("AnnsSession_0001").unwrap(), generation: 2 };
         for (request, json) in [
             (PeerRequest::About, r#""about""#),
             (PeerRequest::Transport(session), r#"{"transport":{"sid":"AnnsSession_0001","generation":2}}"#),

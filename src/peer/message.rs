@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use moim_raft::{
     NodeId,
-    command::{Holder, Namespace, Room},
+    command::{Namespace, Room, SessionEpoch},
 };
 use serde::{Deserialize, Serialize};
 use socketioxide::{AckError, SocketError};
@@ -17,7 +17,7 @@ use socketioxide_core::{
     packet::{Packet, PacketData},
 };
 
-use super::{Json, Unsendable};
+use super::{Json, PeerSendError};
 
 /// A message on the bus, without a response. A node ignores one that it does not know.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ pub enum PeerRequest {
         data: String,
     },
     /// Respond when the disconnect handlers of this session's earlier sockets have returned.
-    EndedBefore(Holder),
+    EndedBefore(SessionEpoch),
     /// Describe the sockets that have these public sids.
     Describe {
         ns: String,
@@ -86,7 +86,7 @@ pub enum PeerRequest {
     /// Describe this node.
     About,
     /// Report the kind of transport that this session has.
-    Transport(Holder),
+    Transport(SessionEpoch),
     Drain {
         force: bool,
     },
@@ -188,36 +188,36 @@ pub enum AckOutcome {
 impl PeerEvent {
     /// # Errors
     /// If the packet is not an event in Socket.IO's common encoding, the only encoding that moim uses.
-    pub fn of(packet: &Packet) -> Result<Self, Unsendable> {
+    pub fn from_packet(packet: &Packet) -> Result<Self, PeerSendError> {
         match &packet.inner {
-            PacketData::Event(value, _) | PacketData::BinaryEvent(value, _) => Self::of_value(value),
-            _ => Err(Unsendable("it is no event".to_owned())),
+            PacketData::Event(value, _) | PacketData::BinaryEvent(value, _) => Self::from_value(value),
+            _ => Err(PeerSendError("it is no event".to_owned())),
         }
     }
 
-    fn of_value(value: &Value) -> Result<Self, Unsendable> {
+    fn from_value(value: &Value) -> Result<Self, PeerSendError> {
         match value {
             Value::Str(json, attachments) => {
                 Ok(Self { json: json.to_string(), attachments: attachments.iter().flatten().cloned().collect() })
             }
-            Value::Bytes(_) => Err(Unsendable("it is in another encoding".to_owned())),
+            Value::Bytes(_) => Err(PeerSendError("it is in another encoding".to_owned())),
         }
     }
 
-    pub fn value(self) -> Value {
+    pub fn into_value(self) -> Value {
         let attachments = (!self.attachments.is_empty()).then(|| self.attachments.into());
         Value::Str(self.json.into(), attachments)
     }
 
-    pub fn packet(self, ns: String) -> Packet {
-        Packet::event(ns, self.value())
+    pub fn into_packet(self, ns: String) -> Packet {
+        Packet::event(ns, self.into_value())
     }
 }
 
 impl From<Result<Value, AckError>> for AckOutcome {
     fn from(result: Result<Value, AckError>) -> Self {
         match result {
-            Ok(value) => PeerEvent::of_value(&value).map_or(Self::Gone, Self::Data),
+            Ok(value) => PeerEvent::from_value(&value).map_or(Self::Gone, Self::Data),
             Err(AckError::Timeout) => Self::TimedOut,
             Err(_) => Self::Gone,
         }
@@ -227,7 +227,7 @@ impl From<Result<Value, AckError>> for AckOutcome {
 impl From<AckOutcome> for Result<Value, AckError> {
     fn from(acked: AckOutcome) -> Self {
         match acked {
-            AckOutcome::Data(data) => Ok(data.value()),
+            AckOutcome::Data(data) => Ok(data.into_value()),
             AckOutcome::TimedOut => Err(AckError::Timeout),
             AckOutcome::Gone => Err(AckError::Socket(SocketError::Closed)),
         }
@@ -243,7 +243,7 @@ mod tests {
         encode(message).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    fn to() -> Selection {
+    fn sample_selection() -> Selection {
         Selection { rooms: vec!["r".into()], except: vec!["e".into()], all: true, one: None }
     }
 
@@ -251,9 +251,10 @@ mod tests {
     #[test]
     fn adapter_messages_keep_their_bytes() {
         let event = PeerEvent { json: r#"["a",1]"#.into(), attachments: vec![Bytes::from_static(&[7])] };
-        let broadcast = PeerNotice::Broadcast { ns: "/".into(), to: to(), volatile: true, event: event.clone() };
+        let broadcast =
+            PeerNotice::Broadcast { ns: "/".into(), to: sample_selection(), volatile: true, event: event.clone() };
         assert_eq!(hex(&broadcast), "0100012f010172010165010001075b2261222c315d010107");
-        let gather = PeerRequest::Gather { ns: "/".into(), to: to(), event, timeout_ms: 5000 };
+        let gather = PeerRequest::Gather { ns: "/".into(), to: sample_selection(), event, timeout_ms: 5000 };
         assert_eq!(hex(&gather), "0105012f01017201016501 00075b2261222c315d010107fb1388".replace(' ', ""));
         assert_eq!(hex(&PeerRequest::Acks { id: 9 }), "010609");
         assert_eq!(hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");

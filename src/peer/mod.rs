@@ -24,26 +24,26 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Error for a message that cannot be sent to other nodes.
 #[derive(Debug)]
-pub struct Unsendable(pub(crate) String);
+pub struct PeerSendError(pub(crate) String);
 
-impl fmt::Display for Unsendable {
+impl fmt::Display for PeerSendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "not sent to the other nodes: {}", self.0)
     }
 }
 
-impl std::error::Error for Unsendable {}
+impl std::error::Error for PeerSendError {}
 
 /// Sends a request to another node. Returns `None` if no response came in time, or if this version cannot read it.
 pub async fn request(store: &Store, node: NodeId, request: &PeerRequest, timeout: Duration) -> Option<PeerResponse> {
     let send = async |bytes| {
-        let response = store.ask(node, bytes, timeout).await;
+        let response = store.request(node, bytes, timeout).await;
         response.inspect_err(|error| tracing::debug!(node, %error, "a request to another node has failed")).ok()
     };
-    exchange(request, send).await
+    send_with_fallback(request, send).await
 }
 
-async fn exchange<F>(request: &PeerRequest, send: impl Fn(Bytes) -> F) -> Option<PeerResponse>
+async fn send_with_fallback<F>(request: &PeerRequest, send: impl Fn(Bytes) -> F) -> Option<PeerResponse>
 where
     F: Future<Output = Option<Bytes>>,
 {
@@ -71,8 +71,8 @@ where
 
 /// # Errors
 /// If the message is larger than any frame.
-pub fn encode(message: &impl Serialize) -> Result<Bytes, Unsendable> {
-    let body = codec::body(message).map_err(|e| Unsendable(e.to_string()))?;
+pub fn encode(message: &impl Serialize) -> Result<Bytes, PeerSendError> {
+    let body = codec::body(message).map_err(|e| PeerSendError(e.to_string()))?;
     Ok([&[VERSION], &body[..]].concat().into())
 }
 
@@ -88,21 +88,24 @@ mod tests {
     use super::*;
 
     /// Sends a request to a mock node, the function `node`. Returns the response, and everything that was sent.
-    async fn exchanged(request: PeerRequest, node: impl AsyncFn(&[u8]) -> Bytes) -> (Option<PeerResponse>, Vec<Bytes>) {
+    async fn record_exchange(
+        request: PeerRequest,
+        node: impl AsyncFn(&[u8]) -> Bytes,
+    ) -> (Option<PeerResponse>, Vec<Bytes>) {
         let sent = Mutex::new(Vec::new());
         let send = async |bytes: Bytes| {
             sent.lock().push(bytes.clone());
             Some(node(&bytes).await)
         };
-        (exchange(&request, send).await, sent.into_inner())
+        (send_with_fallback(&request, send).await, sent.into_inner())
     }
 
-    async fn current(request: &[u8]) -> Bytes {
+    async fn current_node(request: &[u8]) -> Bytes {
         respond(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
     }
 
     /// A released node: it knows no admin request in bincode, and one in JSON.
-    async fn released(request: &[u8]) -> Bytes {
+    async fn released_node(request: &[u8]) -> Bytes {
         Bytes::from_static(match request {
             br#"{"drain":{"force":true}}"# => br#"{"refused":"no quorum"}"#,
             [VERSION, ..] => &[VERSION, 0],
@@ -112,23 +115,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_current_node_gets_each_request_once_in_bincode() {
-        let (response, sent) = exchanged(PeerRequest::Undrain, current).await;
+        let (response, sent) = record_exchange(PeerRequest::Undrain, current_node).await;
         assert_eq!((response, sent), (Some(PeerResponse::Refused("Undrain".into())), vec![vec![1, 14].into()]));
     }
 
     #[tokio::test]
-    async fn a_released_node_gets_only_admin_requests_again_in_json() {
-        let (response, sent) = exchanged(PeerRequest::Drain { force: true }, released).await;
+    async fn only_admin_requests_are_retried_in_json_for_a_released_node() {
+        let (response, sent) = record_exchange(PeerRequest::Drain { force: true }, released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Refused("no quorum".into())), 2));
-        assert_eq!(exchanged(PeerRequest::Upgrade, released).await.0, Some(PeerResponse::Unknown));
-        let (response, sent) = exchanged(PeerRequest::Serves { ns: "/".into() }, released).await;
+        assert_eq!(record_exchange(PeerRequest::Upgrade, released_node).await.0, Some(PeerResponse::Unknown));
+        let (response, sent) = record_exchange(PeerRequest::Serves { ns: "/".into() }, released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1));
     }
 
     #[tokio::test]
     async fn a_request_in_json_gets_its_response_in_json() {
-        assert_eq!(current(br#""undrain""#).await, r#"{"refused":"Undrain"}"#);
-        assert_eq!(current(br#" "later""#).await, r#""unknown""#);
+        assert_eq!(current_node(br#""undrain""#).await, r#"{"refused":"Undrain"}"#);
+        assert_eq!(current_node(br#" "later""#).await, r#""unknown""#);
     }
 
     #[tokio::test]
@@ -136,7 +139,7 @@ mod tests {
         for (request, why) in
             [(&[1, 99][..], "a later request"), (&[2, 6, 9], "a later format"), (&[1, 6, 9, 9], "too long")]
         {
-            assert_eq!(decode(&current(request).await), Some(PeerResponse::Unknown), "{why}");
+            assert_eq!(decode(&current_node(request).await), Some(PeerResponse::Unknown), "{why}");
         }
         assert_eq!(decode::<PeerRequest>(&[]), None);
     }

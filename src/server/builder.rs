@@ -2,11 +2,11 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Error, Server, port};
+use super::{Error, Server, open_port};
 use crate::{
     config::Config,
     handlers::{ConnectHandler, Event, EventHandler, Handlers, Handshake, Refusal, SessionEnd, SocketRef},
-    node::{handover::team::TeamUpgrade, prepared::Prepared},
+    node::{loaded_settings::LoadedSettings, upgrade::app::AppUpgrade},
 };
 
 /// Handlers and settings of a [`Server`].
@@ -24,7 +24,7 @@ impl Builder {
         H: ConnectHandler<T>,
         T: 'static,
     {
-        self.with(|handlers| handlers.on(ns, handler))
+        self.map_handlers(|handlers| handlers.on(ns, handler))
     }
 
     /// Registers the handler of an event for each socket of a namespace: see [`Handlers::event`].
@@ -33,7 +33,7 @@ impl Builder {
         H: EventHandler<T>,
         T: 'static,
     {
-        self.with(|handlers| handlers.event(ns, event, handler))
+        self.map_handlers(|handlers| handlers.event(ns, event, handler))
     }
 
     /// Calls `judge` for each event of a namespace before it is handled: see [`Handlers::middleware`].
@@ -43,7 +43,7 @@ impl Builder {
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: std::fmt::Display,
     {
-        self.with(|handlers| handlers.middleware(ns, judge))
+        self.map_handlers(|handlers| handlers.middleware(ns, judge))
     }
 
     /// Calls `decide` for each client that connects to a namespace: see [`Handlers::admit`].
@@ -52,27 +52,27 @@ impl Builder {
         F: Fn(Handshake) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), Refusal>> + Send + 'static,
     {
-        self.with(|handlers| handlers.admit(ns, decide))
+        self.map_handlers(|handlers| handlers.admit(ns, decide))
     }
 
     /// Gives all handlers a value, which they take as [`State<T>`](crate::State): see [`Handlers::state`].
     pub fn state<T: Clone + Send + Sync + 'static>(self, value: T) -> Self {
-        self.with(|handlers| handlers.state(value))
+        self.map_handlers(|handlers| handlers.state(value))
     }
 
     /// Switches the chat off in a namespace: see [`Handlers::without_chat`].
     pub fn without_chat(self, ns: &str) -> Self {
-        self.with(|handlers| handlers.without_chat(ns))
+        self.map_handlers(|handlers| handlers.without_chat(ns))
     }
 
     /// Keeps the broadcasts of a namespace for clients that are away: see [`Handlers::keep_events`].
     pub fn keep_events(self, ns: &str) -> Self {
-        self.with(|handlers| handlers.keep_events(ns))
+        self.map_handlers(|handlers| handlers.keep_events(ns))
     }
 
     /// Keeps the WebSockets of a namespace open through an upgrade in place: see [`Handlers::keep_connections`].
     pub fn keep_connections(self, ns: &str) -> Self {
-        self.with(|handlers| handlers.keep_connections(ns))
+        self.map_handlers(|handlers| handlers.keep_connections(ns))
     }
 
     /// Calls `handler` for each session of a namespace that ends permanently: see [`Handlers::on_session_end`].
@@ -81,7 +81,7 @@ impl Builder {
         F: Fn(SessionEnd) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.with(|handlers| handlers.on_session_end(ns, handler))
+        self.map_handlers(|handlers| handlers.on_session_end(ns, handler))
     }
 
     /// Responds to an event that another node sends to all servers: see [`Handlers::on_server_side`].
@@ -92,16 +92,16 @@ impl Builder {
         F: Fn(D) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = A> + Send + 'static,
     {
-        self.with(|handlers| handlers.on_server_side(event, handler))
+        self.map_handlers(|handlers| handlers.on_server_side(event, handler))
     }
 
-    fn with(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {
+    fn map_handlers(self, add: impl FnOnce(Handlers) -> Handlers) -> Self {
         Self { config: self.config, handlers: add(self.handlers) }
     }
 
     /// Adds handlers that were put together elsewhere: see [`Handlers::merge`].
     pub fn handlers(self, others: Handlers) -> Self {
-        self.with(|handlers| handlers.merge(others))
+        self.map_handlers(|handlers| handlers.merge(others))
     }
 
     /// Checks the settings, and opens the ports. An [upgrade in place](crate::handlers#restarts-and-upgrades) first runs the new
@@ -111,23 +111,23 @@ impl Builder {
     /// The error names the setting that is missing or wrong, and says what to do about it.
     pub fn build(self) -> Result<Server, Error> {
         let Self { mut config, handlers } = self;
-        let upgrade = TeamUpgrade::begin(&mut config)?;
+        let upgrade = AppUpgrade::from_env(&mut config)?;
         let mut open = || -> Result<_, Error> {
-            config.check_for_program()?;
-            let prepared = Prepared::new(&config, &handlers)?;
-            upgrade.answer_check(&config)?;
-            let client = (config.client.port() == 0).then(|| port("client", config.client)).transpose()?;
-            Ok((prepared, client, port("admin", config.admin)?, port("peer", config.peer)?))
+            config.check_for_app()?;
+            let loaded = LoadedSettings::new(&config, &handlers)?;
+            upgrade.respond_to_check(&config)?;
+            let client = (config.client.port() == 0).then(|| open_port("client", config.client)).transpose()?;
+            Ok((loaded, client, open_port("admin", config.admin)?, open_port("peer", config.peer)?))
         };
-        let (prepared, client, admin, peer) = open().inspect_err(|error| upgrade.go_back(&error.to_string()))?;
+        let (loaded, client, admin, peer) = open().inspect_err(|error| upgrade.roll_back(&error.to_string()))?;
         if let Some(client) = &client {
             config.client = client.local_addr()?;
         }
         // A node on port 0 is not upgraded in place: the successor would get another port, which nobody knows.
         let program = upgrade.program.clone().filter(|_| config.admin.port() != 0 && config.peer.port() != 0);
         (config.admin, config.peer) = (admin.local_addr()?, peer.local_addr()?);
-        upgrade.legacy.iter().for_each(|legacy| legacy.close_listener());
+        upgrade.inheritance.iter().for_each(|inheritance| inheritance.close_listener());
         let upgrade = upgrade.into();
-        Ok(Server { config, handlers, prepared, client, admin, peer, shutdown: None, program, upgrade })
+        Ok(Server { config, handlers, loaded, client, admin, peer, shutdown: None, program, upgrade })
     }
 }

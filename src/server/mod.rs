@@ -1,14 +1,14 @@
 //! A chat server with application handlers, as a value that the application builds and runs.
 
+mod app_config;
+mod background_tasks;
 mod builder;
-mod duties;
-mod ended;
 mod error;
-mod program;
-pub(crate) mod running;
+mod exit;
+pub(crate) mod lifecycle;
 mod signals;
 mod store_runtime;
-mod supervisor;
+mod systemd;
 mod test_cluster;
 #[cfg(test)]
 mod tests;
@@ -18,12 +18,12 @@ use std::{net::SocketAddr, sync::Arc};
 use axum::Router;
 use futures_util::future::BoxFuture;
 
-use self::running::Start;
+use self::lifecycle::NodeLauncher;
 pub use self::{
     builder::Builder,
-    ended::{Ended, ExitReason, REMOVED},
     error::Error,
-    running::{run, run_in_place},
+    exit::{Ended, ExitReason, REMOVED},
+    lifecycle::{run, run_in_place},
     signals::Signals,
     test_cluster::TestCluster,
 };
@@ -31,9 +31,9 @@ use crate::{
     config::Config,
     handlers::{Cluster, Handlers},
     node::{
-        handover::{program::Program, team::TeamUpgrade},
+        loaded_settings::LoadedSettings,
         ports::{self, Ports},
-        prepared::Prepared,
+        upgrade::{app::AppUpgrade, program::Program},
     },
     observe::log,
 };
@@ -42,7 +42,7 @@ use crate::{
 pub struct Server {
     config: Config,
     handlers: Handlers,
-    prepared: Prepared,
+    loaded: LoadedSettings,
     /// The client port, if the system has chosen its number. `run` opens one with a fixed number, because `serve` needs none.
     client: Option<std::net::TcpListener>,
     admin: std::net::TcpListener,
@@ -50,7 +50,7 @@ pub struct Server {
     shutdown: Option<BoxFuture<'static, ()>>,
     /// The program that may replace this process.
     program: Option<Program>,
-    upgrade: Arc<TeamUpgrade>,
+    upgrade: Arc<AppUpgrade>,
 }
 
 /// Addresses of a server's ports.
@@ -96,8 +96,8 @@ impl Server {
     /// # Errors
     /// If the server cannot start, or cannot continue.
     pub async fn run(mut self) -> Result<(), Error> {
-        let client = self.client.take().map_or_else(|| port("client", self.config.client), Ok);
-        self.run_on(client, None).await
+        let client = self.client.take().map_or_else(|| open_port("client", self.config.client), Ok);
+        self.run_and_report(client, None).await
     }
 
     /// Serves clients and the routes of `app` on one port, until the server is shut down. Requests below `/socket.io/`,
@@ -110,7 +110,7 @@ impl Server {
     pub async fn serve(mut self, listener: tokio::net::TcpListener, app: Router) -> Result<(), Error> {
         let listener = listener.into_std()?;
         self.config.client = listener.local_addr()?;
-        self.run_on(Ok(listener), Some(app)).await
+        self.run_and_report(Ok(listener), Some(app)).await
     }
 
     /// The same as [`Server::run`], for a program that has no runtime of its own.
@@ -123,23 +123,27 @@ impl Server {
 
     /// Runs the node. If it fails, logs the error, rolls back an upgrade if possible, and notifies all that wait for
     /// the node.
-    async fn run_on(self, client: Result<std::net::TcpListener, Error>, app: Option<Router>) -> Result<(), Error> {
+    async fn run_and_report(
+        self,
+        client: Result<std::net::TcpListener, Error>,
+        app: Option<Router>,
+    ) -> Result<(), Error> {
         let (handlers, upgrade) = (self.handlers.clone(), self.upgrade.clone());
         let ran = async {
-            log::start_unless_set(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
+            log::init_unless_set(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
             self.run_node(client?, app).await
         };
         ran.await.inspect_err(|error| {
             // The log has it too, because a task that runs the server may drop the error.
             tracing::error!("this node has ended: {error}");
-            upgrade.go_back(&error.to_string());
+            upgrade.roll_back(&error.to_string());
             handlers.set_failure(Some(error.to_string()));
         })
     }
 
     async fn run_node(self, client: std::net::TcpListener, app: Option<Router>) -> Result<(), Error> {
-        let Self { mut config, handlers, prepared, admin, peer, shutdown, program, upgrade, .. } = self;
-        config.complete()?;
+        let Self { mut config, handlers, loaded, admin, peer, shutdown, program, upgrade, .. } = self;
+        config.fill_defaults()?;
         let (shutdown, hurry): (BoxFuture<()>, BoxFuture<()>) = match shutdown {
             Some(shutdown) => (shutdown, Box::pin(std::future::pending())),
             None => {
@@ -148,10 +152,18 @@ impl Server {
             }
         };
         let ports = Ports { client, admin, peer };
-        let start = Start { config, handlers, prepared, ports, app, program, arriving: upgrade.legacy.clone() };
+        let start = NodeLauncher {
+            config,
+            handlers,
+            loaded,
+            ports,
+            app,
+            program,
+            from_predecessor: upgrade.inheritance.clone(),
+        };
         match start.run(shutdown, hurry).await {
-            Ok(Ended::Upgrade(leaving)) => {
-                Err(Error::Failed(format!("the new program could not be started: {}", leaving.replace())))
+            Ok(Ended::Upgrade(pending)) => {
+                Err(Error::Failed(format!("the new program could not be started: {}", pending.replace())))
             }
             Ok(Ended::Exit(ExitReason::Shutdown)) => Ok(()),
             Ok(Ended::Exit(ExitReason::Removed)) => Err(Error::Removed),
@@ -165,6 +177,6 @@ impl Server {
 }
 
 /// Opens the port of the setting `name`. Applications get every port error as [`Error::Settings`].
-fn port(name: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
-    ports::open(name, address).map_err(|error| Error::Settings(program::in_program(error.why())))
+fn open_port(name: &str, address: SocketAddr) -> Result<std::net::TcpListener, Error> {
+    ports::open(name, address).map_err(|error| Error::Settings(app_config::flags_to_fields(error.why())))
 }

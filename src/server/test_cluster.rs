@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Timeout for all nodes to start.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes in this process, on free ports and in a temporary folder, so that tests can run side by side. They trust every
 /// client unless `auth` is set, and their log is shown when a test fails. Dropping this value starts their shutdown.
@@ -60,7 +60,7 @@ impl TestCluster {
         count: usize,
         mut register: impl FnMut(Builder) -> Builder,
     ) -> Result<Self, Error> {
-        log::start_unless_set(&config.log, TestWriter::new()).map_err(Error::Settings)?;
+        log::init_unless_set(&config.log, TestWriter::new()).map_err(Error::Settings)?;
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         (config.client, config.admin, config.peer) = (any, any, any);
         (config.drain.delay, config.drain.window) = (Duration::ZERO, Duration::ZERO);
@@ -74,11 +74,11 @@ impl TestCluster {
         let peers: Vec<String> = built.iter().map(|(server, _)| server.addresses().peer.to_string()).collect();
         let nodes: Vec<TestNode> =
             built.into_iter().map(|(server, folder)| TestNode::run(server, folder, &peers)).collect();
-        let started = timeout(START, try_join_all(nodes.iter().map(|node| node.cluster.try_started()))).await;
+        let started = timeout(START_TIMEOUT, try_join_all(nodes.iter().map(|node| node.cluster.try_started()))).await;
         let late = |_| {
             Error::Unavailable(format!(
                 "the nodes have not formed a cluster within {} s; see their log",
-                START.as_secs()
+                START_TIMEOUT.as_secs()
             ))
         };
         started.map_err(late)?.map_err(|why| Error::Failed(why.message))?;

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use moim_raft::{
     Secret, Store,
-    command::{Command, Holder, Namespace, Reply, Sid, User},
+    command::{Command, Namespace, Reply, SessionEpoch, Sid, User},
 };
 
 use crate::{
@@ -10,38 +10,40 @@ use crate::{
     chat::delivery::player,
     config::Config,
     handlers::Handlers,
-    node::{Node, handover::Handover, parts, ports},
+    node::{Node, ports, upgrade::UpgradeState, wiring},
     socketio::namespaces::ServedNamespaces,
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_late_for_its_seat_is_cut_and_not_left_deaf() {
+async fn client_that_never_takes_its_seat_is_cut() {
     let (folder, any) = (tempfile::tempdir().expect("a folder"), ([127, 0, 0, 1], 0).into());
     let data = folder.path().join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
-    let port = ports::open("peer", config.peer).and_then(ports::serve).expect("a port");
-    let config_of_store = parts::store_config(&config, Secret::default(), Default::default());
+    let port = ports::open("peer", config.peer).and_then(ports::into_tokio).expect("a port");
+    let config_of_store = wiring::store_config(&config, Secret::default(), Default::default());
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
     let auth = Authenticator::open(&config).expect("it needs no file");
-    let handover = Handover::new(true, None).0;
+    let upgrade = UpgradeState::new(true, None).0;
     let node =
-        Node::new(config, auth, Default::default(), Handlers::default(), ServedNamespaces::default(), store, handover);
+        Node::new(config, auth, Default::default(), Handlers::default(), ServedNamespaces::default(), store, upgrade);
 
-    let story = async {
+    let scenario = async {
         node.store.started().wait_for(|started| *started).await.expect("it starts");
         let (sid, ns) = (Sid::from_random([7; 16]), Namespace::new("/").expect("a name"));
         let user = User::new("late").expect("a name");
         let open = Command::Open { sid: sid.clone(), ns, user, guest: false, pid: [7; 32] };
-        let Reply::Seated { generation, .. } = node.store.call(open).await.expect("a quorum").reply else { panic!() };
-        let seat = node.chat.seats.get(&Holder { sid, generation }).expect("the player made it");
-        let transport = node.chat.transports.open_for_nobody();
-        seat.reserve(&transport, true);
+        let Reply::Seated { generation, .. } = node.store.execute(open).await.expect("a quorum").reply else {
+            panic!()
+        };
+        let seat = node.chat.seats.get(&SessionEpoch { sid, generation }).expect("the player made it");
+        let transport = node.chat.transports.open_for_test();
+        seat.bind_transport(&transport, true);
         tokio::time::timeout(Duration::from_secs(30), transport.closed()).await.expect("it is cut");
     };
     tokio::select! {
-        () = story => {}
+        () = scenario => {}
         _ = player::play(feeds.plays, node.chat.seats.clone(), &node.records, |_| None, std::future::pending()) => panic!("the store has closed"),
-        () = node.tend() => {}
+        () = node.run_maintenance() => {}
     }
     node.store.close().await.expect("nothing is wrong");
 }

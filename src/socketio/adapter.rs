@@ -39,18 +39,18 @@ use socketioxide_core::{
     packet::Packet,
 };
 
-pub use self::{hub::Hub, selection::Reach};
+pub use self::{hub::Hub, selection::TargetNodes};
 use super::socket_state::{SavedSocket, SocketData};
 use crate::{
     client::Transport,
-    peer::{PeerEvent, PeerRequest, PeerResponse, SocketDescription, Unsendable},
+    peer::{PeerEvent, PeerRequest, PeerResponse, PeerSendError, SocketDescription},
     workarounds::public_ids::PublicIds,
 };
 
 /// Timeout of a request to another node. A node that takes longer is left out, so its sockets are missing from the
 /// result. The timeout is long so that a busy node is not mistaken for a dead one: a request to a killed node fails at
 /// once, and a node that hangs is declared down after about the same time.
-pub const ANSWER: Duration = Duration::from_secs(5);
+pub const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// socketioxide's types with this adapter.
 pub type SocketIo = socketioxide::SocketIo<PeerAdapter>;
@@ -63,7 +63,7 @@ type SocketIds = PublicIds<(Transport, Option<Arc<SavedSocket>>)>;
 /// The public sid of a socket: the id that its client knows, and that `fetch_sockets` returns. The `id` of
 /// socketioxide's own `Socket` belongs to the connection: clients do not know it, and it changes when they reconnect.
 pub fn public_sid(socket: &Socket<PeerAdapter>) -> Option<Sid> {
-    SocketIds::of(socket)
+    SocketIds::public_sid(socket)
 }
 
 /// One namespace's adapter on this node.
@@ -72,11 +72,11 @@ pub struct PeerAdapter {
     local: CoreLocalAdapter<Emitter>,
     ids: Arc<SocketIds>,
     /// Retention of broadcasts for disconnected clients. `None` if the namespace does not keep them.
-    keeps_events: Option<Duration>,
+    event_retention: Option<Duration>,
 }
 
-impl From<Unsendable> for AdapterError {
-    fn from(error: Unsendable) -> Self {
+impl From<PeerSendError> for AdapterError {
+    fn from(error: PeerSendError) -> Self {
         Self(Box::new(error))
     }
 }
@@ -84,31 +84,31 @@ impl From<Unsendable> for AdapterError {
 impl DefinedAdapter for PeerAdapter {}
 
 impl CoreAdapter<Emitter> for PeerAdapter {
-    type Error = Unsendable;
+    type Error = PeerSendError;
     type State = Hub;
     type AckStream = SelectAll<BoxStream<'static, (Sid, Result<Value, AckError>)>>;
     type InitRes = ();
 
     fn new(hub: &Hub, local: CoreLocalAdapter<Emitter>) -> Self {
-        Self { hub: hub.clone(), keeps_events: hub.keeps_events(local.path()), local, ids: Arc::default() }
+        Self { hub: hub.clone(), event_retention: hub.keeps_events(local.path()), local, ids: Arc::default() }
     }
 
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) {
-        self.hub.add(self.local.path(), &self, on_success);
+        self.hub.add_adapter(self.local.path(), &self, on_success);
     }
 
-    async fn close(&self) -> Result<(), Unsendable> {
-        self.hub.remove(self);
+    async fn close(&self) -> Result<(), PeerSendError> {
+        self.hub.remove_adapter(self);
         Ok(())
     }
 
     /// Number of nodes that are live in the log, including this one. A killed node counts until `node.timeout`.
-    async fn server_count(&self) -> Result<u16, Unsendable> {
+    async fn server_count(&self) -> Result<u16, PeerSendError> {
         Ok(u16::try_from(self.hub.others().len() + 1).unwrap_or(u16::MAX))
     }
 
     async fn broadcast(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
-        self.broadcast_everywhere(packet, opts).await
+        self.broadcast_to_cluster(packet, opts).await
     }
 
     /// Returns the acks of local sockets as they arrive, and those of other nodes as these nodes report them.
@@ -117,79 +117,79 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         packet: Packet,
         opts: BroadcastOptions,
         timeout: Option<Duration>,
-    ) -> Result<Self::AckStream, Unsendable> {
+    ) -> Result<Self::AckStream, PeerSendError> {
         let timeout = timeout.unwrap_or(self.local.ack_timeout());
-        let reach = self.reach(&opts);
-        let gather = match reach {
-            Reach::Here => None,
+        let targets = self.target_nodes(&opts);
+        let gather = match targets {
+            TargetNodes::Local => None,
             _ => Some(PeerRequest::Gather {
                 ns: self.ns(),
-                to: self.select(&opts),
-                event: PeerEvent::of(&packet)?,
+                to: self.remote_selection(&opts),
+                event: PeerEvent::from_packet(&packet)?,
                 timeout_ms: timeout.as_millis() as u64,
             }),
         };
-        let local = self.gather_here(packet, opts, timeout);
+        let local = self.emit_with_ack_local(packet, opts, timeout);
         let mut all = SelectAll::new();
         all.push(local);
         if let Some(gather) = gather {
-            for (node, answer) in self.hub.ask(reach, gather).await {
-                if let PeerResponse::Gathering { id, sids } = answer {
-                    all.push(acks::pull(self.hub.clone(), node, id, sids));
+            for (node, response) in self.hub.request(targets, gather).await {
+                if let PeerResponse::Gathering { id, sids } = response {
+                    all.push(acks::remote_acks(self.hub.clone(), node, id, sids));
                 }
             }
         }
         Ok(all)
     }
 
-    async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Unsendable> {
+    async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
-        let (ns, to, names) = (self.ns(), self.select(&opts), texts(&rooms));
-        let reach = self.reach(&opts);
-        self.move_here(opts, rooms, true);
-        self.hub.ask(reach, PeerRequest::Join { ns, to, rooms: names }).await;
+        let (ns, to, names) = (self.ns(), self.remote_selection(&opts), room_names(&rooms));
+        let targets = self.target_nodes(&opts);
+        self.change_rooms_local(opts, rooms, true);
+        self.hub.request(targets, PeerRequest::Join { ns, to, rooms: names }).await;
         Ok(())
     }
 
-    async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), Unsendable> {
+    async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         // The selection is made first, because it may depend on the rooms that are to be left.
-        let (ns, to, names) = (self.ns(), self.select(&opts), texts(&rooms));
-        let reach = self.reach(&opts);
-        self.move_here(opts, rooms, false);
-        self.hub.ask(reach, PeerRequest::Leave { ns, to, rooms: names }).await;
+        let (ns, to, names) = (self.ns(), self.remote_selection(&opts), room_names(&rooms));
+        let targets = self.target_nodes(&opts);
+        self.change_rooms_local(opts, rooms, false);
+        self.hub.request(targets, PeerRequest::Leave { ns, to, rooms: names }).await;
         Ok(())
     }
 
     /// Disconnects clients permanently: they are notified, and do not reconnect by themselves.
     async fn disconnect_socket(&self, opts: BroadcastOptions) -> Result<(), BroadcastError> {
-        let reach = self.reach(&opts);
-        let question = PeerRequest::Disconnect { ns: self.ns(), to: self.select(&opts) };
-        let done = self.disconnect_here(opts);
-        self.hub.ask(reach, question).await;
+        let targets = self.target_nodes(&opts);
+        let request = PeerRequest::Disconnect { ns: self.ns(), to: self.remote_selection(&opts) };
+        let done = self.disconnect_local(opts);
+        self.hub.request(targets, request).await;
         done.map_err(BroadcastError::Socket)
     }
 
-    async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, Unsendable> {
-        let reach = self.reach(&opts);
-        let question = PeerRequest::Rooms { ns: self.ns(), to: self.select(&opts) };
-        let mut rooms = self.local.rooms(self.here(opts));
-        for (_, answer) in self.hub.ask(reach, question).await {
-            if let PeerResponse::Rooms(theirs) = answer {
+    async fn rooms(&self, opts: BroadcastOptions) -> Result<Vec<Room>, PeerSendError> {
+        let targets = self.target_nodes(&opts);
+        let request = PeerRequest::Rooms { ns: self.ns(), to: self.remote_selection(&opts) };
+        let mut rooms = self.local.rooms(self.local_options(opts));
+        for (_, response) in self.hub.request(targets, request).await {
+            if let PeerResponse::Rooms(theirs) = response {
                 rooms.extend(theirs.into_iter().map(Room::Owned));
             }
         }
         Ok(rooms.into_iter().collect())
     }
 
-    async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, Unsendable> {
-        let reach = self.reach(&opts);
-        let question = PeerRequest::Sockets { ns: self.ns(), to: self.select(&opts) };
+    async fn fetch_sockets(&self, opts: BroadcastOptions) -> Result<Vec<RemoteSocketData>, PeerSendError> {
+        let targets = self.target_nodes(&opts);
+        let request = PeerRequest::Sockets { ns: self.ns(), to: self.remote_selection(&opts) };
         let data =
-            |node, id| RemoteSocketData { id, server_id: selection::server(node), ns: self.local.path().clone() };
-        let mut found: Vec<_> = self.sockets_here(opts).into_iter().map(|sid| data(self.hub.me(), sid)).collect();
-        for (node, answer) in self.hub.ask(reach, question).await {
-            if let PeerResponse::Sockets(sids) = answer {
+            |node, id| RemoteSocketData { id, server_id: selection::to_server_id(node), ns: self.local.path().clone() };
+        let mut found: Vec<_> = self.local_sids(opts).into_iter().map(|sid| data(self.hub.local_node(), sid)).collect();
+        for (node, response) in self.hub.request(targets, request).await {
+            if let PeerResponse::Sockets(sids) = response {
                 found.extend(sids.iter().filter_map(|sid| sid.parse().ok()).map(|sid| data(node, sid)));
             }
         }
@@ -208,12 +208,12 @@ impl PeerAdapter {
     /// # Errors
     /// If the socket's queue is full, or it has gone.
     pub(crate) fn send(&self, socket: &SocketRef, event: Value) -> Result<(), SocketError> {
-        let gone = || if socket.connected() { Ok(()) } else { Err(SocketError::Closed) };
-        gone()?;
-        let sent = self.local.broadcast(self.event(event), BroadcastOptions::new(socket.id));
+        let check_connected = || if socket.connected() { Ok(()) } else { Err(SocketError::Closed) };
+        check_connected()?;
+        let sent = self.local.broadcast(self.event_packet(event), BroadcastOptions::new(socket.id));
         sent.map_err(|errors| errors.into_iter().next().unwrap_or(SocketError::Closed))?;
         // socketioxide returns no error for a socket that has gone meanwhile, but it is no longer connected.
-        gone()
+        check_connected()
     }
 
     /// Sends a volatile event, which may be lost. A socket has one slot for such events.
@@ -221,10 +221,10 @@ impl PeerAdapter {
         let mut opts = BroadcastOptions::new(socket.id);
         opts.add_flag(BroadcastFlags::Volatile);
         // An error has no meaning for an event that may be lost.
-        self.local.broadcast(self.event(Value::Str(json, None)), opts).ok();
+        self.local.broadcast(self.event_packet(Value::Str(json, None)), opts).ok();
     }
 
-    fn event(&self, event: Value) -> Packet {
+    fn event_packet(&self, event: Value) -> Packet {
         Packet::event(self.local.path().clone(), event)
     }
 
@@ -234,37 +234,37 @@ impl PeerAdapter {
 
     /// The transports of these sockets.
     fn transports(&self, sockets: Vec<Sid>) -> Vec<Transport> {
-        self.ids.select(sockets, |(transport, _)| Some(transport.clone()))
+        self.ids.filter_map_values(sockets, |(transport, _)| Some(transport.clone()))
     }
 
     /// The saved state of these sockets.
-    fn saved(&self, sockets: Vec<Sid>) -> Vec<Arc<SavedSocket>> {
-        self.ids.select(sockets, |(_, saved)| saved.clone())
+    fn saved_sockets(&self, sockets: Vec<Sid>) -> Vec<Arc<SavedSocket>> {
+        self.ids.filter_map_values(sockets, |(_, saved)| saved.clone())
     }
 
     /// Adds sockets of this node to rooms, or removes them from the rooms.
-    fn move_here(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
-        let opts = self.here(opts);
-        let moved = self.saved(self.local.sockets(opts.clone()));
+    fn change_rooms_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
+        let opts = self.local_options(opts);
+        let moved = self.saved_sockets(self.local.sockets(opts.clone()));
         match joins {
             true => self.local.add_sockets(opts, rooms.clone()),
             false => self.local.del_sockets(opts, rooms.clone()),
         }
-        moved.iter().for_each(|saved| saved.moved(&rooms, joins));
+        moved.iter().for_each(|saved| saved.save_room_change(&rooms, joins));
     }
 
     /// Disconnects the selected sockets of this node; see [`end_reason`](super::lifetimes::end_reason).
-    fn disconnect_here(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
-        let opts = self.here(opts);
-        self.saved(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
+    fn disconnect_local(&self, opts: BroadcastOptions) -> Result<(), Vec<SocketError>> {
+        let opts = self.local_options(opts);
+        self.saved_sockets(self.local.sockets(opts.clone())).iter().for_each(|saved| saved.mark_disconnected());
         self.local.disconnect_socket(opts)
     }
 
     /// Describes the sockets of this node that have these public sids.
-    fn describe(&self, sids: &[String]) -> Vec<SocketDescription> {
+    fn describe_sockets(&self, sids: &[String]) -> Vec<SocketDescription> {
         let described = sids.iter().filter_map(|sid| {
             let socket = self.ids.socket_id(sid.parse().ok()?)?;
-            let saved = self.saved(vec![socket]).pop()?;
+            let saved = self.saved_sockets(vec![socket]).pop()?;
             Some(SocketDescription {
                 sid: sid.clone(),
                 user: saved.user.to_string(),
@@ -277,28 +277,28 @@ impl PeerAdapter {
     }
 
     /// Broadcasts to the sockets of this node.
-    fn broadcast_here(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
-        let opts = self.here(opts);
+    fn broadcast_local(&self, packet: Packet, opts: BroadcastOptions) -> Result<(), BroadcastError> {
+        let opts = self.local_options(opts);
         // Volatile packets are not counted, because each replaces the one before.
         if !opts.has_flag(BroadcastFlags::Volatile) {
-            self.count(&packet, &opts);
+            self.count_queued_bytes(&packet, &opts);
         }
         Ok(self.local.broadcast(packet, opts)?)
     }
 
     /// Counts a packet against the queue limit of each of its sockets.
-    fn count(&self, packet: &Packet, opts: &BroadcastOptions) {
-        if let Some(bound) = self.hub.bound() {
-            bound.count(packet, &self.transports(self.local.sockets(opts.clone())));
+    fn count_queued_bytes(&self, packet: &Packet, opts: &BroadcastOptions) {
+        if let Some(limit) = self.hub.queue_limit() {
+            limit.count_packet(packet, &self.transports(self.local.sockets(opts.clone())));
         }
     }
 
     /// The public sids of this node's sockets.
-    fn sockets_here(&self, opts: BroadcastOptions) -> Vec<Sid> {
-        self.ids.public_sids(self.local.fetch_sockets(self.here(opts)).into_iter().map(|socket| socket.id))
+    fn local_sids(&self, opts: BroadcastOptions) -> Vec<Sid> {
+        self.ids.public_sids(self.local.fetch_sockets(self.local_options(opts)).into_iter().map(|socket| socket.id))
     }
 }
 
-fn texts(rooms: &[Room]) -> Vec<String> {
+fn room_names(rooms: &[Room]) -> Vec<String> {
     rooms.iter().map(|room| room.to_string()).collect()
 }

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use moim_raft::command::Holder;
+use moim_raft::command::SessionEpoch;
 use parking_lot::Mutex;
 use socketioxide::{
     SocketError,
@@ -38,46 +38,52 @@ pub fn end_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) ->
 
 /// Each socket's transport, and a token that is cancelled when the socket ends. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Lifetimes(Arc<Mutex<BTreeMap<Holder, (Transport, CancellationToken)>>>);
+pub struct SocketLifetimes(Arc<Mutex<BTreeMap<SessionEpoch, (Transport, CancellationToken)>>>);
 
 /// Guard for the lifetime of one socket, which ends when the guard is dropped.
-pub struct Lifetime {
-    all: Lifetimes,
-    holder: Holder,
+pub struct LifetimeGuard {
+    registry: SocketLifetimes,
+    epoch: SessionEpoch,
     _ended: DropGuard,
 }
 
-impl Lifetimes {
-    pub fn begin(&self, holder: Holder, transport: Transport) -> Lifetime {
+impl SocketLifetimes {
+    pub fn register(&self, epoch: SessionEpoch, transport: Transport) -> LifetimeGuard {
         let ended = CancellationToken::new();
-        self.0.lock().insert(holder.clone(), (transport, ended.clone()));
-        Lifetime { all: self.clone(), holder, _ended: ended.drop_guard() }
+        self.0.lock().insert(epoch.clone(), (transport, ended.clone()));
+        LifetimeGuard { registry: self.clone(), epoch, _ended: ended.drop_guard() }
     }
 
     /// Waits for the end of the earlier sockets of this session, for at most `wait_timeout`.
-    pub(super) async fn ended_before(&self, holder: &Holder, within: Duration) {
-        let first = Holder { generation: 0, ..holder.clone() };
-        let earlier = self.0.lock().range(&first..holder).map(|(_, (_, ended))| ended.clone()).collect();
-        if timeout(within, all(earlier)).await.is_err() {
-            tracing::warn!(sid = %holder.sid, "a client is back, and a connect or disconnect handler of its former socket still runs. The new socket does not wait any longer");
+    pub(super) async fn wait_for_earlier(&self, epoch: &SessionEpoch, wait_timeout: Duration) {
+        let first = SessionEpoch { generation: 0, ..epoch.clone() };
+        let earlier = self.0.lock().range(&first..epoch).map(|(_, (_, ended))| ended.clone()).collect();
+        if timeout(wait_timeout, wait_for_all(earlier)).await.is_err() {
+            tracing::warn!(sid = %epoch.sid, "a client is back, and a connect or disconnect handler of its former socket still runs. The new socket does not wait any longer");
         }
     }
 
     /// Waits for the end of all sockets whose transport is closed now.
-    pub async fn disconnected(&self) {
-        let closed = self.0.lock().values().filter(|(of, _)| of.is_closed()).map(|(_, ended)| ended.clone()).collect();
-        all(closed).await;
+    pub async fn wait_for_closed(&self) {
+        let closed = self
+            .0
+            .lock()
+            .values()
+            .filter(|(transport, _)| transport.is_closed())
+            .map(|(_, ended)| ended.clone())
+            .collect();
+        wait_for_all(closed).await;
     }
 }
 
-async fn all(ends: Vec<CancellationToken>) {
+async fn wait_for_all(ends: Vec<CancellationToken>) {
     for ended in ends {
         ended.cancelled().await;
     }
 }
 
-impl Drop for Lifetime {
+impl Drop for LifetimeGuard {
     fn drop(&mut self) {
-        self.all.0.lock().remove(&self.holder);
+        self.registry.0.lock().remove(&self.epoch);
     }
 }

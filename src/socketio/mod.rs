@@ -24,10 +24,10 @@ pub mod service;
 mod socket_state;
 
 pub use self::{
-    adapter::{AckSender, Hub, PeerAdapter, Reach, SocketIo, SocketRef, public_sid},
-    namespaces::name_rule,
-    outlet::{Ack, Encoded, Lost, Outlet},
-    queue_limit::Bound,
-    server_side::ServerSide,
+    adapter::{AckSender, Hub, PeerAdapter, SocketIo, SocketRef, TargetNodes, public_sid},
+    namespaces::invalid_name_message,
+    outlet::{Ack, EncodedEvent, Outlet, OutletError},
+    queue_limit::QueueLimit,
+    server_side::ServerSideHandlers,
     socket_state::{SavedSocket, SocketData},
 };

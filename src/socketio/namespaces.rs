@@ -25,7 +25,7 @@ impl ServedNamespaces {
             if is_pattern(name) {
                 served.patterns.insert(name, name.to_owned()).map_err(|why| format!("{name}: {why}"))?;
             } else if Namespace::new(name).is_none() {
-                return Err(name_rule("a namespace", name));
+                return Err(invalid_name_message("a namespace", name));
             } else {
                 served.names.insert(name.to_owned());
             }
@@ -45,8 +45,8 @@ impl ServedNamespaces {
 }
 
 /// True if the pattern matches this namespace.
-pub fn matches(pattern: &str, ns: &str) -> bool {
-    ServedNamespaces::new([pattern]).is_ok_and(|of| of.contains(ns))
+pub fn matches_pattern(pattern: &str, ns: &str) -> bool {
+    ServedNamespaces::new([pattern]).is_ok_and(|served| served.contains(ns))
 }
 
 /// True if a name is a pattern, which matches many namespaces.
@@ -55,7 +55,7 @@ pub fn is_pattern(name: &str) -> bool {
 }
 
 /// Describes the rule for names of rooms, users and namespaces, and how `name` breaks it.
-pub fn name_rule(what: &str, name: &str) -> String {
+pub fn invalid_name_message(what: &str, name: &str) -> String {
     let wrong = match name.len() {
         0 => "is empty".to_owned(),
         bytes if bytes > NAME_BYTES_MAX => format!("has {bytes}"),
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_served_is_refused() {
+    fn invalid_names_and_conflicting_patterns_are_refused() {
         let long = format!("/{}", "x".repeat(128));
         for wrong in [&["chat"][..], &["/t/{"], &["/t/{}"], &["/t/{a}", "/t/{b}"], &[&long]] {
             assert!(ServedNamespaces::new(wrong.iter().copied()).is_err(), "{wrong:?}");

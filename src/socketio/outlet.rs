@@ -19,11 +19,11 @@ use socketioxide::{
 };
 use socketioxide_core::Str;
 
-use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::extra_room};
+use super::{AckSender, Hub, PeerAdapter, SocketRef, queue_limit::extra_capacity};
 use crate::{
     client::Transport,
     workarounds::{
-        burst::LastBurst,
+        burst::BurstCache,
         offsets,
         packet_size::{event_bytes, packet_bytes},
     },
@@ -31,18 +31,18 @@ use crate::{
 
 /// Default limit for the bytes that wait for one socket's transport (`limits.queue-bytes`). The outlet is poisoned if
 /// there are more.
-pub const QUEUE_BYTES: usize = 1024 * 1024;
+pub const DEFAULT_QUEUE_BYTES: usize = 1024 * 1024;
 
 /// An event as text, `["name",arg,…]`, and its attachments, encoded once for all its sockets. socketioxide copies it for each of them,
 /// after the packet's type and namespace.
 #[derive(Clone, Debug)]
-pub struct Encoded(
+pub struct EncodedEvent(
     Str,
     /// Attachments of a handler's broadcast, even if there are none. `None` for all other events.
     Option<Arc<VecDeque<Bytes>>>,
 );
 
-impl Encoded {
+impl EncodedEvent {
     /// An event `name` with `args`, each one JSON value.
     pub fn new(name: &str, args: &[&RawValue]) -> Self {
         let mut json = serde_json::to_string(name).expect("a string is always JSON");
@@ -81,7 +81,7 @@ impl Encoded {
     }
 
     /// Size of the event on a WebSocket in this namespace.
-    pub fn bytes(&self, ns: &str) -> usize {
+    pub fn wire_bytes(&self, ns: &str) -> usize {
         event_bytes(ns, &self.0, self.1.as_deref())
     }
 }
@@ -107,30 +107,30 @@ impl FromMessageParts<PeerAdapter> for Ack {
 
 impl Ack {
     /// True if the client waits for an ack.
-    pub fn is_wanted(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         self.id.is_some()
     }
 }
 
 /// Reason why nothing more is written to a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub enum OutletError {
     /// The queue was full, because the client reads too slowly.
     Full,
     /// The transport had ended, or the client had left the namespace.
     Closed,
 }
 
-impl fmt::Display for Lost {
+impl fmt::Display for OutletError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Lost::Full => "the socket's queue is full",
-            Lost::Closed => "the socket is closed",
+            OutletError::Full => "the socket's queue is full",
+            OutletError::Closed => "the socket is closed",
         })
     }
 }
 
-impl std::error::Error for Lost {}
+impl std::error::Error for OutletError {}
 
 /// Writer of one socket. It writes every packet that must keep its order, and must be neither lost nor duplicated.
 pub struct Outlet {
@@ -140,15 +140,15 @@ pub struct Outlet {
     transport: Transport,
     limit: usize,
     /// Locked while a packet is queued, so that no other packet follows one that has failed.
-    lost: Mutex<Option<Lost>>,
+    error: Mutex<Option<OutletError>>,
 }
 
 impl Outlet {
-    /// Makes an outlet with a limit of [`QUEUE_BYTES`]. The socket must be connected, so call it in the connect
+    /// Makes an outlet with a limit of [`DEFAULT_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
     /// handler. `None` if this hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
         let adapter = hub.adapter(socket.ns())?;
-        Some(Self { socket, adapter, transport, limit: QUEUE_BYTES, lost: Mutex::new(None) })
+        Some(Self { socket, adapter, transport, limit: DEFAULT_QUEUE_BYTES, error: Mutex::new(None) })
     }
 
     /// Sets the limit of the queue, in bytes.
@@ -162,9 +162,9 @@ impl Outlet {
     /// # Errors
     /// If the event could not be queued, now or earlier. The outlet is poisoned then, and its transport is cut if the
     /// queue was full.
-    pub fn event(&self, event: &Encoded) -> Result<(), Lost> {
-        let bytes = event.bytes(self.socket.ns());
-        self.queue(bytes, if event.1.is_some() { extra_room(bytes) } else { 0 }, || {
+    pub fn send_event(&self, event: &EncodedEvent) -> Result<(), OutletError> {
+        let bytes = event.wire_bytes(self.socket.ns());
+        self.enqueue(bytes, if event.1.is_some() { extra_capacity(bytes) } else { 0 }, || {
             self.adapter.send(
                 &self.socket,
                 Value::Str(event.0.clone(), event.1.as_deref().filter(|all| !all.is_empty()).cloned()),
@@ -176,33 +176,33 @@ impl Outlet {
     ///
     /// # Errors
     /// The same as for [`Outlet::send_event`].
-    pub fn events(&self, events: &[Encoded], last: &mut LastBurst) -> Result<(), Lost> {
+    pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), OutletError> {
         if events.len() > 1
             && let Some(bursts) = self.transport.bursts()
             && events.iter().all(|event| event.1.is_none())
-            && let Some(burst) = last.of(self.socket.ns(), events.iter().map(|event| &event.0))
+            && let Some(burst) = last.get_or_frame(self.socket.ns(), events.iter().map(|event| &event.0))
             && burst.frames.len() <= self.limit
         {
             let send = |placeholder: String| self.adapter.send(&self.socket, Value::Str(placeholder.into(), None));
-            return self.queue(burst.frames.len(), 0, || bursts.queue(burst, send));
+            return self.enqueue(burst.frames.len(), 0, || bursts.enqueue(burst, send));
         }
-        events.iter().try_for_each(|event| self.event(event))
+        events.iter().try_for_each(|event| self.send_event(event))
     }
 
     /// Queues the ack of an event, with `data`. Does nothing if the client did not request one.
     ///
     /// # Errors
     /// The same as for [`Outlet::send_event`].
-    pub fn ack(&self, ack: Ack, data: &RawValue) -> Result<(), Lost> {
+    pub fn send_ack(&self, ack: Ack, data: &RawValue) -> Result<(), OutletError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.queue(bytes, 0, || send(ack, data))
+        self.enqueue(bytes, 0, || write_ack(ack, data))
     }
 
     /// The same as [`Outlet::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
     /// So a client is not cut for the size of a response that it requested.
-    pub fn page(&self, ack: Ack, data: &RawValue) -> Result<(), Lost> {
+    pub fn send_large_ack(&self, ack: Ack, data: &RawValue) -> Result<(), OutletError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
-        self.queue(bytes, bytes, || send(ack, data))
+        self.enqueue(bytes, bytes, || write_ack(ack, data))
     }
 
     fn ack_bytes(&self, ack: &Ack, data: &RawValue) -> Option<usize> {
@@ -212,23 +212,23 @@ impl Outlet {
 
     /// Sends an event that may be lost and may overtake others. There is one slot for such an event outside the queue;
     /// the next one replaces it. Errors are ignored, and its bytes are not counted.
-    pub fn volatile(&self, event: &Encoded) {
-        let lost = self.lost.lock();
-        if lost.is_none() {
+    pub fn send_volatile(&self, event: &EncodedEvent) {
+        let error = self.error.lock();
+        if error.is_none() {
             self.adapter.send_volatile(&self.socket, event.0.clone());
         }
     }
 
     /// Ends the outlet: nothing more is written, and the transport is cut.
     pub fn close(&self) {
-        let mut lost = self.lost.lock();
-        lost.get_or_insert(Lost::Closed);
+        let mut error = self.error.lock();
+        error.get_or_insert(OutletError::Closed);
         self.transport.cut();
     }
 
     /// Reason why nothing more is written; `None` while the outlet works.
-    pub fn lost(&self) -> Option<Lost> {
-        *self.lost.lock()
+    pub fn error(&self) -> Option<OutletError> {
+        *self.error.lock()
     }
 
     /// The outlet's transport, whose progress callers can wait for.
@@ -241,16 +241,21 @@ impl Outlet {
         &self.socket
     }
 
-    fn queue(&self, bytes: usize, extra: usize, emit: impl FnOnce() -> Result<(), SocketError>) -> Result<(), Lost> {
-        let mut lost = self.lost.lock();
-        if let Some(lost) = *lost {
-            return Err(lost);
+    fn enqueue(
+        &self,
+        bytes: usize,
+        extra: usize,
+        emit: impl FnOnce() -> Result<(), SocketError>,
+    ) -> Result<(), OutletError> {
+        let mut error = self.error.lock();
+        if let Some(error) = *error {
+            return Err(error);
         }
-        match self.try_queue(bytes, extra, emit) {
+        match self.try_enqueue(bytes, extra, emit) {
             Ok(()) => Ok(()),
             Err(why) => {
-                *lost = Some(why);
-                if why == Lost::Full {
+                *error = Some(why);
+                if why == OutletError::Full {
                     self.transport.cut();
                 }
                 Err(why)
@@ -258,34 +263,34 @@ impl Outlet {
         }
     }
 
-    fn try_queue(
+    fn try_enqueue(
         &self,
         bytes: usize,
         extra: usize,
         emit: impl FnOnce() -> Result<(), SocketError>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), OutletError> {
         if self.transport.is_closed() {
-            return Err(Lost::Closed);
+            return Err(OutletError::Closed);
         }
-        if !self.transport.has_room(bytes, self.limit, extra) {
-            return Err(Lost::Full);
+        if !self.transport.has_capacity(bytes, self.limit, extra) {
+            return Err(OutletError::Full);
         }
         // The bytes are counted first, because the packet may be written and subtracted before this task continues.
-        self.transport.queued(bytes);
+        self.transport.add_queued(bytes);
         emit().map_err(|error| match error {
             // The client may have left only this namespace, and its transport stays open for the others. If it left at
             // this very moment, the packet may have been queued nevertheless. Then the count is too small until the
             // queue is next empty.
             SocketError::Closed => {
-                self.transport.unqueued(bytes);
-                Lost::Closed
+                self.transport.remove_queued(bytes);
+                OutletError::Closed
             }
-            SocketError::InternalChannelFull => Lost::Full,
+            SocketError::InternalChannelFull => OutletError::Full,
         })
     }
 }
 
-fn send(ack: Ack, data: &RawValue) -> Result<(), SocketError> {
+fn write_ack(ack: Ack, data: &RawValue) -> Result<(), SocketError> {
     match ack.sender.send(data) {
         Err(SendError::Socket(error)) => Err(error),
         // Text that is JSON already can always be encoded. If that failed, it would be a gap like any other.

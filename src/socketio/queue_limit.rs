@@ -11,41 +11,41 @@ use socketioxide_core::{
 use crate::{client::Transport, workarounds::packet_size::event_bytes};
 
 /// Size above which a broadcast counts as large.
-const LARGE_BYTES: usize = 64 << 10;
+const LARGE_BROADCAST_BYTES: usize = 64 << 10;
 /// Number of large broadcasts that may be queued on top of the limit. Otherwise two pictures in a row would cut a
 /// client that keeps up.
-const LARGE_MAX: usize = 8;
+const LARGE_BROADCASTS_MAX: usize = 8;
 
 /// Bytes by which a broadcast of this size raises the limit of a queue, until the queue is empty again.
-pub(super) fn extra_room(bytes: usize) -> usize {
-    if bytes > LARGE_BYTES { bytes * LARGE_MAX } else { 0 }
+pub(super) fn extra_capacity(bytes: usize) -> usize {
+    if bytes > LARGE_BROADCAST_BYTES { bytes * LARGE_BROADCASTS_MAX } else { 0 }
 }
 
 /// Limit for the queue of each transport.
-pub struct Bound {
+pub struct QueueLimit {
     /// Largest number of queued bytes.
     pub queue_bytes_max: usize,
     /// Counts the transports that were cut.
-    pub slow: IntCounter,
+    pub slow_clients: IntCounter,
 }
 
-impl Bound {
+impl QueueLimit {
     /// Counts a packet that is about to be queued for these transports, and cuts those whose limit it exceeds.
-    pub fn count(&self, packet: &Packet, transports: &[Transport]) {
-        let bytes = bytes(packet);
+    pub fn count_packet(&self, packet: &Packet, transports: &[Transport]) {
+        let bytes = wire_bytes(packet);
         for transport in transports.iter().filter(|transport| !transport.is_closed()) {
-            if !transport.has_room(bytes, self.queue_bytes_max, extra_room(bytes)) {
-                self.slow.inc();
+            if !transport.has_capacity(bytes, self.queue_bytes_max, extra_capacity(bytes)) {
+                self.slow_clients.inc();
                 transport.cut();
             } else {
-                transport.queued(bytes);
+                transport.add_queued(bytes);
             }
         }
     }
 }
 
 /// Size of an event on a WebSocket.
-fn bytes(packet: &Packet) -> usize {
+fn wire_bytes(packet: &Packet) -> usize {
     match &packet.inner {
         PacketData::Event(Value::Str(json, attachments), _)
         | PacketData::BinaryEvent(Value::Str(json, attachments), _) => {

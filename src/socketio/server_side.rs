@@ -8,13 +8,13 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::peer::PeerResponse;
 
 /// A handler that takes and returns JSON. It returns `None` if the data cannot be parsed.
-type OnServerEvent = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
+type ServerEventHandler = Arc<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// The handlers of events from other nodes, by name.
 #[derive(Clone, Default)]
-pub struct ServerSide(BTreeMap<String, Vec<OnServerEvent>>);
+pub struct ServerSideHandlers(BTreeMap<String, Vec<ServerEventHandler>>);
 
-impl ServerSide {
+impl ServerSideHandlers {
     pub fn on<D, A, F, Fut>(&mut self, event: &str, handler: F)
     where
         D: DeserializeOwned,
@@ -23,10 +23,10 @@ impl ServerSide {
         Fut: Future<Output = A> + Send + 'static,
     {
         let name = event.to_owned();
-        let handler: OnServerEvent = Arc::new(move |data| match serde_json::from_str(&data) {
+        let handler: ServerEventHandler = Arc::new(move |data| match serde_json::from_str(&data) {
             Ok(data) => {
-                let answer = handler(data);
-                async move { serde_json::to_string(&answer.await).ok() }.boxed()
+                let response = handler(data);
+                async move { serde_json::to_string(&response.await).ok() }.boxed()
             }
             Err(why) => {
                 tracing::warn!(event = name, %why, "another node sent an event with data that its handler does not accept");
@@ -44,11 +44,11 @@ impl ServerSide {
     }
 
     /// Calls all handlers of another node's event. The first one that accepts the event provides the response.
-    pub async fn answer(&self, event: &str, data: String) -> PeerResponse {
+    pub async fn dispatch(&self, event: &str, data: String) -> PeerResponse {
         let Some(handlers) = self.0.get(event) else { return PeerResponse::Unknown };
         // The panic hook logs a panic. Catching it lets the other node learn at once that there is no result.
         let calls =
             handlers.iter().map(|handler| AssertUnwindSafe(async { handler(data.clone()).await }).catch_unwind());
-        PeerResponse::ServerSide(join_all(calls).await.into_iter().find_map(|answered| answered.ok()?))
+        PeerResponse::ServerSide(join_all(calls).await.into_iter().find_map(|outcome| outcome.ok()?))
     }
 }

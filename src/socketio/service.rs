@@ -7,28 +7,28 @@ use socketioxide::{ParserConfig, TransportType, service::SocketIoService};
 
 use super::{Hub, PeerAdapter, SocketIo, SocketRef};
 use crate::{
-    client::{Relay, Transport, Transports, engineio::Engine, transport::Opened},
+    client::{Proxy, Transport, Transports, engineio::EngineIoRouter, transport::TransportGuard},
     packet::PATH,
-    workarounds::{event_name, inbound::FRAME_BYTES},
+    workarounds::{event_name, inbound::FRAME_BYTES_MAX},
 };
 
 /// Largest number of packets in socketioxide's queue of one connection. It is so large that the limit in bytes
 /// (`outlet`) is reached first. The outlet is poisoned if there are more.
-pub const PACKETS: usize = 32_768;
+pub const QUEUE_PACKETS_MAX: usize = 32_768;
 
 /// Bytes that are read from a WebSocket at once. Each connection has a buffer of this size. Larger frames are read in
 /// several steps.
-const READ_BYTES: usize = 1024;
+const READ_BUFFER_BYTES: usize = 1024;
 
 /// Largest number of binary attachments of one incoming packet. The connection is closed if there are more.
-pub const ATTACHMENTS: usize = 16;
+pub const ATTACHMENTS_MAX: usize = 16;
 /// Timeout from a packet to the last of its attachments. The connection is closed if they take longer.
 const ATTACHMENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Limit for the response to one poll, which is never reached. If it were, socketioxide would keep a packet for the
 /// next poll, and lose it if the client upgrades first. [`SocketIoSettings::max_payload`] limits the posts of clients,
 /// in the request layer.
-const POLL_BYTES: u64 = 1 << 30;
+const POLL_BYTES_MAX: u64 = 1 << 30;
 
 /// Timeout of a client's ack, unless a handler sets another.
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,28 +59,28 @@ impl Default for SocketIoSettings {
 }
 
 /// The request layer with socketioxide beneath it.
-pub type Service = Engine<SocketIoService<Router, PeerAdapter>>;
+pub type Service = EngineIoRouter<SocketIoService<Router, PeerAdapter>>;
 
 /// The client port's service: Engine.IO requests go to socketioxide, all others to `pages`.
 pub fn service(
     settings: &SocketIoSettings,
     transports: Transports,
-    relay: Relay,
+    proxy: Proxy,
     pages: Router,
     hub: Hub,
 ) -> (Service, SocketIo) {
     let parser = ParserConfig::common()
         .max_incoming_binary_buf_size(settings.max_payload)
-        .max_incoming_binaries(ATTACHMENTS)
+        .max_incoming_binaries(ATTACHMENTS_MAX)
         .packet_completion_timeout(ATTACHMENTS_TIMEOUT);
     let (service, io) = socketioxide::SocketIo::builder()
         .req_path(PATH)
         .transports([TransportType::Polling, TransportType::Websocket])
-        .max_buffer_size(PACKETS)
-        .max_payload(POLL_BYTES)
-        .ws_max_message_size(settings.max_payload + event_name::GROWTH)
-        .ws_max_frame_size(FRAME_BYTES)
-        .ws_read_buffer_size(READ_BYTES)
+        .max_buffer_size(QUEUE_PACKETS_MAX)
+        .max_payload(POLL_BYTES_MAX)
+        .ws_max_message_size(settings.max_payload + event_name::GROWTH_BYTES_MAX)
+        .ws_max_frame_size(FRAME_BYTES_MAX)
+        .ws_read_buffer_size(READ_BUFFER_BYTES)
         .ping_interval(settings.ping_interval)
         .ping_timeout(settings.ping_timeout)
         .connect_timeout(settings.connect_timeout)
@@ -88,10 +88,10 @@ pub fn service(
         .with_parser(parser)
         .with_adapter::<PeerAdapter>(hub)
         .build_with_inner_svc(Router::new());
-    (Engine::new(service, pages, transports, relay, settings.max_payload), io)
+    (EngineIoRouter::new(service, pages, transports, proxy, settings.max_payload), io)
 }
 
 /// The transport of a socket; `None` if it did not come through the listener.
 pub fn transport(socket: &SocketRef) -> Option<Transport> {
-    socket.req_parts().extensions.get::<Opened>().map(|opened| opened.transport().clone())
+    socket.req_parts().extensions.get::<TransportGuard>().map(|opened| opened.transport().clone())
 }

@@ -12,7 +12,7 @@ use std::{
 
 use moim_raft::{
     Store, Ticket,
-    command::{Command, Holder, SocketChange, User},
+    command::{Command, SessionEpoch, SocketChange, User},
     level,
 };
 use parking_lot::Mutex;
@@ -21,10 +21,10 @@ use serde_json::Value;
 use socketioxide::{adapter::Adapter, socket::Socket};
 use socketioxide_core::adapter::Room;
 
-use crate::{client::Transport, limits::seldom::Seldom};
+use crate::{client::Transport, limits::log_throttle::LogThrottle};
 
 /// Largest size of the rooms of one socket, and of its data. Clients often choose the names, and every node stores them.
-const BYTES_MAX: usize = 256 << 10;
+const SAVED_BYTES_MAX: usize = 256 << 10;
 
 /// Values that handlers keep with a socket, by name.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,7 +59,7 @@ impl SocketData {
 /// A socket's session and its saved state. The socket keeps this value in its extensions.
 pub struct SavedSocket {
     store: Store,
-    holder: Holder,
+    epoch: SessionEpoch,
     pub user: User,
     pub transport: Transport,
     /// True if the socket gets broadcasts from the log, and so only those of the rooms that are saved.
@@ -86,20 +86,20 @@ impl SavedSocket {
     pub fn restore<A: Adapter>(
         socket: &Socket<A>,
         store: Store,
-        (holder, user): (Holder, User),
+        (epoch, user): (SessionEpoch, User),
         transport: Transport,
         keeps_events: bool,
     ) -> Arc<Self> {
         let mut state = SavedState::default();
-        if holder.generation > 1 {
-            let (rooms, data) = store.read(|state| (state.socket_rooms(&holder.sid), state.socket_data(&holder.sid)));
+        if epoch.generation > 1 {
+            let (rooms, data) = store.read(|state| (state.socket_rooms(&epoch.sid), state.socket_data(&epoch.sid)));
             let rooms: Vec<String> = rooms.into_keys().collect();
             socket.join(rooms.clone());
             state.rooms.extend(rooms.iter().cloned());
             state.rooms_bytes = SocketChange::Join(rooms).bytes();
             state.data = data.as_deref().map(SocketData::parse).unwrap_or_default();
         }
-        let saved = Arc::new(Self { store, holder, user, transport, keeps_events, state: Mutex::new(state) });
+        let saved = Arc::new(Self { store, epoch, user, transport, keeps_events, state: Mutex::new(state) });
         socket.extensions.insert(saved.clone());
         saved
     }
@@ -110,14 +110,14 @@ impl SavedSocket {
     }
 
     /// Saves that the socket has joined or left these rooms.
-    pub fn moved(&self, rooms: &[Room], has_joined: bool) {
+    pub fn save_room_change(&self, rooms: &[Room], has_joined: bool) {
         self.save_rooms(&mut self.state.lock(), rooms.iter().map(|room| &**room), has_joined);
     }
 
     /// Saves all changes that are not saved yet. There can be some because code that has socketioxide's own socket
     /// changes its rooms unnoticed, and because a cluster with nodes of an earlier version saves nothing. `rooms`
     /// returns the socket's rooms, or `None` if it has ended.
-    pub fn catch_up(&self, rooms: impl FnOnce() -> Option<Vec<Room>>) {
+    pub fn save_changes(&self, rooms: impl FnOnce() -> Option<Vec<Room>>) {
         let mut state = self.state.lock();
         let Some(rooms) = rooms() else { return };
         let now: HashSet<&str> = rooms.iter().map(|room| &**room).collect();
@@ -128,16 +128,16 @@ impl SavedSocket {
     }
 
     /// Calls [`save_changes`](Self::save_changes) for a socket that is connected.
-    pub fn catch_up_with<A: Adapter>(socket: &Socket<A>) {
+    pub fn save_changes_of<A: Adapter>(socket: &Socket<A>) {
         if let Some(saved) = Self::of(socket) {
             // The rooms are read first, because socketioxide marks a socket as ended before it removes its rooms.
-            saved.catch_up(|| Some(socket.rooms()).filter(|_| socket.connected()));
+            saved.save_changes(|| Some(socket.rooms()).filter(|_| socket.connected()));
         }
     }
 
     /// The rooms that are saved, and the room of the socket's id.
     pub fn rooms(&self) -> Vec<Room> {
-        self.state.lock().rooms.iter().cloned().chain([self.holder.sid.to_string()]).map(Room::Owned).collect()
+        self.state.lock().rooms.iter().cloned().chain([self.epoch.sid.to_string()]).map(Room::Owned).collect()
     }
 
     pub fn read_data<T>(&self, read: impl FnOnce(&SocketData) -> T) -> T {
@@ -177,7 +177,7 @@ impl SavedSocket {
         let is_new = |room: &&str| match has_joined {
             // Each socket is in the room of its id anyway.
             true => {
-                *room != self.holder.sid.as_str() && !state.rooms.contains(*room) && state.rooms.insert((*room).into())
+                *room != self.epoch.sid.as_str() && !state.rooms.contains(*room) && state.rooms.insert((*room).into())
             }
             false => state.rooms.remove(*room),
         };
@@ -200,23 +200,23 @@ impl SavedSocket {
     }
 
     fn propose(&self, state: &mut SavedState, mut change: SocketChange) {
-        static OVERFLOWS: Seldom = Seldom::new(Duration::from_secs(60));
-        let overflows = state.rooms_bytes.max(change.bytes()) > BYTES_MAX;
+        static OVERFLOW_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+        let overflows = state.rooms_bytes.max(change.bytes()) > SAVED_BYTES_MAX;
         if overflows {
             (change, state.is_frozen) = (SocketChange::Overflow, true);
-            if OVERFLOWS.is_due(self.user.as_str()) {
-                tracing::warn!(user = %self.user, max = BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
+            if OVERFLOW_LOG.is_due(self.user.as_str()) {
+                tracing::warn!(user = %self.user, max = SAVED_BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
             }
         }
-        let (transport, job) = (self.transport.clone(), self.transport.work().commits.begin());
-        let is_deaf = overflows && self.keeps_events;
+        let (transport, job) = (self.transport.clone(), self.transport.app_work().commits.begin());
+        let misses_broadcasts = overflows && self.keeps_events;
         // A refusal needs no handling: the session has ended or moved, and its seat with it.
         let ticket = Ticket::new(move |outcome| {
-            if outcome.is_err() || is_deaf {
+            if outcome.is_err() || misses_broadcasts {
                 transport.cut();
             }
             drop(job);
         });
-        self.store.propose(Command::ChangeSocket { by: self.holder.clone(), change }, ticket);
+        self.store.propose(Command::ChangeSocket { by: self.epoch.clone(), change }, ticket);
     }
 }

@@ -32,7 +32,7 @@ impl<'a> Certificate<'a> {
     /// Start and end of the validity period.
     pub fn validity(&self) -> Option<(SystemTime, SystemTime)> {
         let mut both = SliceReader::new(self.validity.value()).ok()?;
-        Some((moment(&mut both)?, moment(&mut both)?))
+        Some((decode_time(&mut both)?, decode_time(&mut both)?))
     }
 
     /// The public key, in the form of a PEM file's `PUBLIC KEY`.
@@ -41,7 +41,7 @@ impl<'a> Certificate<'a> {
     }
 }
 
-fn moment(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
+fn decode_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
     let moment = AnyRef::decode(fields).ok()?;
     let since = match moment.tag() {
         Tag::UtcTime => moment.decode_as::<UtcTime>().ok()?.to_unix_duration(),
@@ -52,12 +52,12 @@ fn moment(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
 
 /// Orders a chain as TLS requires: first the certificate at index `leaf`, then its issuer, and so on. People put them
 /// into a file in any order. Certificates that signed none of the others keep their order, and come last.
-pub fn in_order(mut chain: Vec<CertificateDer<'static>>, own: usize) -> Vec<CertificateDer<'static>> {
+pub fn order_chain(mut chain: Vec<CertificateDer<'static>>, leaf: usize) -> Vec<CertificateDer<'static>> {
     let signs = |by: &[u8], of: &[u8]| match (Certificate::read(by), Certificate::read(of)) {
         (Some(by), Some(of)) => by.subject == of.issuer,
         _ => false,
     };
-    let mut ordered = vec![chain.remove(own)];
+    let mut ordered = vec![chain.remove(leaf)];
     while let Some(next) = ordered.last().and_then(|last| chain.iter().position(|by| signs(by, last))) {
         ordered.push(chain.remove(next));
     }

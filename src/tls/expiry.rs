@@ -22,13 +22,13 @@ struct Validity {
 #[derive(Clone, Debug)]
 pub struct Expiry {
     /// The programs that verify the certificate, as warnings name them.
-    who: &'static str,
+    verifiers: &'static str,
     current: Arc<Mutex<Option<Validity>>>,
 }
 
 impl Expiry {
-    pub(super) fn new(who: &'static str) -> Self {
-        Self { who, current: Arc::default() }
+    pub(super) fn new(verifiers: &'static str) -> Self {
+        Self { verifiers, current: Arc::default() }
     }
 
     /// Runs `install` for the port's next certificate, and records its validity. Warnings name the file.
@@ -41,8 +41,8 @@ impl Expiry {
         next: &CertifiedKey,
         install: impl FnOnce() -> Result<(), String>,
     ) -> Result<(), String> {
-        self.renew_at(file, next.cert.first().map_or(&[], |own| own), install, SystemTime::now())?;
-        self.remind(file);
+        self.renew_at(file, next.cert.first().map_or(&[], |leaf| leaf), install, SystemTime::now())?;
+        self.log_warning(file);
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Expiry {
     }
 
     /// Logs that the certificate has expired or is about to.
-    pub(super) fn remind(&self, file: &Path) {
+    pub(super) fn log_warning(&self, file: &Path) {
         if let Some(warning) = self.warning() {
             tracing::warn!(file = %file.display(), "{warning}");
         }
@@ -84,20 +84,22 @@ impl Expiry {
     }
 
     fn warning_at(&self, now: SystemTime) -> Option<String> {
-        let (Validity { begin, end }, who) = ((*self.current.lock())?, self.who);
+        let (Validity { begin, end }, verifiers) = ((*self.current.lock())?, self.verifiers);
         match end.duration_since(now) {
-            Ok(left) if left * 10 < end.duration_since(begin).unwrap_or_default() => {
-                Some(format!("the certificate expires in {}: renew it, or {who} will refuse it", shown(left)))
-            }
+            Ok(left) if left * 10 < end.duration_since(begin).unwrap_or_default() => Some(format!(
+                "the certificate expires in {}: renew it, or {verifiers} will refuse it",
+                format_duration(left)
+            )),
             Ok(_) => None,
-            Err(past) => {
-                Some(format!("the certificate expired {} ago, and {who} refuse it: renew it", shown(past.duration())))
-            }
+            Err(past) => Some(format!(
+                "the certificate expired {} ago, and {verifiers} refuse it: renew it",
+                format_duration(past.duration())
+            )),
         }
     }
 }
 
-fn shown(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match time.as_secs() / 3600 {
         hours @ ..48 => format!("{hours} hours"),
         hours => format!("{} days", hours / 24),
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_certificate_is_named_and_one_that_nobody_renews() {
+    fn expired_or_expiring_certificate_causes_a_warning() {
         let expiry = Expiry::new("browsers");
         assert_eq!((expiry.end(), expiry.warning()), (None, None));
         // The first date is written as UTCTime, the second as GeneralizedTime.

@@ -17,7 +17,7 @@ use std::{
 };
 
 use expiry::Expiry;
-use moim_raft::user_file::{self, Content, FileWatcher, shown};
+use moim_raft::user_file::{self, Content, FileWatcher, redacted_path};
 use parking_lot::RwLock;
 use rustls::{
     ServerConfig,
@@ -30,7 +30,7 @@ use rustls::{
 /// Interval at which the files are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two warnings about a certificate that has expired or is about to.
-const REMIND: Duration = Duration::from_secs(86_400);
+const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The verifiers of a port's certificate, as warnings name them.
 const BROWSERS: &str = "browsers";
 
@@ -40,16 +40,16 @@ pub struct Tls {
     cert: PathBuf,
     key: PathBuf,
     watcher: Arc<FileWatcher>,
-    current: Arc<Current>,
+    current: Arc<CertResolver>,
     expiry: Expiry,
     /// Configuration for new connections.
     pub config: Arc<ServerConfig>,
 }
 
 #[derive(Debug)]
-struct Current(RwLock<Arc<CertifiedKey>>);
+struct CertResolver(RwLock<Arc<CertifiedKey>>);
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.read().clone())
     }
@@ -67,10 +67,10 @@ impl Tls {
     pub fn open(cert: &Path, key: &Path) -> Result<Self, String> {
         let expiry = Expiry::new(BROWSERS);
         let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], POLL_INTERVAL));
-        let first = read(cert, key, &pem_texts(&watcher, watcher.contents())?)?;
+        let first = parse_certified_key(cert, key, &pem_texts(&watcher, watcher.contents())?)?;
         expiry.renew(cert, &first, || Ok(()))?;
-        let current = Arc::new(Current(RwLock::new(first)));
-        let mut config = ServerConfig::builder_with_provider(provider())
+        let current = Arc::new(CertResolver(RwLock::new(first)));
+        let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_no_client_auth()
@@ -91,11 +91,11 @@ impl Tls {
 
     /// Reloads the certificate whenever the files change.
     pub async fn watch(&self) {
-        watch_certificate(&self.watcher, &self.expiry, |contents| self.take(contents)).await;
+        watch_certificate(&self.watcher, &self.expiry, |contents| self.reload(contents)).await;
     }
 
-    fn take(&self, contents: &[String]) -> Result<(), String> {
-        let next = read(&self.cert, &self.key, contents)?;
+    fn reload(&self, contents: &[String]) -> Result<(), String> {
+        let next = parse_certified_key(&self.cert, &self.key, contents)?;
         self.expiry.renew(&self.cert, &next, || {
             *self.current.0.write() = next.clone();
             Ok(())
@@ -114,8 +114,8 @@ async fn watch_certificate(watcher: &FileWatcher, expiry: &Expiry, reload: impl 
     });
     let reminding = async {
         loop {
-            tokio::time::sleep(REMIND).await;
-            expiry.remind(&watcher.files()[0]);
+            tokio::time::sleep(WARNING_INTERVAL).await;
+            expiry.log_warning(&watcher.files()[0]);
         }
     };
     tokio::join!(reloading, reminding);
@@ -123,7 +123,7 @@ async fn watch_certificate(watcher: &FileWatcher, expiry: &Expiry, reload: impl 
 
 /// Implementation of the algorithms that TLS uses.
 #[expect(deprecated, reason = "aws-lc, which knows post-quantum algorithms, takes minutes to compile")]
-pub fn provider() -> Arc<CryptoProvider> {
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
@@ -131,11 +131,11 @@ pub fn provider() -> Arc<CryptoProvider> {
 fn pem_texts(watcher: &FileWatcher, contents: &[Content]) -> Result<Vec<String>, String> {
     let pem = |content: &Content| user_file::pem(content.as_ref()?);
     let files = watcher.files().iter().zip(contents);
-    files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", shown(file)))).collect()
+    files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", redacted_path(file)))).collect()
 }
 
 /// Parses a certificate chain and its key, the first two of `contents`.
-fn read(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey>, String> {
+fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey>, String> {
     let [certificates, private, ..] = contents else { return Err("a certificate needs its key".to_owned()) };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
@@ -155,16 +155,16 @@ fn read(cert: &Path, key: &Path, contents: &[String]) -> Result<Arc<CertifiedKey
         _ => of_key("holds a private key that is cut or damaged"),
     })?;
     let unusable = |error| of_key(&format!("and {} cannot be used: {error}", cert.display()));
-    let private = provider().key_provider.load_private_key(private).map_err(unusable)?;
-    let fits = |own: &CertificateDer<'static>| CertifiedKey::new(vec![own.clone()], private.clone()).keys_match();
-    let own = chain.iter().position(|own| fits(own).is_ok()).ok_or_else(|| match fits(&chain[0]) {
+    let private = crypto_provider().key_provider.load_private_key(private).map_err(unusable)?;
+    let fits = |leaf: &CertificateDer<'static>| CertifiedKey::new(vec![leaf.clone()], private.clone()).keys_match();
+    let leaf = chain.iter().position(|leaf| fits(leaf).is_ok()).ok_or_else(|| match fits(&chain[0]) {
         Err(error) if !matches!(error, rustls::Error::InconsistentKeys(_)) => unusable(error),
         _ => of_key(&format!(
             "is not the key of the certificate in {}: give the two that belong together",
             cert.display()
         )),
     })?;
-    let chain = certificate::in_order(chain, own);
+    let chain = certificate::order_chain(chain, leaf);
     Ok(Arc::new(CertifiedKey::new(chain, private)))
 }
 
@@ -183,10 +183,10 @@ mod tests {
         let tls = Tls::open(&cert, &key).unwrap();
         let [old_key, new_key] = [&old, &new].map(|made| made.signing_key.serialize_pem());
         for broken in ["-----BEGIN CERTIFICATE-----\nhalf".to_owned(), String::new(), new.cert.pem()] {
-            assert!(tls.take(&[broken, old_key.clone()]).is_err());
+            assert!(tls.reload(&[broken, old_key.clone()]).is_err());
             assert_eq!(tls.certificates(), [old.cert.der().clone()]);
         }
-        tls.take(&[new.cert.pem(), new_key]).unwrap();
+        tls.reload(&[new.cert.pem(), new_key]).unwrap();
         assert_eq!(tls.certificates(), [new.cert.der().clone()]);
     }
 }

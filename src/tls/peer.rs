@@ -9,10 +9,10 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 
-use super::{POLL_INTERVAL, expiry::Expiry, pem_texts, read, watch_certificate};
+use super::{POLL_INTERVAL, expiry::Expiry, parse_certified_key, pem_texts, watch_certificate};
 
 /// The verifiers of this certificate, as warnings name them.
-const OTHERS: &str = "the other nodes";
+const OTHER_NODES: &str = "the other nodes";
 
 /// This node's certificate and key, and the certificate authorities that must have signed those of other nodes.
 pub struct PeerTls {
@@ -32,9 +32,9 @@ impl PeerTls {
         let (cert, key, ca) = (cert.to_owned(), key.to_owned(), ca.map(Path::to_owned));
         let watcher = FileWatcher::open([&cert, &key].into_iter().chain(&ca).cloned().collect(), POLL_INTERVAL);
         let opened =
-            Self { cert, key, ca, watcher, certificates: Certificates::default(), expiry: Expiry::new(OTHERS) };
-        opened.certificates.set_names(names.iter().map(name).collect::<Result<_, _>>()?);
-        opened.take(&pem_texts(&opened.watcher, opened.watcher.contents())?)?;
+            Self { cert, key, ca, watcher, certificates: Certificates::default(), expiry: Expiry::new(OTHER_NODES) };
+        opened.certificates.set_names(names.iter().map(parse_server_name).collect::<Result<_, _>>()?);
+        opened.reload(&pem_texts(&opened.watcher, opened.watcher.contents())?)?;
         Ok(opened)
     }
 
@@ -51,19 +51,19 @@ impl PeerTls {
     /// Reloads the certificates whenever the files change.
     pub async fn watch(&self) {
         watch_certificate(&self.watcher, &self.expiry, |contents| {
-            self.take(contents)?;
+            self.reload(contents)?;
             tracing::info!(file = %self.cert.display(), "a new certificate is in use between nodes");
             Ok(())
         })
         .await;
     }
 
-    fn take(&self, contents: &[String]) -> Result<(), String> {
-        let own = read(&self.cert, &self.key, contents)?;
+    fn reload(&self, contents: &[String]) -> Result<(), String> {
+        let certified = parse_certified_key(&self.cert, &self.key, contents)?;
         let authorities =
-            self.ca.as_deref().zip(contents.get(2)).map(|(ca, text)| authorities(ca, text)).transpose()?;
-        self.expiry.renew(&self.cert, &own, || {
-            self.certificates.set(Some(own.clone()), authorities).map_err(|error| {
+            self.ca.as_deref().zip(contents.get(2)).map(|(ca, text)| parse_authorities(ca, text)).transpose()?;
+        self.expiry.renew(&self.cert, &certified, || {
+            self.certificates.set(Some(certified.clone()), authorities).map_err(|error| {
                 format!(
                     "the certificate in peer-tls.cert {}, so nodes with the same peer-tls.ca would refuse it",
                     error.why()
@@ -74,7 +74,7 @@ impl PeerTls {
 }
 
 /// Parses a name that certificates may have: a host name or an IP address.
-fn name(text: &String) -> Result<ServerName<'static>, String> {
+fn parse_server_name(text: &String) -> Result<ServerName<'static>, String> {
     ServerName::try_from(text.clone()).map_err(|_| {
         format!(
             "names: \"{text}\" is no name of a host, which is written in full, like moim.example, and no IP address"
@@ -82,7 +82,7 @@ fn name(text: &String) -> Result<ServerName<'static>, String> {
     })
 }
 
-fn authorities(ca: &Path, text: &str) -> Result<RootCertStore, String> {
+fn parse_authorities(ca: &Path, text: &str) -> Result<RootCertStore, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let mut store = RootCertStore::empty();
     let (added, ignored) = store.add_parsable_certificates(all.unwrap_or_default());

@@ -30,13 +30,13 @@ static PAGE: LazyLock<Page> = LazyLock::new(|| Page::new(include_str!("index.htm
 
 /// `GET /`
 pub async fn page() -> Response {
-    PAGE.answer("ws: wss:")
+    PAGE.response("ws: wss:")
 }
 
 #[cfg(test)]
 mod tests {
     #[tokio::test]
-    async fn the_page_is_whole_and_loads_nothing() {
-        crate::web::page::check(&super::PAGE, &super::PARTS).await;
+    async fn page_is_self_contained() {
+        crate::web::page::assert_self_contained(&super::PAGE, &super::PARTS).await;
     }
 }

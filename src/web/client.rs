@@ -16,19 +16,19 @@ use axum::{
 use flate2::read::GzDecoder;
 
 /// The `ETag`s of a file's plain form and of its compressed form. Both name the client's version.
-const TAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
+const ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
 
 /// The bytes of a file, and whether they are compressed.
-type File = (&'static [u8], bool);
+type Asset = (&'static [u8], bool);
 
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
 /// first.
 pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new().route("/socket.io/{file}", get(answer)).route("/socket.io/moim.d.ts", get(types))
+    Router::new().route("/socket.io/{file}", get(serve_asset)).route("/socket.io/moim.d.ts", get(serve_types))
 }
 
 /// Serves the TypeScript types of the chat's events. They change with moim's version, and not with the client's.
-async fn types() -> Response {
+async fn serve_types() -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
         (header::CACHE_CONTROL, "no-cache"),
@@ -37,7 +37,7 @@ async fn types() -> Response {
     (headers, include_str!("../chat/moim.d.ts")).into_response()
 }
 
-fn file(name: &str) -> Option<File> {
+fn find_asset(name: &str) -> Option<Asset> {
     Some(match name {
         "socket.io.js" => (include_bytes!("client/socket.io.js.gz"), true),
         "socket.io.js.map" => (include_bytes!("client/socket.io.js.map.gz"), true),
@@ -52,18 +52,18 @@ fn file(name: &str) -> Option<File> {
 }
 
 /// Serves a file of the client. Browsers revalidate their cached copy on each use.
-async fn answer(Path(name): Path<String>, request: Request) -> Response {
-    let Some((bytes, is_compressed)) = file(&name) else { return StatusCode::NOT_FOUND.into_response() };
-    let sends_gzip = is_compressed && takes_gzip(request.headers());
+async fn serve_asset(Path(name): Path<String>, request: Request) -> Response {
+    let Some((bytes, is_compressed)) = find_asset(&name) else { return StatusCode::NOT_FOUND.into_response() };
+    let sends_gzip = is_compressed && accepts_gzip(request.headers());
     let kind = if name.ends_with(".map") { "application/json" } else { "application/javascript" };
     let headers = [
         (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
         (header::CACHE_CONTROL, "public, max-age=0".to_owned()),
-        (header::ETAG, TAGS[usize::from(sends_gzip)].to_owned()),
+        (header::ETAG, ETAGS[usize::from(sends_gzip)].to_owned()),
         (header::VARY, "Accept-Encoding".to_owned()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
     ];
-    if is_known(request.headers()) {
+    if etag_matches(request.headers()) {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
     if !is_compressed {
@@ -83,13 +83,13 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
 
 /// True if `If-None-Match` names this version. A weak validator counts too, because a proxy that compresses a response
 /// makes its validator weak.
-fn is_known(headers: &HeaderMap) -> bool {
+fn etag_matches(headers: &HeaderMap) -> bool {
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
     let mut tags = known.flat_map(|tags| tags.split(',')).map(str::trim);
-    tags.any(|tag| tag == "*" || TAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
+    tags.any(|tag| tag == "*" || ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
 }
 
-fn takes_gzip(headers: &HeaderMap) -> bool {
+fn accepts_gzip(headers: &HeaderMap) -> bool {
     let encodings = headers.get(header::ACCEPT_ENCODING).and_then(|encodings| encodings.to_str().ok());
     encodings.into_iter().flat_map(|encodings| encodings.split(',')).any(|encoding| {
         let (name, weight) = encoding.split_once(";q=").unwrap_or((encoding, "1"));
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     /// The files of the published package, with their SHA-256.
-    const PUBLISHED: [(&str, &str); 8] = [
+    const PUBLISHED_DIGESTS: [(&str, &str); 8] = [
         ("socket.io.js", "e135466dffd976ef028000a211a6dfd4dda0f5a91af760f122585131f4ee9936"),
         ("socket.io.js.map", "cfce7ead20857eec01b8174c8428fe5cb57e767afdd23f0b880e0ca2ff37424c"),
         ("socket.io.min.js", "d5d79a35039e860b32bdef4795528b05c2f788d4b2d9dacc913120e2878f7b3f"),
@@ -118,7 +118,7 @@ mod tests {
         ("socket.io.msgpack.min.js.map", "77165466ad50ee0f502d4a123d2d6fdabf82ec21529533abef5a1a64326b98d5"),
     ];
 
-    async fn ask(
+    async fn fetch(
         method: Method,
         name: &str,
         headers: &[(header::HeaderName, &str)],
@@ -134,8 +134,8 @@ mod tests {
 
     #[tokio::test]
     async fn each_file_is_served_as_it_was_published() {
-        for (name, digest) in PUBLISHED {
-            let (status, headers, plain) = ask(Method::GET, name, &[]).await;
+        for (name, digest) in PUBLISHED_DIGESTS {
+            let (status, headers, plain) = fetch(Method::GET, name, &[]).await;
             assert_eq!(status, StatusCode::OK);
             let kind = if name.ends_with("map") { "application/json" } else { "application/javascript" };
             assert_eq!(headers[header::CONTENT_TYPE], format!("{kind}; charset=utf-8"));
@@ -144,25 +144,25 @@ mod tests {
                 digest,
                 "{name}"
             );
-            let (_, headers, body) = ask(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
+            let (_, headers, body) = fetch(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
             match headers.get(header::CONTENT_ENCODING) {
                 Some(encoding) => {
                     assert!(encoding == "gzip" && inflate(&body) == plain && body.len() < plain.len() / 2);
-                    assert_eq!(headers[header::ETAG], TAGS[1]);
+                    assert_eq!(headers[header::ETAG], ETAGS[1]);
                 }
                 None => assert!(name == "socket.io.min.js" && body == plain),
             }
-            let (status, headers, body) = ask(Method::HEAD, name, &[]).await;
+            let (status, headers, body) = fetch(Method::HEAD, name, &[]).await;
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());
         }
-        assert_eq!(ask(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(fetch(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
         let refused = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
-        assert!(!ask(Method::GET, "socket.io.js", &refused).await.1.contains_key(header::CONTENT_ENCODING));
+        assert!(!fetch(Method::GET, "socket.io.js", &refused).await.1.contains_key(header::CONTENT_ENCODING));
     }
 
     #[tokio::test]
-    async fn a_browser_that_has_this_version_is_told_so() {
+    async fn matching_etag_gets_not_modified() {
         for (known, status) in [
             ("\"4.8.4\"", 304),
             ("W/\"4.8.4\"", 304),
@@ -172,10 +172,10 @@ mod tests {
             ("\"4.8.3\"", 200),
             ("4.8.4", 200),
         ] {
-            let (answered, headers, body) = ask(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
-            assert_eq!(answered, status, "{known}");
+            let (actual, headers, body) = fetch(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
+            assert_eq!(actual, status, "{known}");
             assert_eq!(body.is_empty(), status == 304);
-            assert_eq!(headers[header::ETAG], TAGS[0]);
+            assert_eq!(headers[header::ETAG], ETAGS[0]);
         }
     }
 }

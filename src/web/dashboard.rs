@@ -26,7 +26,7 @@ pub static PAGE: LazyLock<Page> = LazyLock::new(|| Page::new(include_str!("dashb
 #[cfg(test)]
 mod tests {
     #[tokio::test]
-    async fn the_page_is_whole_and_loads_nothing() {
-        crate::web::page::check(&super::PAGE, &super::PARTS).await;
+    async fn page_is_self_contained() {
+        crate::web::page::assert_self_contained(&super::PAGE, &super::PARTS).await;
     }
 }

@@ -7,10 +7,10 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
-use moim_raft::command::url_safe;
+use moim_raft::command::url_safe_text;
 
 /// Placeholder for the nonce in a page. Each response has its own nonce.
-const NONCE: &str = "{nonce}";
+const NONCE_PLACEHOLDER: &str = "{nonce}";
 
 pub struct Page(String);
 
@@ -21,12 +21,12 @@ impl Page {
             let (tag, part) = match name.ends_with(".css") {
                 true => (
                     format!("<link rel=\"stylesheet\" href=\"{name}\">"),
-                    format!("<style nonce=\"{NONCE}\">\n{text}</style>"),
+                    format!("<style nonce=\"{NONCE_PLACEHOLDER}\">\n{text}</style>"),
                 ),
                 false => (
                     format!("<script src=\"{name}\"></script>"),
                     // `sourceURL` gives the script a name, so browsers show it in their tools as the file that it was.
-                    format!("<script nonce=\"{NONCE}\">\n{text}\n//# sourceURL=/moim/{name}\n</script>"),
+                    format!("<script nonce=\"{NONCE_PLACEHOLDER}\">\n{text}\n//# sourceURL=/moim/{name}\n</script>"),
                 ),
             };
             html.replace(&tag, &part)
@@ -36,11 +36,11 @@ impl Page {
     /// The page with its content security policy. `connect` lists the addresses that its scripts may connect to,
     /// besides the page's origin. The response is never cached, because a page of an old version must not outlive its
     /// server.
-    pub fn answer(&self, connect: &str) -> Response {
+    pub fn response(&self, connect: &str) -> Response {
         let mut random = [0; 24];
         // The nonce must be unguessable, because it blocks scripts that users inject through their texts.
         getrandom::fill(&mut random).expect("the operating system has a random generator");
-        let nonce = url_safe(&random);
+        let nonce = url_safe_text(&random);
         let policy = format!(
             "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src data:; \
              connect-src 'self' {connect}; frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
@@ -51,16 +51,16 @@ impl Page {
             (header::CONTENT_SECURITY_POLICY, policy),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
         ];
-        (headers, self.0.replace(NONCE, &nonce)).into_response()
+        (headers, self.0.replace(NONCE_PLACEHOLDER, &nonce)).into_response()
     }
 }
 
 /// Asserts that a page contains all of its parts and loads nothing, and that each response has a new nonce.
 #[cfg(test)]
-pub async fn check(page: &Page, parts: &[(&str, &str)]) {
+pub async fn assert_self_contained(page: &Page, parts: &[(&str, &str)]) {
     use http_body_util::BodyExt;
 
-    let response = page.answer("");
+    let response = page.response("");
     let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().expect("ascii").to_owned();
     let body = response.into_body().collect().await.expect("a body").to_bytes();
     let text = std::str::from_utf8(&body).expect("text");
@@ -68,11 +68,11 @@ pub async fn check(page: &Page, parts: &[(&str, &str)]) {
         assert!(text.contains(part), "{name} is in the page");
         assert!(!part.contains("</script"), "{name} would end where it says so");
     }
-    for loads in [" src=", "<link rel=\"stylesheet\"", "@import", "import(", NONCE] {
+    for loads in [" src=", "<link rel=\"stylesheet\"", "@import", "import(", NONCE_PLACEHOLDER] {
         assert!(!text.contains(loads), "{loads}");
     }
     let (_, rest) = text.split_once("<script nonce=\"").expect("a script");
     let (nonce, _) = rest.split_once('"').expect("its nonce");
     assert!(policy.contains(&format!("script-src 'nonce-{nonce}'")), "{policy}");
-    assert_ne!(page.answer("").headers()[header::CONTENT_SECURITY_POLICY], policy, "each response has its own nonce");
+    assert_ne!(page.response("").headers()[header::CONTENT_SECURITY_POLICY], policy, "each response has its own nonce");
 }

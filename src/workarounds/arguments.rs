@@ -18,14 +18,14 @@ use socketioxide_parser_common::CommonParser;
 /// # Errors
 /// If an argument has another type, or is missing and cannot be `null`.
 pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
-    CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| match resized(event, arity::<T>()) {
+    CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| match resize_arguments(event, arity::<T>()) {
         Some(mut resized) => CommonParser.decode_value(&mut resized, true),
         None => Err(wrong),
     })
 }
 
 /// The event with exactly `count` arguments; `None` if it has that many already.
-fn resized(event: &Value, count: usize) -> Option<Value> {
+fn resize_arguments(event: &Value, count: usize) -> Option<Value> {
     let Value::Str(json, attachments) = event else { return None };
     let mut parts = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|parts| parts.len() != 1 + count)?;
     parts.resize(1 + count, RawValue::NULL);
@@ -84,22 +84,22 @@ mod tests {
 
     use super::*;
 
-    fn args<T: DeserializeOwned>(json: &'static str) -> Option<T> {
+    fn read_args<T: DeserializeOwned>(json: &'static str) -> Option<T> {
         read(&Value::Str(json.into(), Some([Bytes::from_static(b"png")].into()))).ok()
     }
 
     #[test]
     fn further_arguments_are_ignored_and_missing_ones_are_null() {
-        assert_eq!(args(r#"["a",1,2,{"new":[3]},4]"#), Some((1, 2)));
-        assert_eq!(args(r#"["a",1]"#), Some((1, None::<u8>, serde_json::Value::Null)));
-        assert_eq!(args(r#"["a"]"#), Some(None::<u8>));
-        assert_eq!(args(r#"["a",[1,2],3]"#), Some(vec![1, 2]));
-        assert_eq!(args(r#"["a",1,{"_placeholder":true,"num":0},2]"#), Some((1, Bytes::from_static(b"png"))));
+        assert_eq!(read_args(r#"["a",1,2,{"new":[3]},4]"#), Some((1, 2)));
+        assert_eq!(read_args(r#"["a",1]"#), Some((1, None::<u8>, serde_json::Value::Null)));
+        assert_eq!(read_args(r#"["a"]"#), Some(None::<u8>));
+        assert_eq!(read_args(r#"["a",[1,2],3]"#), Some(vec![1, 2]));
+        assert_eq!(read_args(r#"["a",1,{"_placeholder":true,"num":0},2]"#), Some((1, Bytes::from_static(b"png"))));
     }
 
     #[test]
-    fn a_wrong_argument_is_not_taken_for_a_missing_one() {
-        assert_eq!(args::<(u8, Option<u8>)>(r#"["a",1,"two",3]"#), None);
-        assert_eq!(args::<(u8, u8)>(r#"["a",1]"#), None);
+    fn argument_of_wrong_type_is_not_treated_as_missing() {
+        assert_eq!(read_args::<(u8, Option<u8>)>(r#"["a",1,"two",3]"#), None);
+        assert_eq!(read_args::<(u8, u8)>(r#"["a",1]"#), None);
     }
 }

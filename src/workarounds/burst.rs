@@ -18,11 +18,11 @@ use socketioxide_core::Str;
 use super::offsets;
 use crate::packet::{
     frame,
-    head::{PacketHead, PacketKind, Prefix},
+    head::{NamespacePrefix, PacketHead, PacketKind},
 };
 
 /// End of a placeholder, after its number.
-const END: &str = " ]";
+const PLACEHOLDER_SUFFIX: &str = " ]";
 
 /// The frames of several events. Cheap to clone.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl Burst {
             if offsets::ends_in_string(json.as_bytes()) {
                 return None;
             }
-            frame::begin_text(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
+            frame::write_text_header(&mut frames, u16::try_from(head.len() + json.len()).ok()?);
             let start = frames.len();
             frames.extend_from_slice(head.as_bytes());
             frames.extend_from_slice(json.as_bytes());
@@ -61,16 +61,16 @@ impl Burst {
 
 /// Caches the burst that was framed last. The sockets of a room mostly get the same events, and then share it.
 #[derive(Default)]
-pub struct LastBurst {
+pub struct BurstCache {
     ns: String,
     events: Vec<Str>,
     /// `None` if these events cannot be a burst.
     burst: Option<Burst>,
 }
 
-impl LastBurst {
+impl BurstCache {
     /// The burst of these events in this namespace, if they can be one.
-    pub(crate) fn of<'a>(
+    pub(crate) fn get_or_frame<'a>(
         &mut self,
         ns: &str,
         events: impl ExactSizeIterator<Item = &'a Str> + Clone,
@@ -78,7 +78,7 @@ impl LastBurst {
         // Addresses are compared: a clone shares its text, and `self.events` keeps that text from being freed.
         let is_clone = |(a, b): (&Str, &Str)| std::ptr::eq::<str>(&**a, &**b);
         if self.ns != ns || self.events.len() != events.len() || !self.events.iter().zip(events.clone()).all(is_clone) {
-            let burst = Burst::new(&format!("42{}", Prefix(ns)), events.clone().map(|event| &**event));
+            let burst = Burst::new(&format!("42{}", NamespacePrefix(ns)), events.clone().map(|event| &**event));
             *self = Self { ns: ns.to_owned(), events: events.cloned().collect(), burst };
         }
         self.burst.as_ref()
@@ -87,33 +87,33 @@ impl LastBurst {
 
 /// The bursts of one client whose placeholders are not written yet.
 #[derive(Default)]
-pub struct Bursts(Mutex<WaitingBursts>);
+pub struct BurstQueue(Mutex<BurstQueueState>);
 
 #[derive(Default)]
-struct WaitingBursts {
-    last: u64,
+struct BurstQueueState {
+    last_number: u64,
     /// Bursts by their numbers, oldest first.
     waiting: VecDeque<(u64, Burst)>,
 }
 
-impl Bursts {
+impl BurstQueue {
     /// Stores a burst, and calls `send` to queue its placeholder.
     ///
     /// # Errors
     /// The error of `send`. The burst is not written then.
-    pub fn queue<E>(&self, burst: &Burst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
+    pub fn enqueue<E>(&self, burst: &Burst, send: impl FnOnce(String) -> Result<(), E>) -> Result<(), E> {
         let number = {
             let mut bursts = self.0.lock();
-            bursts.last += 1;
-            let number = bursts.last;
+            bursts.last_number += 1;
+            let number = bursts.last_number;
             bursts.waiting.push_back((number, burst.clone()));
             number
         };
-        send(format!("[{number}{END}")).inspect_err(|_| drop(self.take(number)))
+        send(format!("[{number}{PLACEHOLDER_SUFFIX}")).inspect_err(|_| drop(self.remove(number)))
     }
 
     /// Removes and returns the burst with this number. `None` if its placeholder was reported as not queued.
-    pub fn take(&self, number: u64) -> Option<Burst> {
+    pub fn remove(&self, number: u64) -> Option<Burst> {
         let waiting = &mut self.0.lock().waiting;
         let nth = waiting.iter().position(|(known, _)| *known == number)?;
         waiting.remove(nth).map(|(_, burst)| burst)
@@ -121,8 +121,10 @@ impl Bursts {
 }
 
 /// Number of the burst that this packet stands for, if it is a placeholder.
-pub fn placeholder(packet: &[u8]) -> Option<u64> {
-    let packet = packet.strip_suffix(END.as_bytes()).filter(|start| start.last().is_some_and(u8::is_ascii_digit))?;
+pub fn parse_placeholder(packet: &[u8]) -> Option<u64> {
+    let packet = packet
+        .strip_suffix(PLACEHOLDER_SUFFIX.as_bytes())
+        .filter(|start| start.last().is_some_and(u8::is_ascii_digit))?;
     let head = PacketHead::read(packet).ok().filter(|head| head.kind == PacketKind::Event)?;
     std::str::from_utf8(head.rest?.strip_prefix(b"[")?).ok()?.parse().ok()
 }
@@ -133,28 +135,28 @@ mod tests {
     use crate::workarounds::outbound::OutboundEditor;
 
     fn frames(packets: &[&str]) -> Vec<u8> {
-        packets.iter().flat_map(|packet| frame::text(packet.as_bytes())).collect()
+        packets.iter().flat_map(|packet| frame::text_frame(packet.as_bytes())).collect()
     }
 
     /// Queues a burst in the namespace `/g`, and returns the packet of its placeholder.
-    fn queue(editor: &OutboundEditor, events: &[&str]) -> String {
+    fn queue_burst(editor: &OutboundEditor, events: &[&str]) -> String {
         let burst = Burst::new("42/g,", events.iter().copied()).expect("these fit");
         let mut packet = "42/g,".to_owned();
         let send = |json: String| {
             packet.push_str(&json);
             Ok::<_, ()>(())
         };
-        editor.bursts.queue(&burst, send).expect("queued");
+        editor.bursts.enqueue(&burst, send).expect("queued");
         packet
     }
 
     #[test]
-    fn a_burst_is_written_in_the_place_of_its_placeholder_and_moves_the_offset() {
+    fn burst_replaces_its_placeholder_and_advances_the_offset() {
         let editor = OutboundEditor::default();
-        editor.offsets.begin("/g", "m0");
+        editor.offsets.set_initial("/g", "m0");
         let long = format!(r#"["message","{}","m2" ]"#, "x".repeat(300));
-        let first = queue(&editor, &[r#"["message",{},"m1" ]"#, &long, r#"["online",{}]"#]);
-        let second = queue(&editor, &[r#"["left",{}]"#]);
+        let first = queue_burst(&editor, &[r#"["message",{},"m1" ]"#, &long, r#"["online",{}]"#]);
+        let second = queue_burst(&editor, &[r#"["left",{}]"#]);
         let written = editor.edit_frames(&frames(&["2", &first, r#"42/g,["hi","you"]"#, &second]), || {});
         let wanted = [
             "2",
@@ -171,14 +173,14 @@ mod tests {
 
     #[test]
     fn a_burst_that_could_not_be_queued_is_not_kept() {
-        let bursts = Bursts::default();
+        let bursts = BurstQueue::default();
         let burst = Burst::new("42", [r#"["a",1]"#].into_iter()).expect("it fits");
-        assert_eq!(bursts.queue(&burst, |_| Err("closed")), Err("closed"));
-        assert!(bursts.take(1).is_none());
+        assert_eq!(bursts.enqueue(&burst, |_| Err("closed")), Err("closed"));
+        assert!(bursts.remove(1).is_none());
     }
 
     #[test]
-    fn events_that_need_more_than_a_short_frame_make_no_burst() {
+    fn long_event_or_trailing_string_prevents_a_burst() {
         let long = format!(r#"["a","{}",1]"#, "x".repeat(1 << 16));
         for event in [&long, r#"["ends in","a string"]"#] {
             assert!(Burst::new("42", [r#"["a",1]"#, event].into_iter()).is_none());
@@ -187,9 +189,9 @@ mod tests {
 
     #[test]
     fn no_event_or_ack_is_taken_for_a_placeholder() {
-        assert_eq!([b"42[17 ]".as_slice(), b"42/g,[3 ]"].map(placeholder), [Some(17), Some(3)]);
+        assert_eq!([b"42[17 ]".as_slice(), b"42/g,[3 ]"].map(parse_placeholder), [Some(17), Some(3)]);
         for packet in ["42[17]", r#"42["a",17 ]"#, r#"42["a","17" ]"#, "43[17 ]", "431[17 ]", "421[17 ]", "42[ ]", ""] {
-            assert_eq!(placeholder(packet.as_bytes()), None, "{packet}");
+            assert_eq!(parse_placeholder(packet.as_bytes()), None, "{packet}");
         }
     }
 }

@@ -7,23 +7,23 @@ use serde_json::json;
 use socketioxide::socket::Sid;
 
 use super::outbound::Substitution;
-use crate::packet::head::Prefix;
+use crate::packet::head::NamespacePrefix;
 
 /// Replaces socketioxide's reply to the socket `socket`. An empty `reply` removes it.
 pub fn replace_reply(ns: &str, socket: Sid, reply: Vec<u8>) -> Substitution {
-    Substitution::Exact { from: self::reply(ns, socket.as_str(), None), to: reply }
+    Substitution::Exact { from: self::build_reply(ns, socket.as_str(), None), to: reply }
 }
 
 /// Builds a CONNECT reply. A stock client takes `sid` as its id, and tries to recover only if it has received a `pid`.
 /// Neither needs escaping in JSON, because both are base-64 text that this server has generated.
-pub fn reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
+pub fn build_reply(ns: &str, sid: &str, pid: Option<&str>) -> Vec<u8> {
     let pid = pid.map(|pid| format!(",\"pid\":\"{pid}\"")).unwrap_or_default();
-    format!("40{}{{\"sid\":\"{sid}\"{pid}}}", Prefix(ns)).into_bytes()
+    format!("40{}{{\"sid\":\"{sid}\"{pid}}}", NamespacePrefix(ns)).into_bytes()
 }
 
 /// Adds `data` to the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
 pub fn add_error_data(ns: &str, message: &str, data: &serde_json::Value) -> Option<Substitution> {
-    let packet = |error| format!("44{}{error}", Prefix(ns)).into_bytes();
+    let packet = |error| format!("44{}{error}", NamespacePrefix(ns)).into_bytes();
     let (from, to) = (packet(json!({ "message": message })), packet(json!({ "message": message, "data": data })));
     (to.len() <= u16::MAX.into()).then_some(Substitution::Exact { from, to })
 }

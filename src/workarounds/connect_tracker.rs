@@ -30,29 +30,29 @@ const DISCONNECT: &[u8] = b"41";
 
 /// The namespaces to which a client has sent a CONNECT; see the module.
 #[derive(Default)]
-pub struct Asked(Mutex<Vec<AskedNamespace>>);
+pub struct ConnectTracker(Mutex<Vec<TrackedNamespace>>);
 
-struct AskedNamespace {
+struct TrackedNamespace {
     name: Box<[u8]>,
     /// First bytes of the namespace's CONNECT, until it gets its reply.
-    connect: Option<Box<[u8]>>,
+    pending_connect: Option<Box<[u8]>>,
 }
 
 /// True if this packet of a client must be [recorded](ConnectTracker::record_inbound). Its first two bytes are enough
 /// to decide.
-pub fn matters(head: &[u8]) -> bool {
+pub fn is_tracked(head: &[u8]) -> bool {
     head.starts_with(CONNECT) || head.starts_with(DISCONNECT)
 }
 
 /// The start of a packet that `record_inbound` needs.
-pub fn head(packet: &[u8]) -> &[u8] {
+pub fn packet_head(packet: &[u8]) -> &[u8] {
     &packet[..packet.len().min(HEAD_BYTES)]
 }
 
-impl Asked {
+impl ConnectTracker {
     /// Records a packet from the client. `head` is the whole packet, or the first [`HEAD_BYTES`] of a longer one. Must
     /// be called before socketioxide gets the packet. Returns false if the transport has to end.
-    pub fn hear(&self, head: &[u8]) -> bool {
+    pub fn record_inbound(&self, head: &[u8]) -> bool {
         let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Disconnect), ns, .. }) =
             PacketHead::read(head)
         else {
@@ -61,9 +61,9 @@ impl Asked {
         let mut all = self.lock();
         let known = all.iter().position(|each| *each.name == *ns);
         match (kind == PacketKind::Connect, known) {
-            (true, Some(nth)) => head.len() < HEAD_BYTES && all[nth].connect.as_deref() == Some(head),
+            (true, Some(nth)) => head.len() < HEAD_BYTES && all[nth].pending_connect.as_deref() == Some(head),
             (true, None) => {
-                all.push(AskedNamespace { name: ns.into(), connect: Some(head.into()) });
+                all.push(TrackedNamespace { name: ns.into(), pending_connect: Some(head.into()) });
                 all.len() <= NAMESPACES_MAX
             }
             (false, Some(nth)) => {
@@ -75,8 +75,8 @@ impl Asked {
     }
 
     /// Records a packet to the client, which may be the reply to a CONNECT.
-    pub fn tell(&self, packet: &[u8]) {
-        let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Refusal), ns, .. }) =
+    pub fn record_outbound(&self, packet: &[u8]) {
+        let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::ConnectError), ns, .. }) =
             PacketHead::read(packet)
         else {
             return;
@@ -84,13 +84,13 @@ impl Asked {
         let mut all = self.lock();
         let Some(nth) = all.iter().position(|each| *each.name == *ns) else { return };
         match kind {
-            PacketKind::Connect => all[nth].connect = None,
+            PacketKind::Connect => all[nth].pending_connect = None,
             _ => _ = all.swap_remove(nth),
         }
     }
 
     /// Removes a namespace from which the server has disconnected the client.
-    pub fn ended(&self, name: &str) {
+    pub fn remove_namespace(&self, name: &str) {
         self.lock().retain(|each| *each.name != *name.as_bytes());
     }
 
@@ -98,7 +98,7 @@ impl Asked {
     pub fn is_early(&self, head: &[u8]) -> bool {
         match PacketHead::read(head) {
             Ok(PacketHead { kind: PacketKind::Event | PacketKind::Ack, ns, .. }) => {
-                self.lock().iter().any(|each| *each.name == *ns && each.connect.is_some())
+                self.lock().iter().any(|each| *each.name == *ns && each.pending_connect.is_some())
             }
             _ => false,
         }
@@ -111,15 +111,15 @@ impl Asked {
 
     /// True if the client is in a namespace: one of its CONNECTs was accepted.
     pub fn has_connected(&self) -> bool {
-        self.lock().iter().any(|each| each.connect.is_none())
+        self.lock().iter().any(|each| each.pending_connect.is_none())
     }
 
     /// True if a CONNECT has no reply yet. `record_outbound` needs to be called only then.
-    pub fn awaits(&self) -> bool {
-        self.lock().iter().any(|each| each.connect.is_some())
+    pub fn has_pending_connect(&self) -> bool {
+        self.lock().iter().any(|each| each.pending_connect.is_some())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<AskedNamespace>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<TrackedNamespace>> {
         self.0.lock()
     }
 }
@@ -129,74 +129,80 @@ mod tests {
     use super::*;
 
     /// Passes the client's packets to `record_inbound`, and checks its result for each.
-    fn talk(asked: &Asked, heard: &[(&str, bool)]) {
-        for (packet, goes_on) in heard {
-            assert_eq!(asked.hear(packet.as_bytes()), *goes_on, "{packet}");
+    fn assert_inbound(tracker: &ConnectTracker, packets: &[(&str, bool)]) {
+        for (packet, is_accepted) in packets {
+            assert_eq!(tracker.record_inbound(packet.as_bytes()), *is_accepted, "{packet}");
         }
     }
 
     #[test]
-    fn a_second_connect_ends_the_transport_once_it_says_something_else_or_the_first_was_answered() {
-        let asked = Asked::default();
-        talk(&asked, &[("40{\"user\":1}", true), ("40/g,", true), ("40{\"user\":1}", true), ("40{\"user\":2}", false)]);
-        assert!(asked.awaits());
-        asked.tell(b"42[\"40\"]");
-        asked.tell(b"40{\"sid\":1}");
-        assert!(asked.awaits(), "/g");
-        asked.tell(b"40/g,{\"sid\":1}");
-        assert!(!asked.awaits());
-        talk(
-            &asked,
+    fn second_connect_cuts_the_transport_unless_it_repeats_a_pending_one() {
+        let tracker = ConnectTracker::default();
+        assert_inbound(
+            &tracker,
+            &[("40{\"user\":1}", true), ("40/g,", true), ("40{\"user\":1}", true), ("40{\"user\":2}", false)],
+        );
+        assert!(tracker.has_pending_connect());
+        tracker.record_outbound(b"42[\"40\"]");
+        tracker.record_outbound(b"40{\"sid\":1}");
+        assert!(tracker.has_pending_connect(), "/g");
+        tracker.record_outbound(b"40/g,{\"sid\":1}");
+        assert!(!tracker.has_pending_connect());
+        assert_inbound(
+            &tracker,
             &[("40{\"user\":1}", false), ("40/g", false), ("40/g,x", false), ("40/,", false), ("40/gg,", true)],
         );
     }
 
     #[test]
-    fn what_was_left_refused_or_ended_may_be_asked_for_again() {
-        let asked = Asked::default();
-        talk(&asked, &[("40/g,", true)]);
-        asked.tell(b"40/g,{}");
-        talk(&asked, &[("41/g,", true), ("40/g,1", true), ("41/g", true), ("41/other", true), ("40/g,2", true)]);
-        asked.tell(b"44/g,{\"message\":\"unauthorized\"}");
-        talk(&asked, &[("40/g,3", true)]);
-        asked.tell(b"40/g,{}");
-        asked.ended("/g");
-        talk(&asked, &[("40/g,4", true), ("40/g,5", false)]);
+    fn connect_is_allowed_again_after_leave_refusal_or_disconnect() {
+        let tracker = ConnectTracker::default();
+        assert_inbound(&tracker, &[("40/g,", true)]);
+        tracker.record_outbound(b"40/g,{}");
+        assert_inbound(
+            &tracker,
+            &[("41/g,", true), ("40/g,1", true), ("41/g", true), ("41/other", true), ("40/g,2", true)],
+        );
+        tracker.record_outbound(b"44/g,{\"message\":\"unauthorized\"}");
+        assert_inbound(&tracker, &[("40/g,3", true)]);
+        tracker.record_outbound(b"40/g,{}");
+        tracker.remove_namespace("/g");
+        assert_inbound(&tracker, &[("40/g,4", true), ("40/g,5", false)]);
     }
 
     #[test]
-    fn an_event_is_early_until_its_namespace_has_answered() {
-        let asked = Asked::default();
+    fn event_is_early_until_the_connect_reply() {
+        let tracker = ConnectTracker::default();
         let early =
             [&b"42[\"join\",\"r\"]"[..], b"4217[\"join\"]", b"431[]", b"451-[{}]", b"42/g,1[\"a\"]", b"452-/g,[]"];
-        let is_early = |packet: &&&[u8]| asked.is_early(packet);
+        let is_early = |packet: &&&[u8]| tracker.is_early(packet);
         assert_eq!(early.iter().filter(is_early).count(), 0, "without a CONNECT, socketioxide decides");
-        talk(&asked, &[("40", true), ("40/g,{}", true)]);
+        assert_inbound(&tracker, &[("40", true), ("40/g,{}", true)]);
         assert_eq!(early.iter().filter(is_early).count(), 6);
         assert!(
-            [&b"3"[..], b"40", b"41", b"42/other,[]", b"2probe", b"b4A"].iter().all(|packet| !asked.is_early(packet))
+            [&b"3"[..], b"40", b"41", b"42/other,[]", b"2probe", b"b4A"].iter().all(|packet| !tracker.is_early(packet))
         );
-        asked.tell(b"40{\"sid\":1}");
+        tracker.record_outbound(b"40{\"sid\":1}");
         assert_eq!(early.iter().filter(is_early).count(), 2, "/g has no reply yet");
-        asked.tell(b"44/g,{}");
+        tracker.record_outbound(b"44/g,{}");
         assert_eq!(early.iter().filter(is_early).count(), 0);
     }
 
     #[test]
-    fn heads_that_are_cut_off_are_not_the_same() {
-        let asked = Asked::default();
+    fn truncated_connects_never_count_as_equal() {
+        let tracker = ConnectTracker::default();
         let long = vec![b'4'; HEAD_BYTES - 2];
         let connect = [CONNECT, &long].concat();
-        assert!(asked.hear(&connect));
-        assert!(!asked.hear(&connect));
+        assert!(tracker.record_inbound(&connect));
+        assert!(!tracker.record_inbound(&connect));
     }
 
     #[test]
     fn namespaces_are_bounded() {
-        let asked = Asked::default();
+        let tracker = ConnectTracker::default();
         for n in 0..NAMESPACES_MAX {
-            assert!(asked.hear(format!("40/{n},").as_bytes()));
+            assert!(tracker.record_inbound(format!("40/{n},").as_bytes()));
         }
-        assert!(!asked.hear(b"40/one-more,"));
+        assert!(!tracker.record_inbound(b"40/one-more,"));
     }
 }

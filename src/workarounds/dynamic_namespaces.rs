@@ -12,38 +12,38 @@ use std::{
 use parking_lot::Mutex;
 use socketioxide::{SocketIo, adapter::Adapter};
 
-use crate::limits::seldom::Seldom;
+use crate::limits::log_throttle::LogThrottle;
 
 /// Largest number of namespaces of one pattern on a node.
 const NAMESPACES_MAX: usize = 1000;
 /// Time after a CONNECT in which a namespace is not evicted, because socketioxide adds the socket only after the
 /// middleware.
-const KEPT: Duration = Duration::from_secs(5);
+const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Throttles the log line about a pattern that has reached its limit.
-static FULL: Seldom = Seldom::new(Duration::from_secs(60));
+static LIMIT_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 /// A pattern, and those of its namespaces that count against its limit.
-pub struct Pattern<A: Adapter> {
+pub struct DynamicNamespaces<A: Adapter> {
     io: SocketIo<A>,
     pattern: String,
-    names: Mutex<HashMap<String, Connects>>,
+    names: Mutex<HashMap<String, ConnectActivity>>,
 }
 
 /// The CONNECTs to a namespace.
-struct Connects {
+struct ConnectActivity {
     /// Number of CONNECTs in progress.
-    open: usize,
-    last: Instant,
+    in_progress: usize,
+    last_at: Instant,
 }
 
 /// Protects a namespace from eviction while a client connects to it.
-pub struct Connecting<'a, A: Adapter> {
-    pattern: &'a Pattern<A>,
+pub struct ConnectGuard<'a, A: Adapter> {
+    pattern: &'a DynamicNamespaces<A>,
     ns: &'a str,
 }
 
-impl<A: Adapter> Pattern<A> {
+impl<A: Adapter> DynamicNamespaces<A> {
     pub fn new(io: &SocketIo<A>, pattern: &str) -> Self {
         Self { io: io.clone(), pattern: pattern.to_owned(), names: Mutex::default() }
     }
@@ -58,8 +58,8 @@ impl<A: Adapter> Pattern<A> {
         if self.io.of(ns).is_none() {
             return false;
         }
-        if names.len() >= NAMESPACES_MAX && !self.make_room(&mut names) {
-            if FULL.is_due(&self.pattern) {
+        if names.len() >= NAMESPACES_MAX && !self.evict_unused(&mut names) {
+            if LIMIT_LOG.is_due(&self.pattern) {
                 tracing::warn!(
                     "{ns} is turned away: {} has clients in {NAMESPACES_MAX} namespaces on this node, which is the limit. The \
                      client will retry",
@@ -69,7 +69,7 @@ impl<A: Adapter> Pattern<A> {
             self.io.delete_ns(ns);
             return false;
         }
-        names.insert(ns.to_owned(), Connects { open: 0, last: Instant::now() });
+        names.insert(ns.to_owned(), ConnectActivity { in_progress: 0, last_at: Instant::now() });
         true
     }
 
@@ -83,19 +83,19 @@ impl<A: Adapter> Pattern<A> {
     }
 
     /// Protects the namespace from eviction until the guard is dropped.
-    pub fn keep<'a>(&'a self, ns: &'a str) -> Connecting<'a, A> {
+    pub fn begin_connect<'a>(&'a self, ns: &'a str) -> ConnectGuard<'a, A> {
         if let Some(connects) = self.names.lock().get_mut(ns) {
-            connects.open += 1;
+            connects.in_progress += 1;
         }
-        Connecting { pattern: self, ns }
+        ConnectGuard { pattern: self, ns }
     }
 
     /// Evicts all unused namespaces. Returns false if there is none.
-    fn make_room(&self, names: &mut HashMap<String, Connects>) -> bool {
+    fn evict_unused(&self, names: &mut HashMap<String, ConnectActivity>) -> bool {
         let before = names.len();
         names.retain(|ns, connects| {
-            let is_used = connects.open > 0
-                || connects.last.elapsed() < KEPT
+            let is_used = connects.in_progress > 0
+                || connects.last_at.elapsed() < CONNECT_GRACE_PERIOD
                 || self.io.of(ns).is_some_and(|ns| !ns.sockets().is_empty());
             if !is_used {
                 self.io.delete_ns(ns);
@@ -106,10 +106,11 @@ impl<A: Adapter> Pattern<A> {
     }
 }
 
-impl<A: Adapter> Drop for Connecting<'_, A> {
+impl<A: Adapter> Drop for ConnectGuard<'_, A> {
     fn drop(&mut self) {
         if let Some(connects) = self.pattern.names.lock().get_mut(self.ns) {
-            *connects = Connects { open: connects.open.saturating_sub(1), last: Instant::now() };
+            *connects =
+                ConnectActivity { in_progress: connects.in_progress.saturating_sub(1), last_at: Instant::now() };
         }
     }
 }

@@ -19,66 +19,66 @@ use bytes::Bytes;
 
 use crate::packet::{
     body,
-    head::{NoHead, PacketHead, PacketKind},
+    head::{HeadError, PacketHead, PacketKind},
 };
 
 /// Mark that replaces the name of an event if that name cannot be written without an escape.
 const DEL: char = '\u{7f}';
 /// Start of the text of a marked event.
-const MARKED: &str = "[\"\u{7f}\"";
+const MARKED_PREFIX: &str = "[\"\u{7f}\"";
 /// Largest number of bytes by which a packet may grow.
-pub const GROWTH: usize = MARKED.len();
+pub const GROWTH_BYTES_MAX: usize = MARKED_PREFIX.len();
 /// Number of bytes at the start of a packet within which the event's name must end. An event with a longer name is
 /// marked, whatever the name is.
 pub const HEAD_BYTES: usize = 2048;
 
 /// The rewrite that a client's packet needs before socketioxide gets it.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Head {
+pub enum NameRewrite {
     /// The packet is forwarded unchanged.
-    Same,
+    Unchanged,
     /// The first `bytes` bytes are replaced by `replacement`.
-    Rewritten { bytes: usize, instead: Vec<u8> },
+    Replace { bytes: usize, replacement: Vec<u8> },
     /// More of the packet is needed to decide. If there is no more, the packet is forwarded unchanged.
-    Short,
+    Incomplete,
 }
 
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
-pub fn head(packet: &[u8]) -> Head {
+pub fn plan_rewrite(packet: &[u8]) -> NameRewrite {
     let is_enough = packet.len() >= HEAD_BYTES;
-    let (open, name) = match arguments(packet) {
+    let (open, name) = match find_arguments(packet) {
         Ok(found) => found,
-        Err(Head::Short) if is_enough => return Head::Same,
+        Err(NameRewrite::Incomplete) if is_enough => return NameRewrite::Unchanged,
         Err(unknown) => return unknown,
     };
     match EventName::read(&packet[name..]) {
-        EventName::Readable => Head::Same,
-        EventName::Short if !is_enough => Head::Short,
-        EventName::Text { bytes, text } => {
-            let instead = [&packet[..open], b"\"", text.as_bytes(), b"\""].concat();
-            Head::Rewritten { bytes: name + bytes, instead }
+        EventName::Readable => NameRewrite::Unchanged,
+        EventName::Incomplete if !is_enough => NameRewrite::Incomplete,
+        EventName::Rewritable { bytes, text } => {
+            let replacement = [&packet[..open], b"\"", text.as_bytes(), b"\""].concat();
+            NameRewrite::Replace { bytes: name + bytes, replacement }
         }
-        EventName::Short | EventName::Unreadable => {
+        EventName::Incomplete | EventName::Unreadable => {
             let comma: &[u8] = if packet[name] == b']' { b"" } else { b"," };
             let list = packet[..open].len() - 1;
-            let instead = [&packet[..list], MARKED.as_bytes(), comma].concat();
-            Head::Rewritten { bytes: name, instead }
+            let replacement = [&packet[..list], MARKED_PREFIX.as_bytes(), comma].concat();
+            NameRewrite::Replace { bytes: name, replacement }
         }
     }
 }
 
 /// Rewrites the names of events in a post so that socketioxide can read them.
 pub fn rewrite_body(body: Bytes) -> Bytes {
-    let rewritten = |packet: &[u8]| match head(packet) {
-        Head::Rewritten { bytes, instead } => Some([&instead, &packet[bytes..]].concat()),
-        Head::Same | Head::Short => None,
+    let rewritten = |packet: &[u8]| match plan_rewrite(packet) {
+        NameRewrite::Replace { bytes, replacement } => Some([&replacement, &packet[bytes..]].concat()),
+        NameRewrite::Unchanged | NameRewrite::Incomplete => None,
     };
     body::replace(&body, rewritten).map_or(body, Bytes::from)
 }
 
 /// Restores the text of an event's arguments as the client sent it, by removing the mark if there is one.
-pub fn unmarked(arguments: &str) -> Cow<'_, str> {
-    match arguments.strip_prefix(MARKED) {
+pub fn strip_mark(arguments: &str) -> Cow<'_, str> {
+    match arguments.strip_prefix(MARKED_PREFIX) {
         Some(rest) => Cow::Owned(format!("[{}", rest.strip_prefix(',').unwrap_or(rest))),
         None => Cow::Borrowed(arguments),
     }
@@ -86,21 +86,21 @@ pub fn unmarked(arguments: &str) -> Cow<'_, str> {
 
 /// Finds where the arguments of an event begin, and where the first of them begins, which is the event's name. The
 /// packet's type, the number of its attachments, its namespace and its ack's id come before the arguments.
-fn arguments(packet: &[u8]) -> Result<(usize, usize), Head> {
+fn find_arguments(packet: &[u8]) -> Result<(usize, usize), NameRewrite> {
     let rest = match PacketHead::read(packet) {
-        Ok(PacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(Head::Short)?,
-        Err(NoHead::Short) => return Err(Head::Short),
-        Ok(_) | Err(NoHead::Other) => return Err(Head::Same),
+        Ok(PacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(NameRewrite::Incomplete)?,
+        Err(HeadError::Incomplete) => return Err(NameRewrite::Incomplete),
+        Ok(_) | Err(HeadError::NotSocketIo) => return Err(NameRewrite::Unchanged),
     };
-    let list = skip(skip(rest, u8::is_ascii_digit)?, u8::is_ascii_whitespace)?;
-    let list = list.strip_prefix(b"[").ok_or(Head::Same)?;
-    let name = skip(list, u8::is_ascii_whitespace)?;
+    let list = skip_while(skip_while(rest, u8::is_ascii_digit)?, u8::is_ascii_whitespace)?;
+    let list = list.strip_prefix(b"[").ok_or(NameRewrite::Unchanged)?;
+    let name = skip_while(list, u8::is_ascii_whitespace)?;
     Ok((packet.len() - list.len(), packet.len() - name.len()))
 }
 
 /// Skips the bytes at the start of `rest` that match `predicate`. Fails with `Incomplete` if no other byte follows.
-fn skip(rest: &[u8], these: impl Fn(&u8) -> bool) -> Result<&[u8], Head> {
-    let length = rest.iter().position(|byte| !these(byte)).ok_or(Head::Short)?;
+fn skip_while(rest: &[u8], predicate: impl Fn(&u8) -> bool) -> Result<&[u8], NameRewrite> {
+    let length = rest.iter().position(|byte| !predicate(byte)).ok_or(NameRewrite::Incomplete)?;
     Ok(&rest[length..])
 }
 
@@ -109,30 +109,30 @@ enum EventName {
     /// socketioxide can read it.
     Readable,
     /// The name takes `bytes` bytes and stands for `text`, which needs no escape.
-    Text { bytes: usize, text: String },
+    Rewritable { bytes: usize, text: String },
     /// The name cannot be written as a string without an escape.
     Unreadable,
     /// The name does not end within the given bytes.
-    Short,
+    Incomplete,
 }
 
 impl EventName {
     /// Reads the JSON value at the start of `json`.
     fn read(json: &[u8]) -> Self {
         match json[0] {
-            b'"' => Self::string(json),
-            b'-' | b'0'..=b'9' => match skip(json, |byte| b"+-.0123456789Ee".contains(byte)) {
+            b'"' => Self::read_string(json),
+            b'-' | b'0'..=b'9' => match skip_while(json, |byte| b"+-.0123456789Ee".contains(byte)) {
                 Ok(rest) => {
                     let bytes = json.len() - rest.len();
-                    Self::Text { bytes, text: String::from_utf8_lossy(&json[..bytes]).into_owned() }
+                    Self::Rewritable { bytes, text: String::from_utf8_lossy(&json[..bytes]).into_owned() }
                 }
-                Err(_) => Self::Short,
+                Err(_) => Self::Incomplete,
             },
             _ => Self::Unreadable,
         }
     }
 
-    fn string(json: &[u8]) -> Self {
+    fn read_string(json: &[u8]) -> Self {
         let (mut end, mut is_escaped) = (1, false);
         while json.get(end).is_some_and(|byte| *byte != b'"') {
             let escape = json[end] == b'\\';
@@ -140,7 +140,7 @@ impl EventName {
             end += if escape { 2 } else { 1 };
         }
         if end >= json.len() {
-            return Self::Short;
+            return Self::Incomplete;
         }
         if json[1] == DEL as u8 {
             return Self::Unreadable;
@@ -150,7 +150,7 @@ impl EventName {
         }
         let needs_escape = |c: char| matches!(c, '"' | '\\' | DEL | '\0'..' ');
         match serde_json::from_slice::<String>(&json[..=end]) {
-            Ok(text) if !text.contains(needs_escape) => Self::Text { bytes: end + 1, text },
+            Ok(text) if !text.contains(needs_escape) => Self::Rewritable { bytes: end + 1, text },
             // An example is a lone surrogate, which is half of an emoji.
             _ => Self::Unreadable,
         }
@@ -162,15 +162,15 @@ mod tests {
     use super::*;
 
     /// The packet as socketioxide gets it.
-    fn read(packet: &str) -> String {
-        match head(packet.as_bytes()) {
-            Head::Same | Head::Short => packet.to_owned(),
-            Head::Rewritten { bytes, instead } => String::from_utf8(instead).unwrap() + &packet[bytes..],
+    fn rewrite_packet(packet: &str) -> String {
+        match plan_rewrite(packet.as_bytes()) {
+            NameRewrite::Unchanged | NameRewrite::Incomplete => packet.to_owned(),
+            NameRewrite::Replace { bytes, replacement } => String::from_utf8(replacement).unwrap() + &packet[bytes..],
         }
     }
 
     #[test]
-    fn a_name_is_written_without_escapes_where_that_can_be() {
+    fn name_is_unescaped_where_possible() {
         for (sent, got) in [
             (r#"42["\ubc18\uc751",{"room":"a"}]"#, r#"42["반응",{"room":"a"}]"#),
             (r#"42/group-chat,17["caf\u00e9"]"#, r#"42/group-chat,17["café"]"#),
@@ -180,7 +180,7 @@ mod tests {
             ("42[7]", r#"42["7"]"#),
             ("420[-1.5e3,1]", r#"420["-1.5e3",1]"#),
         ] {
-            assert_eq!(read(sent), got);
+            assert_eq!(rewrite_packet(sent), got);
         }
     }
 
@@ -200,19 +200,19 @@ mod tests {
         ] {
             for rest in ["", ",1", r#",{"room":"a"}"#] {
                 let sent = format!("[{name}{rest}]");
-                let got = read(&format!("42/g,1{sent}"));
+                let got = rewrite_packet(&format!("42/g,1{sent}"));
                 let arguments = got.strip_prefix("42/g,1").unwrap();
                 assert!(arguments.starts_with("[\"\u{7f}\","), "{arguments}");
-                assert_eq!(unmarked(arguments), sent);
+                assert_eq!(strip_mark(arguments), sent);
                 serde_json::from_str::<serde::de::IgnoredAny>(arguments).unwrap();
             }
         }
-        assert_eq!(read("42[]"), "42[\"\u{7f}\"]");
-        assert_eq!(unmarked("[\"\u{7f}\"]"), "[]");
+        assert_eq!(rewrite_packet("42[]"), "42[\"\u{7f}\"]");
+        assert_eq!(strip_mark("[\"\u{7f}\"]"), "[]");
     }
 
     #[test]
-    fn all_else_is_handed_on_as_it_came() {
+    fn other_packets_pass_unchanged() {
         let long = format!(r#"42["{}"]"#, "x".repeat(1000));
         for packet in [
             r#"42["message",{"text":"\ubc18"}]"#,
@@ -232,13 +232,13 @@ mod tests {
             "",
             &long,
         ] {
-            assert_eq!(read(packet), packet);
-            assert!(matches!(unmarked(packet), Cow::Borrowed(_)));
+            assert_eq!(rewrite_packet(packet), packet);
+            assert!(matches!(strip_mark(packet), Cow::Borrowed(_)));
         }
     }
 
     #[test]
-    fn the_names_of_events_are_written_so_that_they_can_be_read() {
+    fn event_names_in_a_post_body_are_rewritten() {
         let body = Bytes::from_static(b"42[\"\\u00e9\",1]\x1e3\x1e42[7]\x1ebAQID\x1e42[\"a\"]");
         assert_eq!(rewrite_body(body), "42[\"\u{e9}\",1]\x1e3\x1e42[\"7\"]\x1ebAQID\x1e42[\"a\"]");
         let plain = Bytes::from_static(b"42[\"a\",\"\\u00e9\"]\x1e3");
@@ -246,22 +246,22 @@ mod tests {
     }
 
     #[test]
-    fn it_is_told_as_soon_as_the_name_is_known() {
+    fn rewrite_is_decided_as_soon_as_the_name_is_complete() {
         let packet = r#"4510-/group-chat,17["\ubc18",1]"#;
         let end = packet.find(",1]").unwrap();
         for length in 0..packet.len() {
-            let is_short = head(&packet.as_bytes()[..length]) == Head::Short;
+            let is_short = plan_rewrite(&packet.as_bytes()[..length]) == NameRewrite::Incomplete;
             assert_eq!(is_short, length < end, "{}", &packet[..length]);
         }
-        assert_eq!(head(b"40"), Head::Same);
+        assert_eq!(plan_rewrite(b"40"), NameRewrite::Unchanged);
     }
 
     #[test]
-    fn what_does_not_end_is_not_waited_for() {
+    fn rewrite_is_decided_within_the_head_limit() {
         let name = format!("42[\"{}", "\\u0061".repeat(HEAD_BYTES));
         let namespace = format!("42/{}", "x".repeat(HEAD_BYTES));
-        assert_eq!(head(&name.as_bytes()[..HEAD_BYTES - 1]), Head::Short);
-        assert!(matches!(head(&name.as_bytes()[..HEAD_BYTES]), Head::Rewritten { bytes: 3, .. }));
-        assert_eq!(head(&namespace.as_bytes()[..HEAD_BYTES]), Head::Same);
+        assert_eq!(plan_rewrite(&name.as_bytes()[..HEAD_BYTES - 1]), NameRewrite::Incomplete);
+        assert!(matches!(plan_rewrite(&name.as_bytes()[..HEAD_BYTES]), NameRewrite::Replace { bytes: 3, .. }));
+        assert_eq!(plan_rewrite(&namespace.as_bytes()[..HEAD_BYTES]), NameRewrite::Unchanged);
     }
 }

@@ -4,12 +4,15 @@
 use serde_json::json;
 
 use super::outbound::Substitution;
-use crate::packet::head::Prefix;
+use crate::packet::head::NamespacePrefix;
 
 /// Name of the event. It has no arguments.
-pub const EVENT: &str = "moim:last";
+pub const EVENT_NAME: &str = "moim:last";
 
 /// The substitution that removes the event. It is pending until socketioxide has written the event.
-pub fn remove(ns: &str) -> Substitution {
-    Substitution::Exact { from: format!("42{}{}", Prefix(ns), json!([EVENT])).into_bytes(), to: Vec::new() }
+pub fn removal(ns: &str) -> Substitution {
+    Substitution::Exact {
+        from: format!("42{}{}", NamespacePrefix(ns), json!([EVENT_NAME])).into_bytes(),
+        to: Vec::new(),
+    }
 }

@@ -20,27 +20,27 @@ use tungstenite::protocol::frame::{
     coding::{Data, OpCode},
 };
 
-use self::frame::{ClientFrame, write};
+use self::frame::{ClientFrame, write_header};
 use super::{
-    connect_tracker::matters,
+    connect_tracker::is_tracked,
     event_name,
-    event_name::{HEAD_BYTES, Head},
+    event_name::{HEAD_BYTES, NameRewrite},
 };
 use crate::packet::head::{PacketHead, is_ack};
 
 /// Largest payload of a forwarded frame. A multiple of four, so that all fragments of a frame have the same mask.
-pub const FRAME_BYTES: usize = 16 << 10;
+pub const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Largest number of bytes that are held for the head of one message. Only a client that puts nearly nothing into each
 /// frame sends more, and its stream counts as malformed.
-const HELD_BYTES: usize = 4 * HEAD_BYTES;
+const HELD_BYTES_MAX: usize = 4 * HEAD_BYTES;
 
 /// The bytes that tungstenite gets for those that were read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Forwarding {
     /// The bytes are forwarded unchanged.
-    Same,
+    Unchanged,
     /// These bytes are forwarded instead. They may be empty for now.
-    Instead(Vec<u8>),
+    Replace(Vec<u8>),
     /// Nothing is forwarded, because a packet is longer than allowed. The number is its length in bytes, with
     /// attachments.
     TooLong(u64),
@@ -48,7 +48,7 @@ pub enum Forwarding {
 
 /// Parser state for the frames of a client's WebSocket, which arrive in chunks of any size.
 #[derive(Default)]
-pub struct IncomingFrames {
+pub struct InboundFrames {
     /// Frames that are held until more of their message's head has arrived, or until an early packet may pass.
     held: Vec<u8>,
     /// Frame whose payload is being forwarded.
@@ -61,7 +61,7 @@ pub struct IncomingFrames {
     acks: usize,
     /// True if the client does not speak WebSocket. All bytes then pass unchanged, and tungstenite closes the
     /// connection.
-    is_rubbish: bool,
+    is_malformed: bool,
     /// True if the held bytes begin with a packet that arrived too early.
     is_early: bool,
     /// True if the latest message continues in another frame.
@@ -69,20 +69,20 @@ pub struct IncomingFrames {
     /// Number of attachments of the latest packet that have not begun yet.
     attachments: usize,
     /// True if a binary message has arrived that is not an attachment.
-    has_stray: bool,
+    has_stray_binary: bool,
 }
 
 /// Reason for not reading a client's frames any further.
-enum StopReading {
+enum StopReason {
     /// More bytes are needed.
-    Wait,
+    Incomplete,
     /// The next packet arrived too early, and has to wait until `is_early` is false for it.
     Early,
     TooLong,
-    Rubbish,
+    Malformed,
 }
 
-impl StopReading {
+impl StopReason {
     fn is_early(&self) -> bool {
         matches!(self, Self::Early)
     }
@@ -90,12 +90,12 @@ impl StopReading {
 
 /// Result of reading the start of a frame or message: the number of bytes read, and the bytes that replace them, if
 /// any.
-type Begun = (usize, Option<Vec<u8>>);
+type FrameStart = (usize, Option<Vec<u8>>);
 
-impl IncomingFrames {
+impl InboundFrames {
     /// State of an inherited WebSocket, which the predecessor has read up to the end of a packet. `held` are the bytes
     /// that it has read after that.
-    pub fn after(held: Vec<u8>) -> Self {
+    pub fn inherit(held: Vec<u8>) -> Self {
         Self { is_early: !held.is_empty(), held, ..Self::default() }
     }
 
@@ -108,44 +108,44 @@ impl IncomingFrames {
         new: &[u8],
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
-        mut tell: impl FnMut(&[u8]),
+        mut on_tracked: impl FnMut(&[u8]),
     ) -> Forwarding {
         self.is_early = false;
         let held = std::mem::take(&mut self.held);
         let joined = if held.is_empty() { Vec::new() } else { [&held, new].concat() };
         let bytes = if held.is_empty() { new } else { &joined };
-        let mut edited = Edited { bytes, copied: 0, copy: (!held.is_empty()).then(Vec::new) };
+        let mut edited = EditBuffer { bytes, copied: 0, copy: (!held.is_empty()).then(Vec::new) };
         let mut at = 0;
-        while at < bytes.len() && !self.is_rubbish {
+        while at < bytes.len() && !self.is_malformed {
             if let Some(frame) = &mut self.frame {
-                at += frame.pass(bytes.len() - at);
-                if frame.left == 0 {
+                at += frame.advance(bytes.len() - at);
+                if frame.remaining == 0 {
                     self.frame = None;
-                } else if frame.piece == 0 {
+                } else if frame.fragment_remaining == 0 {
                     edited.replace(at..at, &frame.next_header());
                 }
                 continue;
             }
-            match self.begin(&bytes[at..], packet_max, &is_early, &mut tell) {
-                Ok((length, instead)) => {
-                    if let Some(instead) = instead {
-                        edited.replace(at..at + length, &instead);
+            match self.begin_frame(&bytes[at..], packet_max, &is_early, &mut on_tracked) {
+                Ok((length, replacement)) => {
+                    if let Some(replacement) = replacement {
+                        edited.replace(at..at + length, &replacement);
                     }
                     at += length;
                 }
-                Err(stop @ (StopReading::Wait | StopReading::Early))
-                    if stop.is_early() || bytes.len() - at < HELD_BYTES =>
+                Err(stop @ (StopReason::Incomplete | StopReason::Early))
+                    if stop.is_early() || bytes.len() - at < HELD_BYTES_MAX =>
                 {
                     self.is_early = stop.is_early();
                     self.held = bytes[at..].to_vec();
                     edited.replace(at..bytes.len(), &[]);
                     at = bytes.len();
                 }
-                Err(StopReading::TooLong) => return Forwarding::TooLong(self.packet_bytes),
-                Err(StopReading::Wait | StopReading::Early | StopReading::Rubbish) => self.is_rubbish = true,
+                Err(StopReason::TooLong) => return Forwarding::TooLong(self.packet_bytes),
+                Err(StopReason::Incomplete | StopReason::Early | StopReason::Malformed) => self.is_malformed = true,
             }
         }
-        edited.finish().map_or(Forwarding::Same, Forwarding::Instead)
+        edited.finish().map_or(Forwarding::Unchanged, Forwarding::Replace)
     }
 
     /// Number of packets that have begun since the last call.
@@ -165,12 +165,12 @@ impl IncomingFrames {
 
     /// True if every forwarded packet is complete, with its attachments.
     pub fn is_between_packets(&self) -> bool {
-        self.frame.is_none() && !self.is_unfinished && self.attachments == 0 && !self.is_rubbish
+        self.frame.is_none() && !self.is_unfinished && self.attachments == 0 && !self.is_malformed
     }
 
     /// True if a binary message has arrived that is not an attachment, as from a client with another parser.
-    pub fn has_stray(&self) -> bool {
-        self.has_stray
+    pub fn has_stray_binary(&self) -> bool {
+        self.has_stray_binary
     }
 
     /// The bytes that were read and not forwarded yet.
@@ -178,40 +178,40 @@ impl IncomingFrames {
         &self.held
     }
 
-    fn begin(
+    fn begin_frame(
         &mut self,
         bytes: &[u8],
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
-        tell: &mut impl FnMut(&[u8]),
-    ) -> Result<Begun, StopReading> {
+        on_tracked: &mut impl FnMut(&[u8]),
+    ) -> Result<FrameStart, StopReason> {
         let (mut frame, header) = ClientFrame::parse(bytes)?;
         let is_text = frame.header.opcode == OpCode::Data(Data::Text);
-        let (glance, length) = frame.glance(&bytes[header..]);
-        if is_text && is_early(&glance[..length]) {
-            return Err(StopReading::Early);
+        let (peeked, length) = frame.peek(&bytes[header..]);
+        if is_text && is_early(&peeked[..length]) {
+            return Err(StopReason::Early);
         }
-        if is_text && !frame.is_plain(&glance[..length]) {
-            return self.begin_with_head(bytes, packet_max, tell);
+        if is_text && !frame.can_pass_unchanged(&peeked[..length]) {
+            return self.begin_with_head(bytes, packet_max, on_tracked);
         }
         if frame.is_data() {
             self.is_unfinished = !frame.header.is_final;
             match frame.header.opcode {
-                OpCode::Data(Data::Text) => self.attachments = attachments(&glance[..length]),
+                OpCode::Data(Data::Text) => self.attachments = attachment_count(&peeked[..length]),
                 OpCode::Data(Data::Binary) => match self.attachments.checked_sub(1) {
                     Some(left) => self.attachments = left,
-                    None => self.has_stray = true,
+                    None => self.has_stray_binary = true,
                 },
                 _ => {}
             }
             self.packets += usize::from(is_text);
-            self.acks += usize::from(is_text && is_ack(&glance[..length]));
+            self.acks += usize::from(is_text && is_ack(&peeked[..length]));
             let before = if is_text { 0 } else { self.packet_bytes };
-            self.count(before.saturating_add(frame.left), packet_max)?;
+            self.check_packet_size(before.saturating_add(frame.remaining), packet_max)?;
         }
-        let instead = (frame.left > FRAME_BYTES as u64).then(|| frame.next_header());
-        self.frame = Some(frame).filter(|frame| frame.left > 0);
-        Ok((header, instead))
+        let replacement = (frame.remaining > FRAME_BYTES_MAX as u64).then(|| frame.next_header());
+        self.frame = Some(frame).filter(|frame| frame.remaining > 0);
+        Ok((header, replacement))
     }
 
     /// Reads the head of a message before any of it is forwarded. The head is forwarded as one frame, even if it
@@ -220,39 +220,39 @@ impl IncomingFrames {
         &mut self,
         bytes: &[u8],
         packet_max: u64,
-        tell: &mut impl FnMut(&[u8]),
-    ) -> Result<Begun, StopReading> {
+        on_tracked: &mut impl FnMut(&[u8]),
+    ) -> Result<FrameStart, StopReason> {
         let (mut at, mut length, mut head, mut out) = (0_usize, 0_u64, Vec::new(), Vec::new());
         let (mut frame, is_whole) = loop {
             let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
                 // A control frame between the frames of this message is forwarded before them.
-                let end = usize::try_from(frame.left).ok().and_then(|left| left.checked_add(at + header));
-                out.extend(bytes.get(at..end.ok_or(StopReading::Rubbish)?).ok_or(StopReading::Wait)?);
+                let end = usize::try_from(frame.remaining).ok().and_then(|left| left.checked_add(at + header));
+                out.extend(bytes.get(at..end.ok_or(StopReason::Malformed)?).ok_or(StopReason::Incomplete)?);
                 at = end.unwrap_or(at);
                 continue;
             }
-            length = length.saturating_add(frame.left);
-            self.count(length, packet_max)?;
+            length = length.saturating_add(frame.remaining);
+            self.check_packet_size(length, packet_max)?;
             at += header;
-            at += frame.unmask(&bytes[at..], &mut head);
-            let is_whole = frame.left == 0 && frame.header.is_final;
-            if is_whole || head.len() == HEAD_BYTES || is_known(&head) {
+            at += frame.unmask_into(&bytes[at..], &mut head);
+            let is_whole = frame.remaining == 0 && frame.header.is_final;
+            if is_whole || head.len() == HEAD_BYTES || is_decidable(&head) {
                 break (frame, is_whole);
             }
-            if frame.left > 0 {
-                return Err(StopReading::Wait);
+            if frame.remaining > 0 {
+                return Err(StopReason::Incomplete);
             }
         };
         self.packets += 1;
         self.acks += usize::from(is_ack(&head));
         self.is_unfinished = !frame.header.is_final;
-        self.attachments = attachments(&head);
-        if matters(&head) {
-            tell(&head);
+        self.attachments = attachment_count(&head);
+        if is_tracked(&head) {
+            on_tracked(&head);
         }
-        if let Head::Rewritten { bytes, instead } = event_name::head(&head) {
-            head.splice(..bytes, instead);
+        if let NameRewrite::Replace { bytes, replacement } = event_name::plan_rewrite(&head) {
+            head.splice(..bytes, replacement);
         }
         let header = FrameHeader {
             is_final: is_whole,
@@ -260,9 +260,9 @@ impl IncomingFrames {
             mask: Some([0; 4]),
             ..FrameHeader::default()
         };
-        write(&header, head.len() as u64, &mut out);
+        write_header(&header, head.len() as u64, &mut out);
         out.append(&mut head);
-        if frame.left > 0 {
+        if frame.remaining > 0 {
             frame.header.opcode = OpCode::Data(Data::Continue);
             out.extend(frame.next_header());
             self.frame = Some(frame);
@@ -270,30 +270,30 @@ impl IncomingFrames {
         Ok((at, Some(out)))
     }
 
-    fn count(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), StopReading> {
+    fn check_packet_size(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), StopReason> {
         self.packet_bytes = packet_bytes;
-        if packet_bytes > packet_max { Err(StopReading::TooLong) } else { Ok(()) }
+        if packet_bytes > packet_max { Err(StopReason::TooLong) } else { Ok(()) }
     }
 }
 
 /// Number of attachments that follow a packet, according to its head.
-fn attachments(head: &[u8]) -> usize {
+fn attachment_count(head: &[u8]) -> usize {
     PacketHead::read(head).map_or(0, |head| head.attachments)
 }
 
 /// True if the start of a packet is enough to decide how the packet is forwarded.
-fn is_known(head: &[u8]) -> bool {
-    !matters(head) && event_name::head(head) != Head::Short
+fn is_decidable(head: &[u8]) -> bool {
+    !is_tracked(head) && event_name::plan_rewrite(head) != NameRewrite::Incomplete
 }
 
 /// A copy-on-write buffer: the bytes are copied only if a range of them is replaced.
-struct Edited<'a> {
+struct EditBuffer<'a> {
     bytes: &'a [u8],
     copied: usize,
     copy: Option<Vec<u8>>,
 }
 
-impl Edited<'_> {
+impl EditBuffer<'_> {
     /// Replaces a range of bytes, which must come after all ranges that were replaced before.
     fn replace(&mut self, range: Range<usize>, with: &[u8]) {
         let copy = self.copy.get_or_insert_default();

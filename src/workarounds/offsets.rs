@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::packet::head::{PacketHead, PacketKind};
 
 /// End of an event whose last argument is the client's offset. The space has no meaning in JSON.
-const END: &str = "\" ]";
+const OFFSET_SUFFIX: &str = "\" ]";
 
 /// True if a stock client would wrongly take the end of this event for its offset. An event without arguments ends in its name,
 /// which is a string too.
@@ -27,7 +27,7 @@ pub fn ends_in_string(event: &[u8]) -> bool {
 
 /// True if the last argument of this event is the client's offset.
 pub fn ends_in_offset(event: &[u8]) -> bool {
-    event.ends_with(END.as_bytes())
+    event.ends_with(OFFSET_SUFFIX.as_bytes())
 }
 
 /// Returns the event with a `null` as its last argument, if it ends in a string.
@@ -37,37 +37,37 @@ pub fn append_null(event: &str) -> Option<String> {
 
 /// Ends an event with the offset as its last argument. `start` is the event without its closing bracket.
 pub fn append_offset(start: impl Display, offset: &str) -> String {
-    format!("{start},\"{offset}{END}")
+    format!("{start},\"{offset}{OFFSET_SUFFIX}")
 }
 
 /// Tracks one client's offset in each of its namespaces; see the module.
 #[derive(Default)]
-pub struct Offsets(Mutex<OffsetsState>);
+pub struct OffsetTracker(Mutex<OffsetTrackerState>);
 
 #[derive(Default)]
-struct OffsetsState {
+struct OffsetTrackerState {
     /// The client's namespaces, without those in which it cannot recover.
-    namespaces: Vec<OffsetNamespace>,
+    namespaces: Vec<NamespaceOffset>,
     /// Number of attachments that are still to be written, and the packet that follows the last one.
     after_attachments: Option<(usize, Vec<u8>)>,
 }
 
-struct OffsetNamespace {
+struct NamespaceOffset {
     name: Box<[u8]>,
     /// The offset that the client has in this namespace.
     offset: Box<[u8]>,
 }
 
-impl Offsets {
+impl OffsetTracker {
     /// Sets the offset with which a client begins in a namespace.
-    pub fn begin(&self, ns: &str, offset: &str) {
+    pub fn set_initial(&self, ns: &str, offset: &str) {
         let mut state = self.0.lock();
         state.namespaces.retain(|known| *known.name != *ns.as_bytes());
-        state.namespaces.push(OffsetNamespace { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
+        state.namespaces.push(NamespaceOffset { name: ns.as_bytes().into(), offset: offset.as_bytes().into() });
     }
 
     /// Records a packet that is written to the client. Returns the packet that has to follow it.
-    pub fn after(&self, packet: &[u8]) -> Option<Vec<u8>> {
+    pub fn record_packet(&self, packet: &[u8]) -> Option<Vec<u8>> {
         let is_offset = ends_in_offset(packet);
         if !is_offset && !ends_in_string(packet) {
             return None;
@@ -83,7 +83,7 @@ impl Offsets {
         let mut state = self.0.lock();
         let offset = &mut state.namespaces.iter_mut().find(|known| *known.name == *ns)?.offset;
         if is_offset {
-            let json = &json[..json.len() - END.len()];
+            let json = &json[..json.len() - OFFSET_SUFFIX.len()];
             let start = json.iter().rposition(|byte| *byte == b'"')? + 1;
             match offset.len() == json.len() - start {
                 true => offset.copy_from_slice(&json[start..]),
@@ -92,7 +92,7 @@ impl Offsets {
             return None;
         }
         let prefix = if ns == b"/" { Vec::new() } else { [ns, b","].concat() };
-        let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, END.as_bytes()].concat();
+        let next = [b"42", &prefix[..], b"[\"moim:offset\",\"", offset, OFFSET_SUFFIX.as_bytes()].concat();
         if attachments == 0 {
             return Some(next);
         }
@@ -101,7 +101,7 @@ impl Offsets {
     }
 
     /// Records an attachment that is written to the client. Returns the packet that has to follow it.
-    pub fn after_attachment(&self) -> Option<Vec<u8>> {
+    pub fn record_attachment(&self) -> Option<Vec<u8>> {
         let mut state = self.0.lock();
         state.after_attachments.as_mut()?.0 -= 1;
         state.after_attachments.take_if(|(due, _)| *due == 0).map(|(_, next)| next)
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     /// Writes packets to a client that has the offset `m1.a.1` in `/` and `/g`, and returns what follows each.
-    fn follow(packets: &[&str]) -> Vec<Option<String>> {
-        let offsets = Offsets::default();
-        offsets.begin("/", "m1.a.0");
-        offsets.begin("/", "m1.a.1");
-        offsets.begin("/g", "m1.a.1");
+    fn follow_ups(packets: &[&str]) -> Vec<Option<String>> {
+        let offsets = OffsetTracker::default();
+        offsets.set_initial("/", "m1.a.0");
+        offsets.set_initial("/", "m1.a.1");
+        offsets.set_initial("/g", "m1.a.1");
         let next = |packet: &&str| match packet.strip_prefix('b') {
-            Some(_) => offsets.after_attachment(),
-            None => offsets.after(packet.as_bytes()),
+            Some(_) => offsets.record_attachment(),
+            None => offsets.record_packet(packet.as_bytes()),
         };
         packets.iter().map(|packet| next(packet).map(|next| String::from_utf8(next).unwrap())).collect()
     }
@@ -129,15 +129,15 @@ mod tests {
     fn an_event_that_ends_in_a_string_is_followed_by_the_offset() {
         let main = Some(r#"42["moim:offset","m1.a.1" ]"#.to_owned());
         let game = Some(r#"42/g,["moim:offset","m1.a.1" ]"#.to_owned());
-        assert_eq!(follow(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]), vec![main; 3]);
-        assert_eq!(follow(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
-        assert_eq!(follow(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]), [None, None, game, None]);
+        assert_eq!(follow_ups(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]), vec![main; 3]);
+        assert_eq!(follow_ups(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
+        assert_eq!(follow_ups(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]), [None, None, game, None]);
     }
 
     #[test]
     fn the_offset_is_that_of_the_last_event_of_the_log() {
         let log = [r#"42["message",{"a":"b"},"m1.a.2" ]"#, r#"42["message",{},"m1.abc.3" ]"#];
-        let followed = follow(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
+        let followed = follow_ups(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
         let offset = |text| Some(format!(r#"42["moim:offset","{text}" ]"#));
         assert_eq!(followed, [None, offset("m1.a.2"), None, offset("m1.abc.3")]);
     }
@@ -157,7 +157,7 @@ mod tests {
         let no_string = [r#"42["hi",1]"#, r#"42["hi",["you"]]"#, r#"42["hi",{"to":"you"}]"#, "2", "40", ""];
         let no_recovery = [r#"42/other,["hi"]"#, r#"451-/other,["hi","you"]"#, "b1"];
         for packet in [&ack[..], &no_string, &no_recovery].concat() {
-            assert_eq!(follow(&[packet]), [None], "{packet}");
+            assert_eq!(follow_ups(&[packet]), [None], "{packet}");
         }
     }
 }

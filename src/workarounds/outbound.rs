@@ -13,13 +13,13 @@ use serde_json::Value;
 use socketioxide::socket::Sid;
 
 use super::{
-    burst::{self, Bursts},
-    connect_tracker::Asked,
-    offsets::Offsets,
+    burst::{self, BurstQueue},
+    connect_tracker::ConnectTracker,
+    offsets::OffsetTracker,
 };
 use crate::packet::{
     body::{self, CLOSE},
-    frame::{self, Edit, Packet},
+    frame::{self, Packet, PacketEdit},
 };
 
 /// Number of pending substitutions at which the transport is cut. Each CONNECT in progress needs one, and no ordinary client has
@@ -50,9 +50,9 @@ impl Substitution {
 #[derive(Default)]
 pub struct OutboundEditor {
     substitutions: Mutex<Vec<Substitution>>,
-    pub(crate) connects: Asked,
-    pub(crate) offsets: Offsets,
-    pub(crate) bursts: Bursts,
+    pub(crate) connects: ConnectTracker,
+    pub(crate) offsets: OffsetTracker,
+    pub(crate) bursts: BurstQueue,
 }
 
 impl OutboundEditor {
@@ -67,7 +67,7 @@ impl OutboundEditor {
 
     /// True if a substitution is pending, or a CONNECT has no reply yet.
     pub fn is_pending(&self) -> bool {
-        !self.substitutions.lock().is_empty() || self.connects.awaits()
+        !self.substitutions.lock().is_empty() || self.connects.has_pending_connect()
     }
 
     /// Returns the WebSocket frames to write instead of `frames`. `None` if nothing changes. `wake` is called if
@@ -75,8 +75,8 @@ impl OutboundEditor {
     pub fn edit_frames(&self, frames: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         let wake = self.is_pending().then_some(&wake);
         frame::edit(frames, |packet| match packet {
-            Packet::Text(CLOSE) => Some(Edit::Instead(Vec::new())),
-            Packet::Text(text) if let Some(number) = burst::placeholder(text) => Some(self.expand_burst(number)),
+            Packet::Text(CLOSE) => Some(PacketEdit::Replace(Vec::new())),
+            Packet::Text(text) if let Some(number) = burst::parse_placeholder(text) => Some(self.expand_burst(number)),
             packet => self.edit(packet, wake),
         })
     }
@@ -88,24 +88,24 @@ impl OutboundEditor {
     }
 
     /// Edits one packet. `wake` is `None` if nothing is pending.
-    fn edit(&self, packet: Packet<'_>, wake: Option<&impl Fn()>) -> Option<Edit> {
-        let Packet::Text(packet) = packet else { return self.offsets.after_attachment().map(Edit::After) };
+    fn edit(&self, packet: Packet<'_>, wake: Option<&impl Fn()>) -> Option<PacketEdit> {
+        let Packet::Text(packet) = packet else { return self.offsets.record_attachment().map(PacketEdit::Append) };
         match wake.and_then(|wake| self.take_substitute(packet, wake)) {
-            Some(instead) => Some(Edit::Instead(instead)),
-            None => self.offsets.after(packet).map(Edit::After),
+            Some(replacement) => Some(PacketEdit::Replace(replacement)),
+            None => self.offsets.record_packet(packet).map(PacketEdit::Append),
         }
     }
 
-    fn expand_burst(&self, number: u64) -> Edit {
-        let Some(burst) = self.bursts.take(number) else { return Edit::Instead(Vec::new()) };
+    fn expand_burst(&self, number: u64) -> PacketEdit {
+        let Some(burst) = self.bursts.remove(number) else { return PacketEdit::Replace(Vec::new()) };
         if let Some(packet) = burst.last_offset() {
-            self.offsets.after(packet);
+            self.offsets.record_packet(packet);
         }
-        Edit::Frames(burst.frames)
+        PacketEdit::ReplaceWithFrames(burst.frames)
     }
 
     fn take_substitute(&self, packet: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
-        self.connects.tell(packet);
+        self.connects.record_outbound(packet);
         let mut substitutions = self.substitutions.lock();
         let found = substitutions.iter().enumerate().find_map(|(n, each)| Some((n, each.apply(packet)?)));
         found.as_ref().inspect(|(n, _)| _ = substitutions.swap_remove(*n));
@@ -116,7 +116,7 @@ impl OutboundEditor {
 }
 
 /// Removes the close packet that socketioxide puts into the response to a poll. `None` if the body has no other packet.
-pub fn without_close(body: Bytes) -> Option<Bytes> {
+pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
     if body::packets(&body).all(|packet| packet != CLOSE) {
         return Some(body);
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::packet::{frame::frame_bytes, head::Prefix};
+use crate::packet::{frame::frame_bytes, head::NamespacePrefix};
 
 /// Size of an event with its attachments on a WebSocket.
 pub fn event_bytes(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) -> usize {
@@ -16,5 +16,5 @@ pub fn event_bytes(ns: &str, json: &str, attachments: Option<&VecDeque<Bytes>>) 
 
 /// Size of a frame with `4`, packet type, namespace, ack id and data.
 pub fn packet_bytes(ns: &str, id_digits: usize, data: usize) -> usize {
-    frame_bytes(2 + Prefix(ns).len() + id_digits + data)
+    frame_bytes(2 + NamespacePrefix(ns).len() + id_digits + data)
 }

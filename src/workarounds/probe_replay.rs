@@ -15,13 +15,13 @@ pub struct ProbedWebSocket<I> {
     io: I,
     received: Bytes,
     /// Number of written bytes that are still to be discarded, because they were sent already.
-    sent: usize,
+    bytes_to_skip: usize,
 }
 
 impl<I> ProbedWebSocket<I> {
     /// `received` are the frames that were read from `io`, and `sent` is the number of bytes that were written to it.
     pub fn new(io: I, received: Bytes, sent: usize) -> Self {
-        Self { io, received, sent }
+        Self { io, received, bytes_to_skip: sent }
     }
 }
 
@@ -38,10 +38,10 @@ impl<I: AsyncRead + Unpin> AsyncRead for ProbedWebSocket<I> {
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for ProbedWebSocket<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.sent.min(bytes.len()) {
+        match self.bytes_to_skip.min(bytes.len()) {
             0 => Pin::new(&mut self.io).poll_write(cx, bytes),
             swallowed => {
-                self.sent -= swallowed;
+                self.bytes_to_skip -= swallowed;
                 Poll::Ready(Ok(swallowed))
             }
         }

@@ -43,7 +43,7 @@ impl<T: Send + 'static> PublicIds<T> {
     }
 
     /// The public sid of a registered socket.
-    pub fn of<A: Adapter>(socket: &Socket<A>) -> Option<Sid> {
+    pub fn public_sid<A: Adapter>(socket: &Socket<A>) -> Option<Sid> {
         socket.extensions.get::<Arc<Registration<T>>>().map(|registration| registration.public)
     }
 
@@ -59,7 +59,7 @@ impl<T: Send + 'static> PublicIds<T> {
     }
 
     /// Reads the values of these sockets.
-    pub fn select<U>(&self, sockets: Vec<Sid>, read: impl Fn(&T) -> Option<U>) -> Vec<U> {
+    pub fn filter_map_values<U>(&self, sockets: Vec<Sid>, read: impl Fn(&T) -> Option<U>) -> Vec<U> {
         let maps = self.0.lock();
         sockets.iter().filter_map(|socket| read(&maps.by_socket.get(socket)?.1)).collect()
     }

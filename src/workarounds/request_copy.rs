@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_is_kept_does_not_hold_the_buffer_that_it_came_in() {
+    fn copied_request_releases_the_read_buffer() {
         let buffer = Bytes::from(b"/socket.io/?EIO=4&transport=websocket user-agent: moim".repeat(100));
         let (uri, value) = (buffer.slice(..37), buffer.slice(50..54));
         let mut request = Request::new(());

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Full};
 use socketioxide::socket::Sid;
 use tower::Service;
 
-use crate::packet::{PATH, body::CLOSE, head::Prefix};
+use crate::packet::{PATH, body::CLOSE, head::NamespacePrefix};
 
 /// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
 pub fn session_uri(transport: &str, sid: Sid) -> Uri {
@@ -29,7 +29,7 @@ pub fn polling_request(method: Method, sid: Sid, body: Bytes) -> Request<Full<By
 
 /// The packet by which a client connects to a namespace.
 pub fn connect_packet(ns: &str) -> Vec<u8> {
-    format!("40{}", Prefix(ns)).into_bytes()
+    format!("40{}", NamespacePrefix(ns)).into_bytes()
 }
 
 /// Ends a session by posting its close packet. The call completes at once, because the whole body is there.
@@ -53,11 +53,11 @@ where
 {
     let Ok(response) = service.call(request).await;
     if !response.status().is_success() {
-        return Err(session_ended());
+        return Err(session_ended_error());
     }
-    response.into_body().collect().await.map(|body| body.to_bytes()).map_err(|_| session_ended())
+    response.into_body().collect().await.map(|body| body.to_bytes()).map_err(|_| session_ended_error())
 }
 
-pub fn session_ended() -> io::Error {
+pub fn session_ended_error() -> io::Error {
     io::Error::other("the session has ended")
 }

@@ -15,54 +15,54 @@ use tokio::{
 };
 use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
-use crate::harness::{binary::runs_apart, edge::*};
+use crate::harness::{binary::rerun_in_subprocess, client_port::*};
 
 /// Largest growth of the process during one group. Each group sends or announces more than this.
-const GROWTH_MAX: usize = 24 << 20;
+const MEMORY_GROWTH_MAX: usize = 24 << 20;
 
 /// A server, and a client on it that takes no part in the hostile input.
-struct Scene {
+struct WitnessedServer {
     node: Node,
     witness: WebSocketStream<TcpStream>,
-    asked: u64,
+    last_ack_id: u64,
 }
 
-impl Scene {
-    async fn with(limits: PortLimits, settings: service::SocketIoSettings) -> Self {
-        let node = Node::with(limits, settings).await;
+impl WitnessedServer {
+    async fn start(limits: PortLimits, settings: service::SocketIoSettings) -> Self {
+        let node = Node::with_settings(limits, settings).await;
         node.io.ns("/", async |socket: SocketRef| {
             socket.on("echo", async |ack: AckSender| _ = ack.send("still here"));
             socket.emit("ready", &1).ok();
         });
         let mut witness = node.websocket().await;
         connect(&mut witness, "").await;
-        Self { node, witness, asked: 0 }
+        Self { node, witness, last_ack_id: 0 }
     }
 
     /// Runs a group twice, and checks the other client and the memory. Only growth during the second run counts,
     /// because the process keeps memory that was freed after the first.
-    async fn survives(&mut self, group: &str, attempts: impl AsyncFn(&Node)) {
-        self.endures(group, &attempts).await;
-        let before = memory();
-        self.endures(group, &attempts).await;
-        let grown = memory().saturating_sub(before);
-        assert!(grown < GROWTH_MAX, "{group}: {} MiB more", grown >> 20);
+    async fn assert_survives(&mut self, group: &str, attempts: impl AsyncFn(&Node)) {
+        self.run_and_check_witness(group, &attempts).await;
+        let before = resident_bytes();
+        self.run_and_check_witness(group, &attempts).await;
+        let grown = resident_bytes().saturating_sub(before);
+        assert!(grown < MEMORY_GROWTH_MAX, "{group}: {} MiB more", grown >> 20);
     }
 
-    async fn endures(&mut self, group: &str, attempts: impl AsyncFn(&Node)) {
+    async fn run_and_check_witness(&mut self, group: &str, attempts: impl AsyncFn(&Node)) {
         attempts(&self.node).await;
-        self.asked += 1;
-        send(&mut self.witness, &format!("42{}[\"echo\"]", self.asked)).await;
+        self.last_ack_id += 1;
+        send(&mut self.witness, &format!("42{}[\"echo\"]", self.last_ack_id)).await;
         // The first packet must be this ack. Any other one would mean that the hostile input reached this client.
-        let answer = text(&mut self.witness).await;
-        let expected = format!("43{}[\"still here\"]", self.asked);
-        assert_eq!(answer, Some(expected), "{group}: the other client");
-        until("only the other client is left", || self.node.transports.len() == 1).await;
+        let response = next_text(&mut self.witness).await;
+        let expected = format!("43{}[\"still here\"]", self.last_ack_id);
+        assert_eq!(response, Some(expected), "{group}: the other client");
+        wait_until("only the other client is left", || self.node.transports.len() == 1).await;
     }
 }
 
 /// Resident memory of this process, in bytes. The server runs in it.
-fn memory() -> usize {
+fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap_or_default() << 10
@@ -70,7 +70,7 @@ fn memory() -> usize {
 
 /// Sends packets on a new connection. Returns true if the connection still works afterwards: a bad packet is ignored,
 /// or ends its own connection and no other.
-async fn goes_on(node: &Node, packets: impl IntoIterator<Item = Message>) -> bool {
+async fn connection_survives(node: &Node, packets: impl IntoIterator<Item = Message>) -> bool {
     let mut ws = node.websocket().await;
     connect(&mut ws, "").await;
     for packet in packets {
@@ -82,8 +82,8 @@ async fn goes_on(node: &Node, packets: impl IntoIterator<Item = Message>) -> boo
         return false;
     }
     loop {
-        match text(&mut ws).await {
-            Some(answer) if answer.starts_with("437") => return true,
+        match next_text(&mut ws).await {
+            Some(response) if response.starts_with("437") => return true,
             Some(_) => {}
             None => return false,
         }
@@ -92,39 +92,39 @@ async fn goes_on(node: &Node, packets: impl IntoIterator<Item = Message>) -> boo
 
 /// Sends a packet on a new connection. Returns true if the server closes the connection. The client sends nothing after
 /// the packet, because the server may respond to later packets before the close takes effect.
-async fn ends(node: &Node, packet: &str) -> bool {
+async fn packet_closes_connection(node: &Node, packet: &str) -> bool {
     let mut ws = node.websocket().await;
     connect(&mut ws, "").await;
     send(&mut ws, packet).await;
-    timeout(PATIENCE, async { while text(&mut ws).await.is_some() {} }).await.is_ok()
+    timeout(WAIT_TIMEOUT, async { while next_text(&mut ws).await.is_some() {} }).await.is_ok()
 }
 
 /// Makes a client's WebSocket frame, with a mask of zeros.
-fn frame(head: u8, payload: &[u8]) -> Vec<u8> {
+fn client_frame(head: u8, payload: &[u8]) -> Vec<u8> {
     let length = u8::try_from(payload.len()).ok().filter(|length| *length < 126).expect("a short payload");
     [&[head, 0x80 | length, 0, 0, 0, 0], payload].concat()
 }
 
 /// Sends bytes on a new connection. Reads until the server closes it, or has responded and waits for more.
-async fn raw(node: &Node, bytes: &[u8]) -> String {
+async fn send_raw(node: &Node, bytes: &[u8]) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     // The server may close the connection before it has read everything.
     tcp.write_all(bytes).await.ok();
-    let mut answer = vec![0; 4096];
-    let read = timeout(PATIENCE, tcp.read(&mut answer)).await.expect("a response or a close");
-    String::from_utf8_lossy(&answer[..read.unwrap_or(0)]).into_owned()
+    let mut response = vec![0; 4096];
+    let read = timeout(WAIT_TIMEOUT, tcp.read(&mut response)).await.expect("a response or a close");
+    String::from_utf8_lossy(&response[..read.unwrap_or(0)]).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_else_notices_what_one_client_sends() {
-    if runs_apart("hostile::nobody_else_notices_what_one_client_sends") {
+    if rerun_in_subprocess("hostile::nobody_else_notices_what_one_client_sends") {
         return;
     }
-    let mut scene = Scene::with(PortLimits::default(), patient()).await;
-    scene.survives("a first client", async |node| assert!(goes_on(node, []).await)).await;
+    let mut server = WitnessedServer::start(PortLimits::default(), long_ping_timeout()).await;
+    server.assert_survives("a first client", async |node| assert!(connection_survives(node, []).await)).await;
 
-    scene
-        .survives("packets of the wrong form", async |node| {
+    server
+        .assert_survives("packets of the wrong form", async |node| {
             let deep = format!("42[\"a\",{}1{}]", "[".repeat(100_000), "]".repeat(100_000));
             let packets = [
                 "",
@@ -162,13 +162,13 @@ async fn nobody_else_notices_what_one_client_sends() {
                 &deep,
             ];
             for packet in packets {
-                goes_on(node, [Message::text(packet)]).await;
+                connection_survives(node, [Message::text(packet)]).await;
             }
         })
         .await;
 
-    scene
-        .survives("names of events that mean something elsewhere", async |node| {
+    server
+        .assert_survives("names of events that mean something elsewhere", async |node| {
             let long = "x".repeat(10_000);
             let names = [
                 "error",
@@ -183,17 +183,17 @@ async fn nobody_else_notices_what_one_client_sends() {
             ];
             for name in names {
                 let event = format!("42[\"{name}\",{{\"__proto__\":{{\"a\":1}}}}]");
-                assert!(goes_on(node, [Message::text(event)]).await, "{name}");
+                assert!(connection_survives(node, [Message::text(event)]).await, "{name}");
             }
         })
         .await;
 
-    scene
-        .survives("attachments that are declared and do not come", async |node| {
+    server
+        .assert_survives("attachments that are declared and do not come", async |node| {
             let event = |declared: &str| format!("45{declared}-[\"a\",{{\"_placeholder\":true,\"num\":0}}]");
-            assert!(ends(node, &event("17")).await);
+            assert!(packet_closes_connection(node, &event("17")).await);
             for declared in ["1000000", "99999999999999999999", "-1", "1.5"] {
-                goes_on(node, [Message::text(event(declared))]).await;
+                connection_survives(node, [Message::text(event(declared))]).await;
             }
             for packets in [
                 vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":9}]"), Message::binary(vec![0; 9])],
@@ -201,41 +201,41 @@ async fn nobody_else_notices_what_one_client_sends() {
                 vec![Message::binary(vec![0; 9])],
                 vec![Message::text("452-[\"a\"]"), Message::binary(vec![0; 9]), Message::text("42[\"a\"]")],
             ] {
-                goes_on(node, packets).await;
+                connection_survives(node, packets).await;
             }
         })
         .await;
 
-    scene
-        .survives("frames that no library writes", async |node| {
+    server
+        .assert_survives("frames that no library writes", async |node| {
             let endless = [&[0x81, 0xff][..], &[0x7f; 8], &[0; 4]].concat();
             for bytes in [
-                frame(0xc1, b"42[\"a\"]"),
-                frame(0x83, b"x"),
-                frame(0x80, b"a continuation of nothing"),
-                frame(0x09, b"a ping in two parts"),
-                frame(0x88, b"x"),
-                frame(0x81, &[0xff, 0xfe]),
+                client_frame(0xc1, b"42[\"a\"]"),
+                client_frame(0x83, b"x"),
+                client_frame(0x80, b"a continuation of nothing"),
+                client_frame(0x09, b"a ping in two parts"),
+                client_frame(0x88, b"x"),
+                client_frame(0x81, &[0xff, 0xfe]),
                 vec![0x81, 0x01, b'2'],
                 endless,
             ] {
                 let mut ws = node.websocket().await;
                 connect(&mut ws, "").await;
                 ws.get_mut().write_all(&bytes).await.unwrap();
-                while text(&mut ws).await.is_some() {}
+                while next_text(&mut ws).await.is_some() {}
             }
             // This is one message in a hundred thousand frames.
             let mut ws = node.websocket().await;
             connect(&mut ws, "").await;
-            let parts = frame(0x00, b"x").repeat(100_000);
-            for bytes in [frame(0x01, b"42[\"a\",\""), parts, frame(0x80, b"\"]")] {
+            let parts = client_frame(0x00, b"x").repeat(100_000);
+            for bytes in [client_frame(0x01, b"42[\"a\",\""), parts, client_frame(0x80, b"\"]")] {
                 ws.get_mut().write_all(&bytes).await.ok();
             }
         })
         .await;
 
-    scene
-        .survives("malformed requests", async |node| {
+    server
+        .assert_survives("malformed requests", async |node| {
             let open = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\n";
             let post = "POST /socket.io/?EIO=4&transport=polling&sid=x HTTP/1.1\r\nhost: x\r\n";
             for (bytes, status) in [
@@ -248,20 +248,23 @@ async fn nobody_else_notices_what_one_client_sends() {
                 ("GET /socket.io/?EIO=4&transport=polling\r\n\r\n".to_owned(), "400"),
                 ("\0\0\0\0\r\n\r\n".to_owned(), "400"),
             ] {
-                let answer = raw(node, bytes.as_bytes()).await;
+                let response = send_raw(node, bytes.as_bytes()).await;
                 let short: String = bytes.chars().take(120).collect();
-                assert!(answer.is_empty() || answer.starts_with(&format!("HTTP/1.1 {status}")), "{short:?}: {answer}");
+                assert!(
+                    response.is_empty() || response.starts_with(&format!("HTTP/1.1 {status}")),
+                    "{short:?}: {response}"
+                );
             }
         })
         .await;
 
-    scene
-        .survives("malformed posts", async |node| {
+    server
+        .assert_survives("malformed posts", async |node| {
             let many = vec!["42[\"a\"]"; 50_000].join("\x1e");
             for body in ["", "\x1e", "\x1e\x1e\x1e", "b", "b!!!!", "bAAA", "x", "4", "42[", "45999999-[\"a\"]", &many] {
-                let path = node.polling().await;
+                let path = node.open_polling().await;
                 node.post(&path, "40").await;
-                polled(node, &path, "42").await;
+                poll_until(node, &path, "42").await;
                 let (status, _) = node.request("POST", &path, body).await;
                 assert!([200, 400, 413].contains(&status), "{status}");
                 node.request("POST", &path, "1").await;
@@ -271,9 +274,9 @@ async fn nobody_else_notices_what_one_client_sends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compression_is_never_agreed_on() {
-    let node = Node::plain().await;
-    let answer = raw(
+async fn compression_is_never_negotiated() {
+    let node = Node::start_default().await;
+    let response = send_raw(
         &node,
         b"GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
           sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
@@ -281,19 +284,19 @@ async fn compression_is_never_agreed_on() {
     )
     .await
     .to_ascii_lowercase();
-    assert!(answer.starts_with("http/1.1 101") && !answer.contains("sec-websocket-extensions"), "{answer}");
+    assert!(response.starts_with("http/1.1 101") && !response.contains("sec-websocket-extensions"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out() {
-    if runs_apart("hostile::clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out") {
+    if rerun_in_subprocess("hostile::clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out") {
         return;
     }
-    let settings = service::SocketIoSettings { connect_timeout: Duration::from_secs(1), ..patient() };
+    let settings = service::SocketIoSettings { connect_timeout: Duration::from_secs(1), ..long_ping_timeout() };
     let limits = PortLimits { header_timeout: Duration::from_secs(1), ..Default::default() };
-    let mut scene = Scene::with(limits, settings).await;
-    scene
-        .survives("sessions that are opened and left", async |node| {
+    let mut server = WitnessedServer::start(limits, settings).await;
+    server
+        .assert_survives("sessions that are opened and left", async |node| {
             let mut ids = HashSet::new();
             for _ in 0..1_000 {
                 let (status, open) = node.get("/socket.io/?EIO=4&transport=polling").await;
@@ -303,8 +306,8 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
             }
         })
         .await;
-    scene
-        .survives("connections that send one byte at a time", async |node| {
+    server
+        .assert_survives("connections that send one byte at a time", async |node| {
             let mut slow = Vec::new();
             for _ in 0..200 {
                 slow.push(TcpStream::connect(&node.address).await.unwrap());
@@ -313,10 +316,10 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
                 for tcp in &mut slow {
                     tcp.write_all(&[*byte]).await.ok();
                 }
-                assert!(goes_on(node, []).await, "another client is served while these are not done");
+                assert!(connection_survives(node, []).await, "another client is served while these are not done");
             }
             for mut tcp in slow {
-                let end = timeout(PATIENCE, tcp.read(&mut [0])).await.expect("closed in time");
+                let end = timeout(WAIT_TIMEOUT, tcp.read(&mut [0])).await.expect("closed in time");
                 assert!(matches!(end, Ok(0) | Err(_)), "{end:?}");
             }
         })

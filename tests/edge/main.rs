@@ -3,13 +3,13 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
-mod address;
-mod client;
-mod connect;
+mod client_address;
+mod connect_packets;
+mod connections;
 mod hostile;
-mod mutated;
+mod inbound_packets;
+mod mutated_input;
+mod node_proxy;
 mod origins;
-mod packet;
 mod polling;
-mod relay;
 mod tls;

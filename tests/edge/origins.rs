@@ -9,65 +9,68 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::harness::edge::*;
+use crate::harness::client_port::*;
 
-const HANDSHAKE: &str = "/socket.io/?EIO=4&transport=polling";
+const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
 /// Sends a request, and returns status line and headers of the response, in lower case.
-async fn asked(node: &Node, method: &str, path: &str, headers: &str) -> String {
+async fn response_head(node: &Node, method: &str, path: &str, headers: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", node.address);
     tcp.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // Only the head is read, because a WebSocket stays open after it.
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(tcp.read_u8().await.unwrap());
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(tcp.read_u8().await.unwrap());
     }
-    String::from_utf8(answer).unwrap().to_lowercase()
+    String::from_utf8(response).unwrap().to_lowercase()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_of_another_port_may_connect_and_may_read_why_not() {
-    let node = Node::plain().await;
+async fn cors_headers_are_sent_on_success_and_on_refusal() {
+    let node = Node::start_default().await;
     let page = "origin: http://localhost:5173\r\n";
-    for (path, status) in [(HANDSHAKE, "200"), ("/socket.io/?EIO=3&transport=polling", "400")] {
-        let answer = asked(&node, "GET", path, page).await;
-        assert!(answer.starts_with(&format!("http/1.1 {status}")), "{answer}");
-        assert!(answer.contains("access-control-allow-origin: *"), "{answer}");
-        assert!(!answer.contains("allow-credentials"), "{answer}");
+    for (path, status) in [(HANDSHAKE_PATH, "200"), ("/socket.io/?EIO=3&transport=polling", "400")] {
+        let response = response_head(&node, "GET", path, page).await;
+        assert!(response.starts_with(&format!("http/1.1 {status}")), "{response}");
+        assert!(response.contains("access-control-allow-origin: *"), "{response}");
+        assert!(!response.contains("allow-credentials"), "{response}");
     }
     node.admit.store(false, std::sync::atomic::Ordering::SeqCst);
-    let answer = asked(&node, "GET", HANDSHAKE, page).await;
-    assert!(answer.starts_with("http/1.1 503") && answer.contains("allow-origin: *"), "{answer}");
+    let response = response_head(&node, "GET", HANDSHAKE_PATH, page).await;
+    assert!(response.starts_with("http/1.1 503") && response.contains("allow-origin: *"), "{response}");
     // A browser first sends a preflight request if a page adds its own headers.
-    let question =
+    let preflight =
         format!("{page}access-control-request-method: GET\r\naccess-control-request-headers: authorization\r\n");
-    let answer = asked(&node, "OPTIONS", HANDSHAKE, &question).await;
-    assert!(answer.starts_with("http/1.1 204") && answer.contains("allow-headers: authorization"), "{answer}");
-    assert!(!asked(&node, "GET", HANDSHAKE, "").await.contains("access-control"), "no CORS headers without an origin");
+    let response = response_head(&node, "OPTIONS", HANDSHAKE_PATH, &preflight).await;
+    assert!(response.starts_with("http/1.1 204") && response.contains("allow-headers: authorization"), "{response}");
+    assert!(
+        !response_head(&node, "GET", HANDSHAKE_PATH, "").await.contains("access-control"),
+        "no CORS headers without an origin"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_origins_are_listed_no_other_page_gets_in_over_any_transport() {
+async fn unlisted_origin_is_rejected_on_every_transport() {
     let origins = AllowedOrigins::new(&["https://app.example".to_owned()]).unwrap();
     let node = Node::start(PortLimits { origins, ..PortLimits::default() }).await;
-    node.namespace("/");
+    node.add_namespace("/");
     let upgrade = "upgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     for (origin, allowed) in [("https://app.example", true), ("https://evil.example", false), ("null", false)] {
-        let answer = asked(&node, "GET", HANDSHAKE, &format!("origin: {origin}\r\n")).await;
-        assert_eq!(answer.starts_with("http/1.1 200"), allowed, "{answer}");
-        assert_eq!(answer.contains("access-control-allow-credentials: true"), allowed, "{answer}");
+        let response = response_head(&node, "GET", HANDSHAKE_PATH, &format!("origin: {origin}\r\n")).await;
+        assert_eq!(response.starts_with("http/1.1 200"), allowed, "{response}");
+        assert_eq!(response.contains("access-control-allow-credentials: true"), allowed, "{response}");
         let path = "/socket.io/?EIO=4&transport=websocket";
-        let answer = asked(&node, "GET", path, &format!("{upgrade}origin: {origin}\r\n")).await;
-        assert_eq!(answer.starts_with("http/1.1 403"), !allowed, "{answer}");
+        let response = response_head(&node, "GET", path, &format!("{upgrade}origin: {origin}\r\n")).await;
+        assert_eq!(response.starts_with("http/1.1 403"), !allowed, "{response}");
     }
-    assert!(asked(&node, "GET", HANDSHAKE, "").await.starts_with("http/1.1 200"), "bots have no origin");
+    assert!(response_head(&node, "GET", HANDSHAKE_PATH, "").await.starts_with("http/1.1 200"), "bots have no origin");
 }
 
 /// A balancer sends the next client's request on a connection that it has kept. The server must not close it at that
 /// moment.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_that_has_spoken_is_kept_for_longer_than_one_that_has_not() {
+async fn keep_alive_connection_outlives_the_header_timeout() {
     let (header_timeout, idle_timeout) = (Duration::from_millis(200), Duration::from_millis(1500));
     let node = Node::start(PortLimits { header_timeout, idle_timeout, ..PortLimits::default() }).await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
@@ -76,9 +79,9 @@ async fn a_connection_that_has_spoken_is_kept_for_longer_than_one_that_has_not()
     let began = Instant::now();
     for _ in 0..2 {
         kept.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = vec![0; 1024];
-        let length = kept.read(&mut answer).await.unwrap();
-        assert!(answer[..length].starts_with(b"HTTP/1.1 200"), "{length} bytes");
+        let mut response = vec![0; 1024];
+        let length = kept.read(&mut response).await.unwrap();
+        assert!(response[..length].starts_with(b"HTTP/1.1 200"), "{length} bytes");
         sleep(header_timeout * 3).await;
     }
     assert_eq!(silent.read(&mut [0; 8]).await.unwrap(), 0, "it is closed");

@@ -4,18 +4,18 @@ use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
     client::{PortLimits, polling_id},
-    socketio::{Encoded, Lost, Outlet, SocketRef, service},
+    socketio::{EncodedEvent, Outlet, OutletError, SocketRef, service},
 };
 use tokio::{sync::mpsc, time::timeout};
 
-use crate::harness::edge::*;
+use crate::harness::client_port::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_long_polling_the_connect_reply_is_ours_too() {
-    let node = Node::plain().await;
-    node.namespace("/");
-    node.namespace("/group-chat");
-    let path = node.polling().await;
+async fn connect_reply_is_replaced_over_long_polling() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    node.add_namespace("/group-chat");
+    let path = node.open_polling().await;
     node.post(&path, "40\x1e40/group-chat,").await;
     let mut seen = Vec::new();
     while seen.len() < 4 {
@@ -26,20 +26,20 @@ async fn over_long_polling_the_connect_reply_is_ours_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_ends_the_poll_and_goes_on_as_a_websocket() {
-    let node = Node::plain().await;
-    node.namespace("/");
-    node.namespace("/group-chat");
-    let path = node.polling().await;
+async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    node.add_namespace("/group-chat");
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
-    let mut waiting = node.ask("GET", &path, "").await;
+    poll_until(&node, &path, "42").await;
+    let mut waiting = node.send_request("GET", &path, "").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let mut ws = node.upgrade(&upgrade).await.expect("upgraded");
     assert!(node.upgrade(&upgrade).await.is_err(), "one at a time");
     send(&mut ws, "2probe").await;
-    assert_eq!(text(&mut ws).await.unwrap(), "3probe");
-    assert_eq!(answer(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
+    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(read_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
     send(&mut ws, "5").await;
     // The CONNECT reply takes another code path on a WebSocket. It is still moim's.
     connect(&mut ws, "/group-chat,").await;
@@ -47,23 +47,23 @@ async fn an_upgrade_ends_the_poll_and_goes_on_as_a_websocket() {
     assert_eq!(node.get(&path).await, bad, "a poll of a WebSocket session");
     assert_eq!(node.request("POST", &path, "3").await, bad, "a post to one");
     let transport = node.transports.all().pop().expect("one");
-    assert!(transport.is_websocket() && !transport.is_relayed());
+    assert!(transport.is_websocket() && !transport.is_proxied());
     transport.drained(0).await;
     drop(ws);
-    timeout(PATIENCE, transport.closed()).await.expect("its end is the session's");
-    assert_eq!(node.get(&path).await, (400, UNKNOWN.to_owned()));
+    timeout(WAIT_TIMEOUT, transport.closed()).await.expect("its end is the session's");
+    assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_that_comes_to_nothing_costs_the_session_nothing() {
-    let node = Node::plain().await;
+async fn failed_upgrade_leaves_the_session_polling() {
+    let node = Node::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         socket.on("say", async |socket: SocketRef| socket.emit("said", &1).unwrap());
         socket.emit("ready", &1).ok();
     });
-    let path = node.polling().await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
+    poll_until(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let mut frames: Vec<&[&str]> = vec![&[], &["2"], &["2probe"], &["2probe", "3"], &["2probe", "50"]];
     frames.extend([&["5"][..], &["2probe", "2probe"]]);
@@ -76,83 +76,83 @@ async fn an_upgrade_that_comes_to_nothing_costs_the_session_nothing() {
                 }
             }
         };
-        let mut ws = timeout(PATIENCE, offered).await.expect("in time");
+        let mut ws = timeout(WAIT_TIMEOUT, offered).await.expect("in time");
         for frame in frames {
             send(&mut ws, frame).await;
         }
         // The session continues to poll until the client has chosen the WebSocket.
         node.post(&path, r#"42["say"]"#).await;
-        assert_eq!(polled(&node, &path, "42").await, r#"42["said",1]"#, "{frames:?}");
+        assert_eq!(poll_until(&node, &path, "42").await, r#"42["said",1]"#, "{frames:?}");
     }
     assert!(!node.transports.all()[0].is_websocket());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_poll_that_waits_when_an_accepted_upgrade_is_lost_says_so() {
-    let node = Node::plain().await;
-    node.namespace("/");
-    let path = node.polling().await;
+async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
+    poll_until(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let lost = async {
         // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
             let Ok(mut ws) = node.upgrade(&upgrade).await else { continue };
             send(&mut ws, "2probe").await;
-            assert_eq!(text(&mut ws).await.unwrap(), "3probe");
+            assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
             // Each poll is released with a noop, and the next one may wait longer.
             for _ in 0..6 {
                 assert_eq!(node.get(&path).await, (200, "6".to_owned()));
             }
-            let mut waiting = node.ask("GET", &path, "").await;
-            let mut answered = pin!(answer(&mut waiting));
-            let answer = tokio::select! {
+            let mut waiting = node.send_request("GET", &path, "").await;
+            let mut pending_response = pin!(read_response(&mut waiting));
+            let response = tokio::select! {
                 biased;
-                answer = &mut answered => answer,
-                () = poll_waits(&node) => {
+                response = &mut pending_response => response,
+                () = wait_for_poll(&node) => {
                     drop(ws);
-                    answered.await
+                    pending_response.await
                 }
             };
             // The node may release the poll before it notices the loss. The client then retries the upgrade.
-            if answer != (200, "6".to_owned()) {
-                return answer;
+            if response != (200, "6".to_owned()) {
+                return response;
             }
         }
         node.get(&path).await
     };
-    assert_eq!(timeout(PATIENCE, lost).await.expect("in time"), unknown());
-    assert_eq!(node.get(&path).await, unknown());
+    assert_eq!(timeout(WAIT_TIMEOUT, lost).await.expect("in time"), unknown_sid_response());
+    assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_websocket_that_was_accepted_outlives_its_session_until_the_client_has_chosen_it() {
-    let node = Node::plain().await;
-    node.namespace("/");
-    let path = node.polling().await;
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
+    poll_until(&node, &path, "42").await;
     let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("accepted");
     send(&mut ws, "2probe").await;
-    assert_eq!(text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
     node.transports.all()[0].cut();
-    assert_eq!(node.get(&path).await, unknown());
-    let early = timeout(Duration::from_millis(100), text(&mut ws)).await;
+    assert_eq!(node.get(&path).await, unknown_sid_response());
+    let early = timeout(Duration::from_millis(100), next_text(&mut ws)).await;
     assert!(early.is_err(), "a stock client that loses it now neither polls nor sends any more: {early:?}");
     send(&mut ws, "5").await;
-    assert_eq!(text(&mut ws).await, None);
+    assert_eq!(next_text(&mut ws).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_packets_that_wait_are_all_there_after_an_upgrade() {
-    let node = Node::plain().await;
+async fn queued_packets_survive_an_upgrade() {
+    let node = Node::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         for n in 0..100 {
             socket.emit("message", &(n, "x".repeat(10_000))).unwrap();
         }
     });
-    let path = node.polling().await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
     let mut seen: Vec<String> = node.poll(&path).await;
     let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
@@ -161,188 +161,188 @@ async fn many_packets_that_wait_are_all_there_after_an_upgrade() {
     while !seen.iter().any(|packet| packet == "6") {
         seen.extend(node.poll(&path).await);
     }
-    assert_eq!(text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
     send(&mut ws, "5").await;
     while seen.iter().filter(|packet| packet.starts_with("42")).count() < 100 {
-        seen.push(text(&mut ws).await.expect("more"));
+        seen.push(next_text(&mut ws).await.expect("more"));
     }
 }
 
-fn unknown() -> (u16, String) {
-    (400, UNKNOWN.to_owned())
+fn unknown_sid_response() -> (u16, String) {
+    (400, UNKNOWN_SID_BODY.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_gets_into_a_session_by_the_id_that_handlers_see() {
-    let node = Node::plain().await;
+async fn socket_id_gives_no_access_to_the_polling_session() {
+    let node = Node::start_default().await;
     let (sockets, mut seen) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| sockets.send(socket.id).unwrap());
-    let path = node.polling().await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    let id = timeout(PATIENCE, seen.recv()).await.unwrap().unwrap();
-    for id in [id.to_string(), polling_id::tagged(NODE, id)] {
-        assert_eq!(node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await, unknown());
+    let id = timeout(WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
+    for id in [id.to_string(), polling_id::encode(NODE_ID, id)] {
+        assert_eq!(node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await, unknown_sid_response());
     }
-    polled(&node, &path, "40").await;
+    poll_until(&node, &path, "40").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_polling_transport_is_cut_from_inside() {
-    let node = Node::plain().await;
+async fn server_can_cut_a_polling_transport() {
+    let node = Node::start_default().await;
     let (gone, mut ended) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
         let gone = gone.clone();
         socket.on_disconnect(async move || gone.send(()).unwrap());
         socket.emit("ready", &1).ok();
     });
-    let path = node.polling().await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
-    let mut waiting = node.ask("GET", &path, "").await;
-    poll_waits(&node).await;
+    poll_until(&node, &path, "42").await;
+    let mut waiting = node.send_request("GET", &path, "").await;
+    wait_for_poll(&node).await;
     node.transports.all()[0].cut();
-    let unknown = unknown();
+    let unknown = unknown_sid_response();
     assert_eq!(
-        answer(&mut waiting).await,
+        read_response(&mut waiting).await,
         unknown,
         "which makes every client come back: some take a close packet for the end"
     );
-    timeout(PATIENCE, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
+    timeout(WAIT_TIMEOUT, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
     assert_eq!(node.get(&path).await, unknown);
     assert!(node.transports.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poll_that_waits_when_its_client_leaves_ends_with_a_noop() {
-    let node = Node::plain().await;
-    node.namespace("/");
-    let path = node.polling().await;
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
-    let mut waiting = node.ask("GET", &path, "").await;
-    poll_waits(&node).await;
+    poll_until(&node, &path, "42").await;
+    let mut waiting = node.send_request("GET", &path, "").await;
+    wait_for_poll(&node).await;
     node.post(&path, "1").await;
-    assert_eq!(answer(&mut waiting).await, (200, "6".to_owned()), "as the protocol has it");
-    assert_eq!(node.get(&path).await, unknown());
+    assert_eq!(read_response(&mut waiting).await, (200, "6".to_owned()), "as the protocol has it");
+    assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gentle_close_of_a_polling_transport_comes_after_what_was_queued() {
-    let node = Node::plain().await;
-    node.drain_all();
-    let path = node.polling().await;
+async fn graceful_close_delivers_queued_packets_first() {
+    let node = Node::start_default().await;
+    node.drain_on_connect();
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
     let mut seen = Vec::new();
     loop {
         let (status, body) = node.get(&path).await;
         if status != 200 {
-            assert_eq!((status, body), unknown());
+            assert_eq!((status, body), unknown_sid_response());
             break;
         }
         seen.extend(body.split('\x1e').map(str::to_owned));
     }
     assert!(seen.contains(&r#"42["moim:drain",{"within":1}]"#.to_owned()), "{seen:?}");
-    assert_eq!(node.request("POST", &path, "3").await, (400, UNKNOWN.to_owned()));
+    assert_eq!(node.request("POST", &path, "3").await, (400, UNKNOWN_SID_BODY.to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gentle_close_does_not_wait_for_a_client_whose_post_was_refused() {
-    let node = Node::plain().await;
-    let path = node.polling().await;
+async fn graceful_close_does_not_wait_after_a_refused_post() {
+    let node = Node::start_default().await;
+    let path = node.open_polling().await;
     let transport = node.transports.all().remove(0);
-    let mut closing = std::pin::pin!(transport.close_gently());
+    let mut closing = std::pin::pin!(transport.close_gracefully());
     assert!(timeout(Duration::ZERO, closing.as_mut()).await.is_err(), "it waits for a poll");
-    assert_eq!(node.request("POST", &path, "40").await, (400, UNKNOWN.to_owned()));
+    assert_eq!(node.request("POST", &path, "40").await, (400, UNKNOWN_SID_BODY.to_owned()));
     assert!(node.transports.is_empty(), "the client never polls again");
     closing.await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_end_of_a_polling_session_is_learnt() {
+async fn every_end_of_a_polling_session_is_detected() {
     let settings = service::SocketIoSettings {
         ping_interval: Duration::from_millis(100),
         ping_timeout: Duration::from_millis(200),
         connect_timeout: Duration::from_secs(1),
         ..Default::default()
     };
-    let node = Node::with(PortLimits::default(), settings).await;
-    node.namespace("/");
+    let node = Node::with_settings(PortLimits::default(), settings).await;
+    node.add_namespace("/");
     let none = || node.transports.is_empty();
-    node.polling().await;
-    until("no CONNECT, no pong", none).await;
-    let path = node.polling().await;
+    node.open_polling().await;
+    wait_until("no CONNECT, no pong", none).await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
-    until("no pong", none).await;
-    let path = node.polling().await;
+    poll_until(&node, &path, "42").await;
+    wait_until("no pong", none).await;
+    let path = node.open_polling().await;
     node.post(&path, "40\x1e1").await;
-    until("its own close", none).await;
+    wait_until("its own close", none).await;
     // Pings are 25 s apart on this node.
-    let node = Node::plain().await;
-    node.namespace("/");
-    let path = node.polling().await;
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
-    let waiting = node.ask("GET", &path, "").await;
-    poll_waits(&node).await;
+    poll_until(&node, &path, "42").await;
+    let waiting = node.send_request("GET", &path, "").await;
+    wait_for_poll(&node).await;
     drop(waiting);
-    until("an abandoned poll", || node.transports.is_empty()).await;
+    wait_until("an abandoned poll", || node.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_polls_at_once_end_the_session() {
-    let node = Node::plain().await;
-    let path = node.polling().await;
-    let mut first = node.ask("GET", &path, "").await;
-    poll_waits(&node).await;
+    let node = Node::start_default().await;
+    let path = node.open_polling().await;
+    let mut first = node.send_request("GET", &path, "").await;
+    wait_for_poll(&node).await;
     assert_eq!(node.get(&path).await, (400, String::new()));
-    assert_eq!(answer(&mut first).await, (200, "1".to_owned()));
+    assert_eq!(read_response(&mut first).await, (200, "1".to_owned()));
     assert!(node.transports.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_poll_is_poisoned_by_bytes() {
-    let node = Node::plain().await;
+async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
+    let node = Node::start_default().await;
     let (done, mut result) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
     node.io.ns("/", async move |socket: SocketRef| {
         let transport = service::transport(&socket).unwrap();
         let outlet = Outlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
-        let filler = Encoded::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
-        let sent = (0..1000).take_while(|_| outlet.event(&filler).is_ok()).count();
-        done.send((sent, outlet.lost())).ok();
+        let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
+        let sent = (0..1000).take_while(|_| outlet.send_event(&filler).is_ok()).count();
+        done.send((sent, outlet.error())).ok();
     });
-    let path = node.polling().await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
-    let (sent, lost) = timeout(PATIENCE, result.recv()).await.unwrap().unwrap();
+    let (sent, lost) = timeout(WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
     assert!((15..=20).contains(&sent), "{sent}");
-    assert_eq!(lost, Some(Lost::Full));
-    assert_eq!(node.get(&path).await, (400, UNKNOWN.to_owned()));
+    assert_eq!(lost, Some(OutletError::Full));
+    assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_draining_a_session_polls_on_and_may_be_upgraded() {
-    let node = Node::plain().await;
-    node.namespace("/");
-    let path = node.polling().await;
+async fn session_may_poll_and_upgrade_during_a_drain() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    let path = node.open_polling().await;
     node.admit.store(false, SeqCst);
     node.post(&path, "40").await;
-    polled(&node, &path, "42").await;
+    poll_until(&node, &path, "42").await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "draining".to_owned()));
     node.post(&path, "3").await;
     // If upgrades were refused, a client whose upgrade failed would poll until it reconnects.
     let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
     send(&mut ws, "2probe").await;
-    assert_eq!(text(&mut ws).await.unwrap(), "3probe");
+    assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
 }
 
 /// python-engineio discards a longer response completely.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_has_at_most_16_packets_and_the_others_come_with_the_next_polls() {
-    let node = Node::plain().await;
+async fn poll_response_has_at_most_16_packets() {
+    let node = Node::start_default().await;
     let burst = async |socket: SocketRef| (0..50).for_each(|n| _ = socket.emit("n", &n));
     node.io.ns("/", burst);
-    let path = node.polling().await;
+    let path = node.open_polling().await;
     node.post(&path, "40").await;
     let mut seen = Vec::new();
     while seen.len() < 51 {

@@ -4,11 +4,11 @@ use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
 use futures_util::{SinkExt, StreamExt};
 use moim::{
-    client::{PortLimits, Proxies},
+    client::{PortLimits, TrustedProxies},
     config::TlsFiles,
-    limits::room::Room,
+    limits::capacity::ConnectionCapacity,
     socketio::SocketRef,
-    tls::{Tls, provider},
+    tls::{Tls, crypto_provider},
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::{
@@ -24,12 +24,12 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
-use crate::harness::{binary, edge::*, inside, ports};
+use crate::harness::{binary, client_port::*, in_process, ports};
 
 /// A folder with a certificate for `localhost` and its key.
-struct Files(TempDir);
+struct CertFiles(TempDir);
 
-impl Files {
+impl CertFiles {
     fn new() -> Self {
         let files = Self(tempfile::tempdir().unwrap());
         files.renew();
@@ -46,7 +46,7 @@ impl Files {
         std::fs::write(self.0.path().join(name), text).unwrap();
     }
 
-    fn open(&self) -> Result<Tls, String> {
+    fn open_tls(&self) -> Result<Tls, String> {
         Tls::open(&self.0.path().join("cert.pem"), &self.0.path().join("key.pem"))
     }
 
@@ -58,7 +58,7 @@ impl Files {
     async fn connect(&self, tcp: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate()).unwrap();
-        let config = ClientConfig::builder_with_provider(provider())
+        let config = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
@@ -67,7 +67,7 @@ impl Files {
     }
 }
 
-async fn node(tls: Tls) -> Node {
+async fn start_tls_node(tls: Tls) -> Node {
     let node = Node::start(PortLimits { tls: Some(tls), ..PortLimits::default() }).await;
     node.io.ns("/", async |socket: SocketRef| {
         socket.on("echo", async |socket: SocketRef, data: socketioxide::extract::Data<String>| {
@@ -78,72 +78,74 @@ async fn node(tls: Tls) -> Node {
     node
 }
 
-type Secure = WebSocketStream<TlsStream<TcpStream>>;
+type TlsWebSocket = WebSocketStream<TlsStream<TcpStream>>;
 
-async fn websocket(node: &Node, files: &Files) -> Secure {
+async fn websocket(node: &Node, files: &CertFiles) -> TlsWebSocket {
     let tls = files.connect(TcpStream::connect(&node.address).await.unwrap()).await.expect("a certificate that fits");
     let url = "wss://localhost/socket.io/?EIO=4&transport=websocket";
     let (mut ws, _) = tokio_tungstenite::client_async(url, tls).await.expect("upgraded");
     ws.send(Message::text("40")).await.unwrap();
-    while !said(&mut ws).await.expect("ready").contains("ready") {}
+    while !next_tls_text(&mut ws).await.expect("ready").contains("ready") {}
     ws
 }
 
 /// Returns the next text message. `None` if the connection has ended.
-async fn said(ws: &mut Secure) -> Option<String> {
-    match timeout(PATIENCE, ws.next()).await.expect("a message in time") {
+async fn next_tls_text(ws: &mut TlsWebSocket) -> Option<String> {
+    match timeout(WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
         _ => None,
     }
 }
 
-async fn echo(ws: &mut Secure, text: &str) {
+async fn assert_echo(ws: &mut TlsWebSocket, text: &str) {
     ws.send(Message::text(format!("42[\"echo\",\"{text}\"]"))).await.unwrap();
     loop {
-        let answer = said(ws).await.expect("still connected");
-        if answer.contains("echoed") {
-            assert!(answer == format!("42[\"echoed\",\"{text}\"]"), "{} bytes", answer.len());
+        let response = next_tls_text(ws).await.expect("still connected");
+        if response.contains("echoed") {
+            assert!(response == format!("42[\"echoed\",\"{text}\"]"), "{} bytes", response.len());
             return;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_websocket_works_and_is_closed_gently() {
-    let files = Files::new();
-    let node = node(files.open().unwrap()).await;
+async fn websocket_works_and_closes_gracefully() {
+    let files = CertFiles::new();
+    let node = start_tls_node(files.open_tls().unwrap()).await;
     let mut ws = websocket(&node, &files).await;
     for length in [1, 1000, 16 << 10, 900_000] {
-        echo(&mut ws, &"x".repeat(length)).await;
+        assert_echo(&mut ws, &"x".repeat(length)).await;
     }
     let transport = node.transports.all().pop().unwrap();
-    transport.close_gently().await;
-    match timeout(PATIENCE, ws.next()).await.unwrap() {
+    transport.close_gracefully().await;
+    match timeout(WAIT_TIMEOUT, ws.next()).await.unwrap() {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
 }
 
 /// Sends a GET, and returns the whole response.
-async fn get(node: &Node, files: &Files, before: &str, path: &str) -> String {
+async fn get(node: &Node, files: &CertFiles, before: &str, path: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     tcp.write_all(before.as_bytes()).await.unwrap();
     let mut tls = files.connect(tcp).await.unwrap();
     tls.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    tls.read_to_string(&mut answer).await.expect("closed gracefully");
-    answer
+    let mut response = String::new();
+    tls.read_to_string(&mut response).await.expect("closed gracefully");
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn polls_work_also_behind_a_proxy_header() {
-    let files = Files::new();
+    let files = CertFiles::new();
     let handshake = "/socket.io/?EIO=4&transport=polling";
     assert!(
-        get(&node(files.open().unwrap()).await, &files, "", handshake).await.contains("\"upgrades\":[\"websocket\"]")
+        get(&start_tls_node(files.open_tls().unwrap()).await, &files, "", handshake)
+            .await
+            .contains("\"upgrades\":[\"websocket\"]")
     );
-    let proxies = Proxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = Node::start(PortLimits { tls: Some(files.open().unwrap()), proxies, ..PortLimits::default() }).await;
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
+    let node = Node::start(PortLimits { tls: Some(files.open_tls().unwrap()), proxies, ..PortLimits::default() }).await;
     assert!(get(&node, &files, "", "/livez").await.starts_with("HTTP/1.1 200"));
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
     assert!(get(&node, &files, header, handshake).await.starts_with("HTTP/1.1 200"));
@@ -151,12 +153,12 @@ async fn polls_work_also_behind_a_proxy_header() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_speak_tls_is_told_and_who_does_not_speak_is_closed() {
-    let files = Files::new();
+async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
+    let files = CertFiles::new();
     let node = async |header_timeout| {
-        let tls = Some(files.open().unwrap());
-        let room = Room::new(1, Default::default());
-        Node::start(PortLimits { tls, header_timeout, room, ..PortLimits::default() }).await
+        let tls = Some(files.open_tls().unwrap());
+        let room = ConnectionCapacity::new(1, Default::default());
+        Node::start(PortLimits { tls, header_timeout, capacity: room, ..PortLimits::default() }).await
     };
     let begin = async |node: &Node| {
         let mut silent = TcpStream::connect(&node.address).await.unwrap();
@@ -164,81 +166,81 @@ async fn who_does_not_speak_tls_is_told_and_who_does_not_speak_is_closed() {
         silent.write_all(&[0x16, 3, 1, 2, 0, 1]).await.unwrap();
         silent
     };
-    let patient = node(PATIENCE).await;
-    let (status, why) = patient.get("/livez").await;
+    let long_timeout = node(WAIT_TIMEOUT).await;
+    let (status, why) = long_timeout.get("/livez").await;
     assert!(status == 400 && why.contains("https://"), "{status} {why}");
     let full = async {
         loop {
             // The previous connection may still hold the only slot.
-            let _silent = begin(&patient).await;
-            if get(&patient, &files, "", "/readyz").await.ends_with("full") {
+            let _silent = begin(&long_timeout).await;
+            if get(&long_timeout, &files, "", "/readyz").await.ends_with("full") {
                 return;
             }
         }
     };
-    timeout(PATIENCE, full).await.expect("a handshake counts as a connection");
+    timeout(WAIT_TIMEOUT, full).await.expect("a handshake counts as a connection");
     let mut silent = begin(&node(Duration::from_millis(50)).await).await;
-    assert_eq!(timeout(PATIENCE, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
+    assert_eq!(timeout(WAIT_TIMEOUT, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_certificate_is_taken_and_connections_go_on() {
-    let files = Files::new();
-    let tls = files.open().unwrap();
-    let node = node(tls.clone()).await;
+async fn certificate_reload_keeps_connections_open() {
+    let files = CertFiles::new();
+    let tls = files.open_tls().unwrap();
+    let node = start_tls_node(tls.clone()).await;
     let watching = tokio::spawn(async move { tls.watch().await });
     let mut before = websocket(&node, &files).await;
     files.renew();
-    let taken = async {
+    let reloaded = async {
         while files.connect(TcpStream::connect(&node.address).await.unwrap()).await.is_err() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, taken).await.expect("the new certificate is in use");
-    echo(&mut before, "still here").await;
+    timeout(WAIT_TIMEOUT, reloaded).await.expect("the new certificate is in use");
+    assert_echo(&mut before, "still here").await;
     watching.abort();
 }
 
 /// Runs a command until it exits, while the node keeps running. Returns its exit code and standard error.
-async fn moim(arguments: [&str; 5]) -> (Option<i32>, String) {
-    let command = binary::moim(&arguments);
-    tokio::task::spawn_blocking(|| binary::end(command)).await.unwrap()
+async fn run_moim(arguments: [&str; 5]) -> (Option<i32>, String) {
+    let command = binary::moim_command(&arguments);
+    tokio::task::spawn_blocking(|| binary::run_to_exit(command)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_ask_an_admin_port_with_tls() {
-    let (files, data) = (Files::new(), tempfile::tempdir().unwrap());
-    let [client, admin, peer] = ports::addresses(3).try_into().unwrap();
-    let mut config = inside::config("node1", data.path().join("data"), [client, admin, peer]);
+async fn commands_reach_an_admin_port_over_tls() {
+    let (files, data) = (CertFiles::new(), tempfile::tempdir().unwrap());
+    let [client, admin, peer] = ports::reserve_addresses(3).try_into().unwrap();
+    let mut config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
     let path = |name: &str| files.0.path().join(name);
     config.admin_tls = TlsFiles { cert: Some(path("cert.pem")), key: Some(path("key.pem")) };
-    let _running = inside::Running::start(config);
+    let _running = in_process::RunningNode::start(config);
     let (address, ca) = (format!("https://localhost:{}", admin.port()), path("cert.pem"));
-    let answered = async {
-        while moim(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
+    let succeeded = async {
+        while run_moim(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, answered).await.expect("a response");
+    timeout(WAIT_TIMEOUT, succeeded).await.expect("a response");
     let plain = admin.to_string();
-    let (code, why) = moim(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
+    let (code, why) = run_moim(["status", "--admin", &plain, "--admin-ca", ca.to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("needs https://"), "{why}");
-    let mut by_variable = binary::moim(&["status"]);
+    let mut by_variable = binary::moim_command(&["status"]);
     by_variable.env("MOIM_NODES", &address).env("MOIM_ADMIN_CA", &ca);
-    let (code, why) = tokio::task::spawn_blocking(|| binary::end(by_variable)).await.unwrap();
+    let (code, why) = tokio::task::spawn_blocking(|| binary::run_to_exit(by_variable)).await.unwrap();
     assert_eq!(code, Some(0), "{why}");
-    let (code, why) = moim(["status", "--admin", &address, "--admin-ca", path("key.pem").to_str().unwrap()]).await;
+    let (code, why) = run_moim(["status", "--admin", &address, "--admin-ca", path("key.pem").to_str().unwrap()]).await;
     assert!(code == Some(2) && why.contains("holds no certificate"), "{why}");
-    let other = Files::new();
+    let other = CertFiles::new();
     let (code, why) =
-        moim(["status", "--admin", &address, "--ca-file", other.0.path().join("cert.pem").to_str().unwrap()]).await;
+        run_moim(["status", "--admin", &address, "--ca-file", other.0.path().join("cert.pem").to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("--admin-ca"), "{why}");
 }
 
 /// People put certificates into a file in any order. TLS demands the server's own first, then the one that signed it.
 #[test]
-fn certificates_are_shown_in_the_order_of_their_signatures() {
-    let files = Files::new();
+fn certificate_chain_is_sorted_leaf_first() {
+    let files = CertFiles::new();
     let authority = |by: Option<&Issuer<'static, KeyPair>>, name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -250,45 +252,45 @@ fn certificates_are_shown_in_the_order_of_their_signatures() {
     let (root, by) = authority(None, "root");
     let (middle, by) = authority(Some(&by), "middle");
     let key = KeyPair::generate().unwrap();
-    let own = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &by).unwrap().pem();
+    let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &by).unwrap().pem();
     files.write("key.pem", &key.serialize_pem());
     let order = |texts: &[&String]| {
         files.write("cert.pem", &texts.iter().map(|text| text.as_str()).collect::<String>());
         let read = Tls::open(&files.0.path().join("cert.pem"), &files.0.path().join("key.pem"));
         read.map(|tls| tls.certificates().iter().map(|der| der.to_vec()).collect::<Vec<_>>())
     };
-    let right = order(&[&own, &middle, &root]).unwrap();
-    assert_eq!(right[0], CertificateDer::from_pem_slice(own.as_bytes()).unwrap().to_vec());
-    for wrong in [[&root, &middle, &own], [&middle, &own, &root], [&own, &root, &middle]] {
+    let right = order(&[&leaf, &middle, &root]).unwrap();
+    assert_eq!(right[0], CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap().to_vec());
+    for wrong in [[&root, &middle, &leaf], [&middle, &leaf, &root], [&leaf, &root, &middle]] {
         assert_eq!(order(&wrong).unwrap(), right);
     }
     let why = order(&[&middle, &root]).unwrap_err();
     assert!(why.contains("is not the key of the certificate"), "{why}");
 }
 
-fn openssl(folder: &Path, arguments: &str) {
+fn run_openssl(folder: &Path, arguments: &str) {
     let output = Command::new("openssl").args(arguments.split(' ')).current_dir(folder).output().expect("openssl runs");
     assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
-fn files_are_read_as_other_programs_write_them() {
-    let files = Files::new();
+fn common_key_and_certificate_formats_are_read() {
+    let files = CertFiles::new();
     let folder = files.0.path();
     let make = |kind: &str| {
-        openssl(
+        run_openssl(
             folder,
             &format!("req -x509 -newkey {kind} -nodes -keyout pkcs8.pem -out cert.pem -subj /CN=localhost -days 9"),
         );
     };
     make("rsa:2048");
-    openssl(folder, "rsa -in pkcs8.pem -traditional -out pkcs1.pem");
+    run_openssl(folder, "rsa -in pkcs8.pem -traditional -out pkcs1.pem");
     for key in ["pkcs8.pem", "pkcs1.pem"] {
         Tls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
     }
     make("ec -pkeyopt ec_paramgen_curve:P-256");
-    openssl(folder, "ec -in pkcs8.pem -out sec1.pem");
-    openssl(folder, "ecparam -name prime256v1 -out parameters.pem");
+    run_openssl(folder, "ec -in pkcs8.pem -out sec1.pem");
+    run_openssl(folder, "ecparam -name prime256v1 -out parameters.pem");
     let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
     files.write("both.pem", &(read("parameters.pem") + &read("sec1.pem")));
     for key in ["pkcs8.pem", "sec1.pem", "both.pem"] {
@@ -297,7 +299,7 @@ fn files_are_read_as_other_programs_write_them() {
     // HAProxy uses one file for key and certificates.
     files.write("all.pem", &(read("cert.pem") + &read("pkcs8.pem")));
     Tls::open(&folder.join("all.pem"), &folder.join("all.pem")).expect("all.pem");
-    openssl(folder, "pkcs8 -topk8 -in pkcs8.pem -out locked.pem -passout pass:secret");
+    run_openssl(folder, "pkcs8 -topk8 -in pkcs8.pem -out locked.pem -passout pass:secret");
     for (cert, key, why) in [
         ("cert.pem", "key.pem", "is not the key of the certificate"),
         ("cert.pem", "locked.pem", "is encrypted; \"openssl pkey"),
@@ -305,7 +307,7 @@ fn files_are_read_as_other_programs_write_them() {
         ("pkcs8.pem", "pkcs8.pem", "holds no certificate"),
         ("cert.pem", "missing.pem", "missing.pem: No such file"),
     ] {
-        let said = Tls::open(&folder.join(cert), &folder.join(key)).expect_err(key);
-        assert!(said.contains(why), "{said}");
+        let error = Tls::open(&folder.join(cert), &folder.join(key)).expect_err(key);
+        assert!(error.contains(why), "{error}");
     }
 }

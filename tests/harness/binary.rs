@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub fn moim(args: &[&str]) -> Command {
+pub fn moim_command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_moim"));
     command.args(args).stdin(Stdio::null());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MOIM_")) {
@@ -15,27 +15,27 @@ pub fn moim(args: &[&str]) -> Command {
 }
 
 /// Runs a command until it exits, and returns its exit code and standard error.
-pub fn end(mut command: Command) -> (Option<i32>, String) {
+pub fn run_to_exit(mut command: Command) -> (Option<i32>, String) {
     let Output { status, stderr, .. } = command.output().expect("the binary runs");
     (status.code(), String::from_utf8_lossy(&stderr).into_owned())
 }
 
 /// Reruns a test in a subprocess, for tests that measure or change their process. Returns true in the parent, and false
 /// in the subprocess, where the test has to do its work.
-pub fn runs_apart(test: &str) -> bool {
-    const APART: &str = "MOIM_TEST_APART";
-    if std::env::var_os(APART).is_some() {
+pub fn rerun_in_subprocess(test: &str) -> bool {
+    const SUBPROCESS_VAR: &str = "MOIM_TEST_APART";
+    if std::env::var_os(SUBPROCESS_VAR).is_some() {
         return false;
     }
     let mut command = Command::new(std::env::current_exe().expect("a program"));
-    command.args(["--exact", test, "--nocapture"]).env(APART, "1").stdin(Stdio::null());
-    let (code, error) = end(command);
+    command.args(["--exact", test, "--nocapture"]).env(SUBPROCESS_VAR, "1").stdin(Stdio::null());
+    let (code, error) = run_to_exit(command);
     assert_eq!(code, Some(0), "{error}");
     true
 }
 
 /// Polls `holds`, and returns true as soon as it holds. Returns false after a timeout of `seconds`.
-pub fn within(seconds: u64, mut holds: impl FnMut() -> bool) -> bool {
+pub fn holds_within(seconds: u64, mut holds: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {
         if holds() {

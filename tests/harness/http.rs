@@ -8,9 +8,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
-pub const LOCAL: &str = "Host: localhost\r\n";
+pub const LOCALHOST_HEADER: &str = "Host: localhost\r\n";
 
 /// Returns head and body of the response. `headers` are whole lines; the length of the body is added to them.
 pub async fn request(
@@ -24,43 +24,49 @@ pub async fn request(
     let length = body.len();
     let head = format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n");
     tcp.write_all(format!("{head}{body}").as_bytes()).await?;
-    let mut answer = Vec::new();
-    tcp.read_to_end(&mut answer).await?;
-    let answer = String::from_utf8_lossy(&answer); // a backup is no text
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+    let mut response = Vec::new();
+    tcp.read_to_end(&mut response).await?;
+    let response = String::from_utf8_lossy(&response); // a backup is no text
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok((head.to_owned(), body.to_owned()))
 }
 
 /// Returns head and body of the response to a GET.
 pub async fn get(address: SocketAddr, path: &str) -> io::Result<(String, String)> {
-    request(address, "GET", path, LOCAL, "").await
+    request(address, "GET", path, LOCALHOST_HEADER, "").await
 }
 
 /// Returns status and body of the response; `None` if there is none.
-pub async fn ask(address: SocketAddr, method: &str, path: &str, headers: &str, body: &str) -> Option<(u16, String)> {
+pub async fn try_request(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> Option<(u16, String)> {
     let (head, body) = request(address, method, path, headers, body).await.ok()?;
     Some((head.split(' ').nth(1)?.parse().ok()?, body))
 }
 
 /// Waits until a node is ready. `address` may be its client port or its admin port.
-pub async fn ready(address: SocketAddr) {
+pub async fn wait_ready(address: SocketAddr) {
     let mut last = None;
     let ready = async {
         loop {
-            last = ask(address, "GET", "/readyz", LOCAL, "").await;
+            last = try_request(address, "GET", "/readyz", LOCALHOST_HEADER, "").await;
             if last.as_ref().is_some_and(|(status, _)| *status == 200) {
                 return;
             }
             sleep(Duration::from_millis(20)).await;
         }
     };
-    let is_ready = timeout(PATIENCE, ready).await.is_ok();
+    let is_ready = timeout(WAIT_TIMEOUT, ready).await.is_ok();
     assert!(is_ready, "not ready; its last response: {last:?}");
 }
 
 /// Connects a client as stock clients do: a node that is busy or has no leader closes the connection before it serves
 /// the client, and the client retries. `connect` returns `None` for such an attempt.
-pub async fn let_in<T>(connect: impl AsyncFn() -> Option<T>) -> T {
+pub async fn connect_with_retry<T>(connect: impl AsyncFn() -> Option<T>) -> T {
     let connected = async {
         loop {
             if let Some(client) = connect().await {
@@ -69,5 +75,5 @@ pub async fn let_in<T>(connect: impl AsyncFn() -> Option<T>) -> T {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, connected).await.expect("admitted")
+    timeout(WAIT_TIMEOUT, connected).await.expect("admitted")
 }

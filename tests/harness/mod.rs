@@ -3,13 +3,13 @@
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
 pub mod binary;
-pub mod edge;
+pub mod client_port;
 pub mod http;
-pub mod inside;
+pub mod in_process;
 #[path = "../../raft/tests/common/ports.rs"]
 pub mod ports;
 
 use std::time::Duration;
 
 /// Timeout of each wait, which only ends a test that hangs. Nothing here takes that long, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

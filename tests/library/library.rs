@@ -20,12 +20,12 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-const TABLE: &str = "/table/{name}";
+const TABLE_NAMESPACE: &str = "/table/{name}";
 /// Room in which the players read who has left permanently.
-const DOOR: &str = "door";
+const DEPARTURES_ROOM: &str = "door";
 
 /// Number of players on this node.
-type Players = Arc<AtomicUsize>;
+type PlayerCount = Arc<AtomicUsize>;
 
 #[derive(Deserialize)]
 struct Auth {
@@ -40,19 +40,19 @@ struct Whisper {
 
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
-    let (players, asked) = (Players::default(), Arc::new(AtomicUsize::new(0)));
+    let (players, checks) = (PlayerCount::default(), Arc::new(AtomicUsize::new(0)));
     let handlers = Handlers::default();
     let cluster = handlers.cluster();
     let handlers = handlers
         .state(players.clone())
-        .admit(TABLE, move |client| check_ticket(client, asked.fetch_add(1, Relaxed)))
-        .on(TABLE, sit_down)
-        .middleware(TABLE, judge)
-        .event(TABLE, "move", moved)
-        .event(TABLE, "whisper", whispered)
-        .event(TABLE, "count", count)
+        .admit(TABLE_NAMESPACE, move |client| check_ticket(client, checks.fetch_add(1, Relaxed)))
+        .on(TABLE_NAMESPACE, on_connect)
+        .middleware(TABLE_NAMESPACE, validate_event)
+        .event(TABLE_NAMESPACE, "move", echo_move)
+        .event(TABLE_NAMESPACE, "whisper", send_whisper)
+        .event(TABLE_NAMESPACE, "count", count_players)
         .on_server_side("players", move |(): ()| std::future::ready(players.load(Relaxed)))
-        .on_session_end(TABLE, move |end| left(cluster.clone(), end));
+        .on_session_end(TABLE_NAMESPACE, move |end| announce_departure(cluster.clone(), end));
     Server::builder(Config::from_env()?).handlers(handlers).build()?.run().await
 }
 
@@ -69,15 +69,15 @@ async fn check_ticket(client: Handshake, nth: usize) -> Result<(), Refusal> {
     }
 }
 
-async fn sit_down(socket: SocketRef, State(players): State<Players>) {
+async fn on_connect(socket: SocketRef, State(players): State<PlayerCount>) {
     // Simulates a lookup. Events that the client sends meanwhile are handled afterwards.
     sleep(Duration::from_millis(20)).await;
     players.fetch_add(1, Relaxed);
-    socket.on_disconnect(async |State(players): State<Players>| _ = players.fetch_sub(1, Relaxed));
+    socket.on_disconnect(async |State(players): State<PlayerCount>| _ = players.fetch_sub(1, Relaxed));
 }
 
 /// Middleware: checks every event before its handler runs.
-async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
+async fn validate_event(_: SocketRef, event: Event) -> Result<(), &'static str> {
     match event.name.as_str() {
         "move" if event.data::<u32>().is_err() => Err("a move is a number"),
         _ => Ok(()),
@@ -85,7 +85,7 @@ async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
 }
 
 /// Echoes a move. The shape of the arguments depends on the move's number.
-async fn moved(socket: SocketRef, Data(n): Data<u32>) {
+async fn echo_move(socket: SocketRef, Data(n): Data<u32>) {
     let sent = match n % 4 {
         0 => socket.emit("moved", &(n, "north")),
         1 => socket.emit("moved", &(n, Bytes::from_static(b"map"))),
@@ -97,32 +97,32 @@ async fn moved(socket: SocketRef, Data(n): Data<u32>) {
 }
 
 /// Sends a text to one player, on whichever node that is.
-async fn whispered(socket: SocketRef, io: SocketIo, Data(whisper): Data<Whisper>, ack: AckSender) {
+async fn send_whisper(socket: SocketRef, io: SocketIo, Data(whisper): Data<Whisper>, ack: AckSender) {
     let Some(table) = io.of(socket.ns()) else { return };
     let sent = table.to(whisper.to).emit("whisper", &json!({ "from": socket.id, "text": whisper.text })).await;
     ack.send(&json!({ "ok": sent.is_ok() })).ok();
 }
 
 /// Counts the players of all nodes. Each node only knows its own.
-async fn count(io: SocketIo, State(players): State<Players>, ack: AckSender) {
-    let answer = match io.server_side_emit::<usize>("players", &()).await {
+async fn count_players(io: SocketIo, State(players): State<PlayerCount>, ack: AckSender) {
+    let response = match io.server_side_emit::<usize>("players", &()).await {
         Ok(others) => {
             json!({ "ok": true, "here": players.load(Relaxed), "others": others.answers, "missing": others.missing })
         }
         Err(why) => json!(why),
     };
-    ack.send(&answer).ok();
+    ack.send(&response).ok();
 }
 
 /// Notifies a table that a player has left permanently. If this node dies meanwhile, another one runs the handler
 /// again. The publish is idempotent, because both use the session's id as its `mid`.
-async fn left(cluster: Cluster, end: SessionEnd) {
+async fn announce_departure(cluster: Cluster, end: SessionEnd) {
     println!("the session {} of {} has ended: {:?}", end.id, end.user, end.reason);
     if end.user == "slow" {
         sleep(Duration::from_secs(2)).await;
     }
     let message = json!({ "text": { "left": end.user, "why": format!("{:?}", end.reason) }, "mid": end.id });
-    while let Err(why) = cluster.namespace(&end.namespace).publish(DOOR, &message).await {
+    while let Err(why) = cluster.namespace(&end.namespace).publish(DEPARTURES_ROOM, &message).await {
         if !why.retry {
             return eprintln!("nobody reads that {} has left: {why}", end.user);
         }

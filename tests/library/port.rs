@@ -18,7 +18,7 @@ use tokio::{net::TcpListener, time::sleep};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-type Online = Arc<Mutex<BTreeSet<String>>>;
+type OnlineSids = Arc<Mutex<BTreeSet<String>>>;
 
 #[derive(Deserialize)]
 struct Login {
@@ -42,15 +42,15 @@ async fn main() -> Result<(), moim::Error> {
     let address = config.client;
     let modules = Handlers::default()
         .admit("/", is_not_banned)
-        .on("/", emits)
-        .on("/", rooms)
-        .on("/", presence)
+        .on("/", register_emit_events)
+        .on("/", register_room_events)
+        .on("/", track_presence)
         .on("/game", async |socket: SocketRef| _ = socket.emit("welcome", socket.ns()))
         .on("/table/{name}", async |socket: SocketRef| _ = socket.emit("welcome", socket.ns()))
         .admit("/table/{name}", log_in)
         .on("/table/vip", async |socket: SocketRef| _ = socket.emit("champagne", &1))
-        .on("/work", work);
-    let server = Server::builder(config).state(Online::default()).without_chat("/").admit("/", log_in);
+        .on("/work", register_work_events);
+    let server = Server::builder(config).state(OnlineSids::default()).without_chat("/").admit("/", log_in);
     let server = server.middleware("/", judge).handlers(modules);
     let server = match env::var("KEEP").as_deref() {
         Ok("events") => server.keep_events("/"),
@@ -69,7 +69,7 @@ fn routes(cluster: Cluster) -> Router {
         }
     };
     let work = async |Path(name): Path<String>| {
-        job(&name).await;
+        run_job(&name).await;
         name.repeat(1 << 20)
     };
     Router::new().route("/announce", get(announce)).route("/work/{name}", get(work))
@@ -94,7 +94,7 @@ async fn judge(_: SocketRef, event: Event) -> Result<(), &'static str> {
     if event.name == "forbidden" { Err("no such thing") } else { Ok(()) }
 }
 
-async fn emits(socket: SocketRef) {
+async fn register_emit_events(socket: SocketRef) {
     socket.on("handshake", async |socket: SocketRef, Extension(Account(account)), ack: AckSender| {
         let token = socket.auth::<Login>().map(|login| login.token).ok();
         let cookie = socket.req_parts().headers.get("cookie").and_then(|cookie| cookie.to_str().ok());
@@ -114,11 +114,11 @@ async fn emits(socket: SocketRef) {
         socket.emit("state", &json!({ "round": 1 })).ok();
         ack.send(&[(); 0]).ok();
     });
-    socket.on("ask me", async |socket: SocketRef, ack: AckSender| _ = ack.send(&ask(&socket).await.ok()));
+    socket.on("ask me", async |socket: SocketRef, ack: AckSender| _ = ack.send(&request_ack(&socket).await.ok()));
     socket.on("ask all", async |io: SocketIo, ack: AckSender| {
-        let Ok(answers) = io.timeout(LIMIT).emit_with_ack::<_, String>("ask", &1).await else { return };
-        let answers: BTreeSet<_> = answers.map(|(_, answer)| answer.ok()).collect().await;
-        ack.send(&answers).ok();
+        let Ok(acks) = io.timeout(LIMIT).emit_with_ack::<_, String>("ask", &1).await else { return };
+        let acks: BTreeSet<_> = acks.map(|(_, result)| result.ok()).collect().await;
+        ack.send(&acks).ok();
     });
     socket.on("cursor", async |socket: SocketRef| _ = socket.broadcast().volatile().emit("cursor", &1).await);
     socket.on("to game", async |io: SocketIo| {
@@ -132,11 +132,11 @@ async fn emits(socket: SocketRef) {
     socket.on_fallback(async |socket: SocketRef, event: Event| _ = socket.emit("any", &(&event.name, event.args())));
 }
 
-async fn ask(socket: &SocketRef) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
+async fn request_ack(socket: &SocketRef) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
     Ok(socket.timeout(LIMIT).emit_with_ack::<_, String>("ask", &1)?.await?)
 }
 
-async fn rooms(socket: SocketRef) {
+async fn register_room_events(socket: SocketRef) {
     socket.on("twice", async |socket: SocketRef| _ = socket.emit("second", &1));
     socket.on_fallback(async |socket: SocketRef| _ = socket.emit("any again", &1));
     socket.on("join", async |socket: SocketRef, Data::<String>(room), ack: AckSender| {
@@ -152,7 +152,7 @@ async fn rooms(socket: SocketRef) {
         ack.send(&true).ok();
     });
     socket.on("me", async |socket: SocketRef, ack: AckSender| {
-        ack.send(&(socket.user(), socket.data::<String>("team"), joined(&socket), socket.recovered())).ok();
+        ack.send(&(socket.user(), socket.data::<String>("team"), joined_rooms(&socket), socket.recovered())).ok();
     });
     socket.on("say", async |socket: SocketRef, Data::<(String, Value)>((room, text))| {
         socket.to(room).emit("said", &text).await.ok();
@@ -179,43 +179,43 @@ async fn rooms(socket: SocketRef) {
         socket.to("watchers").emit("disconnected", &(socket.user(), is_kicked)).await.ok();
     });
     socket.on_disconnecting(async |socket: SocketRef| {
-        socket.to("watchers").emit("leaving", &(socket.user(), joined(&socket))).await.ok();
+        socket.to("watchers").emit("leaving", &(socket.user(), joined_rooms(&socket))).await.ok();
     });
 }
 
-fn joined(socket: &SocketRef) -> BTreeSet<String> {
+fn joined_rooms(socket: &SocketRef) -> BTreeSet<String> {
     socket.rooms().into_iter().filter(|room| room != socket.id.as_str()).map(String::from).collect()
 }
 
-async fn presence(socket: SocketRef, State(online): State<Online>) {
+async fn track_presence(socket: SocketRef, State(online): State<OnlineSids>) {
     online.lock().insert(socket.id.to_string());
     socket.emit("welcome", socket.user()).ok();
-    socket.on("online", async |socket: SocketRef, State(online): State<Online>, ack: AckSender| {
+    socket.on("online", async |socket: SocketRef, State(online): State<OnlineSids>, ack: AckSender| {
         ack.send(&online.lock().contains(socket.id.as_str())).ok();
     });
-    socket.on_disconnect(async |socket: SocketRef, State(online): State<Online>| {
+    socket.on_disconnect(async |socket: SocketRef, State(online): State<OnlineSids>| {
         online.lock().remove(socket.id.as_str());
         socket.to("watchers").emit("offline", socket.user()).await.ok();
     });
 }
 
-async fn work(socket: SocketRef) {
+async fn register_work_events(socket: SocketRef) {
     socket.on("work", async |Data::<String>(name), ack: AckSender| {
-        job(&name).await;
+        run_job(&name).await;
         ack.send(&name).ok();
     });
     socket.on("ask from a task", async |socket: SocketRef| {
-        tokio::spawn(async move { println!("the task got {:?}", ask(&socket).await.ok()) });
+        tokio::spawn(async move { println!("the task got {:?}", request_ack(&socket).await.ok()) });
     });
     socket.on("work at the end", async |socket: SocketRef, Data::<String>(name), ack: AckSender| {
-        socket.on_disconnect(async move || job(&name).await);
+        socket.on_disconnect(async move || run_job(&name).await);
         ack.send(&true).ok();
     });
     socket.on("tick", async |cluster: Cluster| cluster.stopping().await);
 }
 
 /// Runs until the test makes a file of this name beside the data folder.
-async fn job(name: &str) {
+async fn run_job(name: &str) {
     println!("{name} begins");
     let file = PathBuf::from(env::var_os("MOIM_DATA").unwrap_or_default()).with_file_name(name);
     while !file.exists() {

@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use crate::{
     harness::http,
-    processes::{Cluster, client::Client},
+    processes::{ProcessCluster, client::Client},
 };
 
 fn sids(clients: &[Client]) -> BTreeSet<String> {
     clients.iter().map(|client| client.sid.clone()).collect()
 }
 
-fn texts(list: &Value) -> BTreeSet<String> {
+fn unique_texts(list: &Value) -> BTreeSet<String> {
     let texts: Vec<String> = list.as_array().unwrap().iter().map(|text| text.as_str().unwrap().to_owned()).collect();
     let set: BTreeSet<String> = texts.iter().cloned().collect();
     assert_eq!(set.len(), texts.len(), "each once: {texts:?}");
@@ -24,29 +24,29 @@ fn texts(list: &Value) -> BTreeSet<String> {
 
 /// Returns the sids of the clients that got an event of this name. It first waits until all have received a later event
 /// that takes the same path.
-async fn hearers(by: &Client, clients: &[Client], name: &str) -> BTreeSet<String> {
+async fn recipients(by: &Client, clients: &[Client], name: &str) -> BTreeSet<String> {
     by.call("fence", json!(null)).await;
-    let mut heard = BTreeSet::new();
+    let mut received = BTreeSet::new();
     for client in clients {
-        client.expect("fence").await;
-        match client.take(name).len() {
+        client.expect_event("fence").await;
+        match client.take_events(name).len() {
             0 => {}
-            1 => _ = heard.insert(client.sid.clone()),
+            1 => _ = received.insert(client.sid.clone()),
             more => panic!("{} received {name} {more} times", client.sid),
         }
     }
-    heard
+    received
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broadcasts_reach_all_nodes() {
-    let cluster = Cluster::start().await;
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(10).await;
     for client in &clients {
         for name in ["broadcast", "volatile_broadcast"] {
             client.call(name, json!(null)).await;
             for other in &clients {
-                let args = other.expect(name).await;
+                let args = other.expect_event(name).await;
                 assert_eq!(args, json!([format!("hello from {}", client.sid)]), "what the handler gave");
             }
         }
@@ -55,19 +55,19 @@ async fn broadcasts_reach_all_nodes() {
     let blob = "x".repeat(999_900);
     assert_eq!(clients[0].call("emit_text", json!(blob)).await, json!([true]));
     for other in &clients {
-        assert_eq!(other.expect("text").await, json!([{ "text": blob }]));
+        assert_eq!(other.expect_event("text").await, json!([{ "text": blob }]));
     }
     clients[0].call("emit_binary", json!(null)).await;
     for other in &clients {
-        assert_eq!(other.expect("binary").await, json!([{ "_placeholder": true, "num": 0 }]));
-        assert_eq!(other.attachment().await, [1, 2, 3]);
+        assert_eq!(other.expect_event("binary").await, json!([{ "_placeholder": true, "num": 0 }]));
+        assert_eq!(other.next_attachment().await, [1, 2, 3]);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rooms_and_senders_and_nodes_are_excepted() {
-    let cluster = Cluster::start().await;
+async fn broadcasts_select_by_room_sender_and_node() {
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(10).await;
     let all = sids(&clients);
     let without = |left_out: &[&Client]| {
@@ -80,170 +80,170 @@ async fn rooms_and_senders_and_nodes_are_excepted() {
     b.call("enter", json!("other")).await;
 
     a.call("to_all_but_me", json!(null)).await;
-    assert_eq!(hearers(a, &clients, "to_all_but_me").await, without(&[a]));
+    assert_eq!(recipients(a, &clients, "to_all_but_me").await, without(&[a]));
     c.call("to_room", json!(["few"])).await;
-    assert_eq!(hearers(c, &clients, "to_room").await, sids(&clients[..2]));
+    assert_eq!(recipients(c, &clients, "to_room").await, sids(&clients[..2]));
     c.call("to_room", json!(["few", "other"])).await;
-    assert_eq!(hearers(c, &clients, "to_room").await, sids(&clients[..2]), "a client in both rooms gets it once");
+    assert_eq!(recipients(c, &clients, "to_room").await, sids(&clients[..2]), "a client in both rooms gets it once");
     a.call("to_room", json!(["few"])).await;
     assert_eq!(
-        hearers(a, &clients, "to_room").await,
+        recipients(a, &clients, "to_room").await,
         without(&clients.iter().filter(|x| x.sid != b.sid).collect::<Vec<_>>())
     );
     c.call("to_room", json!([a.sid])).await;
-    assert_eq!(hearers(c, &clients, "to_room").await, sids(&clients[..1]), "a socket's own room");
+    assert_eq!(recipients(c, &clients, "to_room").await, sids(&clients[..1]), "a socket's own room");
     a.call("within_room", json!(["few"])).await;
-    assert_eq!(hearers(a, &clients, "within_room").await, sids(&clients[..2]));
+    assert_eq!(recipients(a, &clients, "within_room").await, sids(&clients[..2]));
     c.call("except_rooms", json!(["other"])).await;
-    assert_eq!(hearers(c, &clients, "except_rooms").await, without(&[b]));
+    assert_eq!(recipients(c, &clients, "except_rooms").await, without(&[b]));
     c.call("except_rooms", json!([a.sid, b.sid])).await;
-    assert_eq!(hearers(c, &clients, "except_rooms").await, without(&[a, b]));
+    assert_eq!(recipients(c, &clients, "except_rooms").await, without(&[a, b]));
     for client in &clients[..3] {
         client.call("local", json!(null)).await;
         let here = clients.iter().filter(|other| other.node == client.node).map(|other| other.sid.clone()).collect();
-        assert_eq!(hearers(client, &clients, "local").await, here);
+        assert_eq!(recipients(client, &clients, "local").await, here);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acks_come_back_from_all_nodes() {
-    let cluster = Cluster::start().await;
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(10).await;
     let expected: BTreeSet<String> = clients.iter().map(|client| format!("ack from {}", client.sid)).collect();
     for client in &clients {
-        let answers = client.call("broadcast_with_ack", json!(null)).await;
-        assert_eq!(texts(&answers[0]), expected);
+        let acks = client.call("broadcast_with_ack", json!(null)).await;
+        assert_eq!(unique_texts(&acks[0]), expected);
     }
     // Acks carry the sids that clients know.
     let all: BTreeSet<String> = sids(&clients);
-    assert_eq!(texts(&clients[0].call("who_acks", json!(null)).await[0]), all);
+    assert_eq!(unique_texts(&clients[0].call("who_acks", json!(null)).await[0]), all);
     // A client that sends no ack becomes an error after the timeout. The others do not wait for it.
-    clients[4].answers(false);
-    let asked = Instant::now();
-    let answers = clients[0].call("acks_within", json!(400)).await;
-    assert!(asked.elapsed() >= Duration::from_millis(400));
-    assert_eq!(answers[0][&clients[4].sid], json!("ack timeout error"), "{answers}");
-    assert_eq!(answers[0].as_object().unwrap().values().filter(|ack| **ack == json!("ok")).count(), 9);
+    clients[4].set_acking(false);
+    let began = Instant::now();
+    let acks = clients[0].call("acks_within", json!(400)).await;
+    assert!(began.elapsed() >= Duration::from_millis(400));
+    assert_eq!(acks[0][&clients[4].sid], json!("ack timeout error"), "{acks}");
+    assert_eq!(acks[0].as_object().unwrap().values().filter(|ack| **ack == json!("ok")).count(), 9);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
-    let cluster = Cluster::start().await;
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(10).await;
-    let own: BTreeSet<String> =
+    let initial_rooms: BTreeSet<String> =
         ["room1", "room2", "room4", "room5"].map(str::to_owned).into_iter().chain(sids(&clients)).collect();
     for client in &clients {
         let found = client.call("fetch_sockets", json!(null)).await;
-        assert_eq!(texts(&found[0]), sids(&clients), "public sids, and no Engine.IO id");
-        assert_eq!(texts(&client.call("rooms", json!(null)).await[0]), own);
+        assert_eq!(unique_texts(&found[0]), sids(&clients), "public sids, and no Engine.IO id");
+        assert_eq!(unique_texts(&client.call("rooms", json!(null)).await[0]), initial_rooms);
     }
     let a = &clients[0];
     a.call("join_room", json!(null)).await;
-    let joined: BTreeSet<String> = own.iter().cloned().chain(["room7".to_owned()]).collect();
+    let joined: BTreeSet<String> = initial_rooms.iter().cloned().chain(["room7".to_owned()]).collect();
     for client in &clients {
-        assert_eq!(texts(&client.call("rooms", json!(null)).await[0]), joined, "at once on all nodes");
-        assert!(texts(&client.call("own_rooms", json!(null)).await[0]).contains("room7"));
+        assert_eq!(unique_texts(&client.call("rooms", json!(null)).await[0]), joined, "at once on all nodes");
+        assert!(unique_texts(&client.call("own_rooms", json!(null)).await[0]).contains("room7"));
     }
     a.call("leave_room", json!(null)).await;
     for client in &clients {
-        assert!(!texts(&client.call("rooms", json!(null)).await[0]).contains("room4"));
+        assert!(!unique_texts(&client.call("rooms", json!(null)).await[0]).contains("room4"));
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_remote_socket_is_acted_upon() {
-    let cluster = Cluster::start().await;
+async fn remote_socket_operations_reach_only_their_target() {
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(10).await;
     // Each node acts on a socket of each node, its own included.
     for from in &clients[..3] {
         for to in &clients[3..6] {
             from.call("emit_from_remote_sock", json!(to.sid)).await;
-            assert_eq!(to.expect("emit").await[0], json!(format!("hello from {}", from.sid)));
+            assert_eq!(to.expect_event("emit").await[0], json!(format!("hello from {}", from.sid)));
             let ack = from.call("emit_with_ack_from_remote_sock", json!(to.sid)).await;
             assert_eq!(ack, json!([format!("ack from {}", to.sid)]));
             from.call("join_room_from_remote_sock", json!(to.sid)).await;
             let room = format!("hello from {}", from.sid);
-            assert!(texts(&from.call("get_rooms_remote_sock", json!(to.sid)).await[0]).contains(&room));
+            assert!(unique_texts(&from.call("get_rooms_remote_sock", json!(to.sid)).await[0]).contains(&room));
             from.call("leave_room_from_remote_sock", json!([to.sid, room])).await;
-            assert!(!texts(&from.call("get_rooms_remote_sock", json!(to.sid)).await[0]).contains(&room));
+            assert!(!unique_texts(&from.call("get_rooms_remote_sock", json!(to.sid)).await[0]).contains(&room));
         }
     }
     for client in &clients {
-        assert!(client.take("emit").is_empty(), "no other client received it");
+        assert!(client.take_events("emit").is_empty(), "no other client received it");
     }
     for (from, to) in [(0, 3), (0, 4), (0, 5)] {
         clients[from].call("disconnect_remote_sock", json!(clients[to].sid)).await;
-        clients[to].disconnected().await;
+        clients[to].wait_disconnected().await;
     }
     let rest: Vec<Client> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
     assert_eq!(rest.len(), 7);
     let found = rest[0].call("fetch_sockets", json!(null)).await;
-    assert_eq!(texts(&found[0]), sids(&rest));
+    assert_eq!(unique_texts(&found[0]), sids(&rest));
     rest[0].emit("disconnect_socket", json!(null)).await;
     for client in &rest {
-        client.disconnected().await;
+        client.wait_disconnected().await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_remote_socket_stays_the_right_one_when_its_client_moves() {
-    let cluster = Cluster::start().await;
+async fn remote_socket_follows_its_client_across_nodes() {
+    let cluster = ProcessCluster::start().await;
     let [here, _, mut client] = cluster.clients(3).await.try_into().ok().unwrap();
     here.call("keep_remote_sock", json!(client.sid)).await;
     // The client moves to a third node, to the handler's own node, and back to where it was fetched.
     for node in [2, 1, 0, 2] {
         if client.node != node {
             let auth = json!({ "pid": client.pid });
-            let moved = Client::connect_as(cluster.clients[node], node, &auth).await;
+            let moved = Client::connect_with_auth(cluster.clients[node], node, &auth).await;
             assert_eq!(moved.sid, client.sid);
             client = moved;
             // A linearizable read makes sure that the handler's node has applied the move.
             let path = format!("/v1/sids/{}?consistency=linearizable", client.sid);
-            assert!(http::get(cluster.admins[0], &path).await.unwrap().0.contains(" 200 "));
+            assert!(http::get(cluster.admin_addresses[0], &path).await.unwrap().0.contains(" 200 "));
         }
         here.call("emit_to_kept_sock", json!(null)).await;
-        assert_eq!(client.expect("kept").await[0], json!(format!("hello from {}", here.sid)), "on node {node}");
+        assert_eq!(client.expect_event("kept").await[0], json!(format!("hello from {}", here.sid)), "on node {node}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_read_is_cut_off_and_nobody_else_notices() {
-    let cluster = Cluster::start().await;
+async fn slow_consumer_is_cut_without_affecting_others() {
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(4).await;
-    let [sender, slow, other, beside] = clients.try_into().ok().unwrap();
+    let [sender, slow, other, neighbour] = clients.try_into().ok().unwrap();
     sender.call("enter", json!("sender")).await;
-    slow.pause(true);
+    slow.set_paused(true);
     // Enough events to fill the kernel's buffers.
-    const TIMES: usize = 500;
-    for _ in 0..TIMES {
+    const EVENT_COUNT: usize = 500;
+    for _ in 0..EVENT_COUNT {
         sender.call("emit_text", json!("x".repeat(40 << 10))).await;
-        for client in [&other, &beside] {
-            client.expect("text").await;
+        for client in [&other, &neighbour] {
+            client.expect_event("text").await;
         }
     }
-    slow.pause(false);
-    slow.disconnected().await;
-    let heard = slow.take("text").len();
-    assert!(heard < TIMES, "all {heard} events were kept for it");
-    assert_eq!(texts(&sender.call("fetch_sockets", json!(null)).await[0]), sids(&[sender, other, beside]));
+    slow.set_paused(false);
+    slow.wait_disconnected().await;
+    let received = slow.take_events("text").len();
+    assert!(received < EVENT_COUNT, "all {received} events were kept for it");
+    assert_eq!(unique_texts(&sender.call("fetch_sockets", json!(null)).await[0]), sids(&[sender, other, neighbour]));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_dies_holds_nobody_up() {
-    let mut cluster = Cluster::start().await;
+async fn dead_node_does_not_block_the_others() {
+    let mut cluster = ProcessCluster::start().await;
     let clients = cluster.clients(9).await;
     let (here, there): (Vec<Client>, Vec<Client>) = clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
-        client.answers(false);
+        client.set_acking(false);
     }
     // Acks that a dying node owes become errors at once, without the timeout of 30 s.
-    let pending = here[0].ask("acks_within", json!(30_000)).await;
+    let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
     until_acked(&here[0], &there[0]).await;
     cluster.kill(2).await;
     let acks = pending.await.unwrap();
@@ -254,47 +254,47 @@ async fn a_node_that_dies_holds_nobody_up() {
     for client in &there[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
-    without_it(&here).await;
+    assert_survivors_work(&here).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_hangs_holds_nobody_up() {
-    let cluster = Cluster::start().await;
+async fn hung_node_does_not_block_the_others() {
+    let cluster = ProcessCluster::start().await;
     let clients = cluster.clients(9).await;
     let (here, there): (Vec<Client>, Vec<Client>) = clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
-        client.answers(false);
+        client.set_acking(false);
     }
-    let pending = here[0].ask("acks_within", json!(30_000)).await;
+    let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
     until_acked(&here[0], &there[0]).await;
-    cluster.hang(2);
+    cluster.pause(2);
     let acks = pending.await.unwrap();
     assert_eq!(acks[0].as_object().unwrap().len(), 9, "{acks}");
     for client in &there[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
-    without_it(&here).await;
+    assert_survivors_work(&here).await;
     cluster.stop().await;
 }
 
 /// Waits until `requester` has received the ack of `one`. By then, that client's node has reported which acks are due.
-async fn until_acked(asker: &Client, one: &Client) {
-    while asker.expect("acked").await[0] != json!({ "by": one.sid }) {}
+async fn until_acked(requester: &Client, one: &Client) {
+    while requester.expect_event("acked").await[0] != json!({ "by": one.sid }) {}
 }
 
 /// Checks that everything works for the other nodes' clients, while the last node does not respond.
-async fn without_it(here: &[Client]) {
+async fn assert_survivors_work(here: &[Client]) {
     let done = async |name: &str| here[0].call(name, json!(null)).await;
-    assert_eq!(texts(&done("fetch_sockets").await[0]), sids(here));
-    assert_eq!(texts(&done("broadcast_with_ack").await[0]).len(), here.len());
+    assert_eq!(unique_texts(&done("fetch_sockets").await[0]), sids(here));
+    assert_eq!(unique_texts(&done("broadcast_with_ack").await[0]).len(), here.len());
     done("rooms").await;
     done("join_room").await;
     done("leave_room").await;
     done("broadcast").await;
     for client in here {
-        client.expect("broadcast").await;
-        let rooms = texts(&client.call("own_rooms", json!(null)).await[0]);
+        client.expect_event("broadcast").await;
+        let rooms = unique_texts(&client.call("own_rooms", json!(null)).await[0]);
         assert!(rooms.contains("room7") && !rooms.contains("room4"));
     }
 }

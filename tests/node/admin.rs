@@ -7,11 +7,11 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::single::{Node, heard};
+use crate::single_node::{SingleNode, wait_for_packet};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_guard_stands_in_front_of_every_route_and_of_what_is_none() {
-    let node = Node::start().await;
+async fn guard_rejects_foreign_requests_on_known_and_unknown_routes() {
+    let node = SingleNode::start().await;
     let routes = [
         ("GET", "/livez"),
         ("GET", "/v1/cluster"),
@@ -27,7 +27,7 @@ async fn the_guard_stands_in_front_of_every_route_and_of_what_is_none() {
     ];
     for (method, path) in routes {
         for headers in foreign {
-            let (status, body) = node.ask(method, path, headers).await.expect("a response");
+            let (status, body) = node.request(method, path, headers).await.expect("a response");
             let body: Value = serde_json::from_str(&body).expect("JSON");
             assert_eq!((status, &body["error"]["code"]), (403, &json!("forbidden")), "{method} {path} {headers}");
         }
@@ -38,7 +38,7 @@ async fn the_guard_stands_in_front_of_every_route_and_of_what_is_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_error_has_one_shape() {
-    let node = Node::start().await;
+    let node = SingleNode::start().await;
     let table = [
         ("GET", "/v1/nothing", 404, "not_found"),
         ("GET", "/v1/rooms/nowhere", 404, "not_found"),
@@ -70,7 +70,7 @@ async fn every_error_has_one_shape() {
         ("POST", "/v1/cluster/leader", 409, "refused"),
     ];
     for (method, path, status, code) in table {
-        let (seen, body) = node.json(method, path).await;
+        let (seen, body) = node.request_json(method, path).await;
         assert_eq!((seen, &body["error"]["code"]), (status, &json!(code)), "{method} {path}: {body}");
         assert!(body["error"]["message"].as_str().is_some_and(|text| !text.is_empty()), "{method} {path}: {body}");
     }
@@ -79,7 +79,7 @@ async fn every_error_has_one_shape() {
         ("GET", "/v1/drain", "asked with POST"),
         ("GET", "/v1", "/openapi.json"),
     ] {
-        let (_, body) = node.json(method, path).await;
+        let (_, body) = node.request_json(method, path).await;
         assert!(body["error"]["message"].as_str().is_some_and(|text| text.contains(hint)), "{method} {path}: {body}");
     }
     assert_eq!(node.try_get("/readyz?unknown=1").await.expect("a response").0, 200, "a probe accepts any query");
@@ -89,8 +89,8 @@ async fn every_error_has_one_shape() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_are_paged_without_gaps_and_tell_one_story() {
-    let node = Node::start().await;
+async fn lists_are_paged_without_gaps_and_are_consistent() {
+    let node = SingleNode::start().await;
     let names: Vec<String> = (0..5).map(|i| format!("room-{i}")).collect();
     let rooms: Vec<&str> = names.iter().map(String::as_str).chain(["elsewhere"]).collect();
     let _ann = node.client("ann", &rooms).await;
@@ -100,7 +100,7 @@ async fn lists_are_paged_without_gaps_and_tell_one_story() {
     let pages = async |path: &str, list: &str, key: &str| {
         let (mut seen, mut after) = (Vec::new(), String::new());
         loop {
-            let page = node.read(&format!("{path}limit=2{after}&consistency=linearizable")).await;
+            let page = node.get_json(&format!("{path}limit=2{after}&consistency=linearizable")).await;
             let rows = page[list].as_array().expect("rows").clone();
             assert!(rows.len() <= 2);
             seen.extend(rows.into_iter().map(|row| row[key].as_str().expect("a name").to_owned()));
@@ -117,27 +117,27 @@ async fn lists_are_paged_without_gaps_and_tell_one_story() {
     assert!(pages("/v1/sids?node=node2&", "sids", "sid").await.is_empty());
     assert_eq!(pages("/v1/rooms/room-0?", "users", "user").await, ["ann", "bo"]);
 
-    let room = node.read("/v1/rooms/room-0").await;
+    let room = node.get_json("/v1/rooms/room-0").await;
     assert_eq!((&room["members"], &room["sids"].as_array().map(Vec::len)), (&json!(2), &Some(3)));
-    let one = node.read(&format!("/v1/sids/{}", sids[0])).await;
+    let one = node.get_json(&format!("/v1/sids/{}", sids[0])).await;
     assert_eq!((&one["attached"], &one["transport"]), (&json!(true), &json!("websocket")), "{one}");
-    let user = node.read("/v1/users/ann").await;
+    let user = node.get_json("/v1/users/ann").await;
     assert_eq!((&user["online"], &user["namespaces"][0]["ns"]), (&json!(true), &json!("/")), "{user}");
-    let counts = node.read("/v1/namespaces").await["namespaces"][0].clone();
+    let counts = node.get_json("/v1/namespaces").await["namespaces"][0].clone();
     assert_eq!(counts, json!({ "ns": "/", "rooms": 6, "users": 2, "sids": 3, "sockets": 3 }));
-    let history = node.read("/v1/rooms/room-0/messages?limit=1").await;
+    let history = node.get_json("/v1/rooms/room-0/messages?limit=1").await;
     assert_eq!((&history["messages"][0]["user"], &history["more"]), (&json!("bo"), &json!(true)), "{history}");
-    let gaps = node.read("/v1/gaps").await;
+    let gaps = node.get_json("/v1/gaps").await;
     assert_eq!((&gaps["resumed"], &gaps["fresh"]), (&json!(0), &json!(3)), "{gaps}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_event_from_outside_reaches_rooms_users_and_sids_once() {
-    let node = Node::start().await;
+async fn admin_emit_reaches_rooms_users_and_sids_once() {
+    let node = SingleNode::start().await;
     let mut ann = node.client("ann", &["here"]).await;
     let mut bo = node.client("bo", &["here", "there"]).await;
-    let sids = node.read("/v1/sids?user=bo").await;
+    let sids = node.get_json("/v1/sids?user=bo").await;
     let emit = async |body: Value| node.post("/v1/emit", &body.to_string()).await;
 
     let everything = json!({
@@ -152,17 +152,17 @@ async fn an_event_from_outside_reaches_rooms_users_and_sids_once() {
     );
     assert_eq!(emit(json!({ "rooms": ["nowhere"], "event": "x", "ns": "/normal-chat" })).await.1["sockets"], json!(0));
     // The string is neither the last argument nor the event's name.
-    heard(&mut ann, r#"42["note",{"n":1.0},"text",null]"#).await;
-    heard(&mut bo, r#"42["note",{"n":1.0},"text",null]"#).await;
+    wait_for_packet(&mut ann, r#"42["note",{"n":1.0},"text",null]"#).await;
+    wait_for_packet(&mut bo, r#"42["note",{"n":1.0},"text",null]"#).await;
     let next = bo.next().await.expect("open").expect("a packet").into_text().expect("text");
     assert_eq!(next.as_str(), r#"42["bell",null]"#, "each socket once");
-    heard(&mut bo, r#"42["dot",1]"#).await;
+    wait_for_packet(&mut bo, r#"42["dot",1]"#).await;
 
     // A client that cannot recover gets the emitted arguments and nothing else.
-    let mut plain = node.client_with(json!({ "user": "plain", "csr": false }), &[]).await;
+    let mut plain = node.client_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
     assert_eq!(emit(json!({ "all": true, "event": "say", "args": ["text"] })).await.1["sockets"], json!(3));
-    heard(&mut ann, r#"42["say","text",null]"#).await;
-    heard(&mut plain, r#"42["say","text"]"#).await;
+    wait_for_packet(&mut ann, r#"42["say","text",null]"#).await;
+    wait_for_packet(&mut plain, r#"42["say","text"]"#).await;
 
     let refused = [
         json!({ "event": "x" }),
@@ -178,17 +178,17 @@ async fn an_event_from_outside_reaches_rooms_users_and_sids_once() {
         json!(["/", ["here"], [], [], false, "x", [], false]),
     ];
     for body in refused {
-        let (status, answer) = emit(body.clone()).await;
-        assert_eq!((status, &answer["error"]["code"]), (400, &json!("bad_request")), "{body}");
+        let (status, response) = emit(body.clone()).await;
+        assert_eq!((status, &response["error"]["code"]), (400, &json!("bad_request")), "{body}");
     }
     // Ids from a database are numbers. Clients may send them as they are, and so may operators.
     let (status, joined) = node.post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
     assert_eq!(emit(json!({ "rooms": [42], "users": [7], "event": "x" })).await.1["sockets"], json!(1));
     assert_eq!(node.post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
-    assert_eq!(node.read("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
-    let (status, answer) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
-    assert_eq!((status, &answer["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
+    assert_eq!(node.get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
+    let (status, response) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
+    assert_eq!((status, &response["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
     // This is one byte more than the node accepts.
     let event = json!({ "rooms": ["here"], "event": "x", "args": [""] });
     let blob = "x".repeat((1 << 20) + 1 - event.to_string().len());
@@ -199,7 +199,7 @@ async fn an_event_from_outside_reaches_rooms_users_and_sids_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_does_not_read_is_cut_off_and_counted() {
-    let node = Node::start().await;
+    let node = SingleNode::start().await;
     let slow = async || {
         let (_, text) = node.try_get("/metrics").await.expect("a response");
         let line = text.lines().find_map(|line| line.strip_prefix("moim_slow_consumers_disconnected_total "));
@@ -222,8 +222,8 @@ async fn a_client_that_does_not_read_is_cut_off_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_stalls_does_not_hold_the_node_up() {
-    let node = Node::start().await;
+async fn stalled_request_does_not_block_shutdown() {
+    let node = SingleNode::start().await;
     let mut half = TcpStream::connect(node.admin).await.expect("a connection");
     half.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
     // A body has no timeout, so a node that waited for this one would never exit.

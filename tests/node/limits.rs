@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use futures_util::SinkExt;
 use moim::{
-    client::{self, Places, Proxies},
+    client::{self, AddressLimit, TrustedProxies},
     config::Config,
 };
 use serde_json::Value;
@@ -20,10 +20,10 @@ use tokio_tungstenite::{
 };
 
 use crate::harness::{
-    PATIENCE,
-    edge::{self, answer, connect, next, send, text},
+    WAIT_TIMEOUT,
+    client_port::{self, connect, next_message, next_text, read_response, send},
     http,
-    inside::{self, Running},
+    in_process::{self, RunningNode},
     ports,
 };
 
@@ -33,18 +33,18 @@ type Client = WebSocketStream<TcpStream>;
 struct Node {
     client: SocketAddr,
     admin: SocketAddr,
-    _running: Running,
+    _running: RunningNode,
     _data: tempfile::TempDir,
 }
 
 impl Node {
     async fn start(change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
-        let [client, admin, peer] = ports::addresses(3).try_into().expect("three");
-        let mut config = inside::config("node1", data.path().join("data"), [client, admin, peer]);
+        let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
+        let mut config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
         change(&mut config);
-        let running = Running::start(config);
-        http::ready(client).await;
+        let running = RunningNode::start(config);
+        http::wait_ready(client).await;
         Self { client, admin, _running: running, _data: data }
     }
 
@@ -52,7 +52,7 @@ impl Node {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client);
         let tcp = TcpStream::connect(self.client).await.expect("accepted");
         let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
-        assert!(text(&mut ws).await.expect("open").starts_with("0{"));
+        assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
         ws
     }
 
@@ -63,8 +63,9 @@ impl Node {
     }
 
     /// Number of times that a limit was reached.
-    async fn reached(&self, limit: &str) -> u64 {
-        let (_, metrics) = http::ask(self.admin, "GET", "/metrics", http::LOCAL, "").await.expect("metrics");
+    async fn limit_hits(&self, limit: &str) -> u64 {
+        let (_, metrics) =
+            http::try_request(self.admin, "GET", "/metrics", http::LOCALHOST_HEADER, "").await.expect("metrics");
         let line = format!("moim_limits_reached_total{{limit=\"{limit}\"}} ");
         metrics.lines().find_map(|found| found.strip_prefix(&line)).expect("it is there").parse().expect("a number")
     }
@@ -76,39 +77,43 @@ async fn flood(ws: &mut Client, count: usize) -> Vec<Value> {
         ws.feed(Message::text(format!("42{n}[\"rooms\"]"))).await.unwrap();
     }
     ws.flush().await.unwrap();
-    let mut answers = Vec::new();
-    while answers.len() < count {
-        let packet = text(ws).await.expect("it stays connected");
+    let mut acks = Vec::new();
+    while acks.len() < count {
+        let packet = next_text(ws).await.expect("it stays connected");
         if let Some(ack) = packet.strip_prefix("43") {
-            let (_, answer) = ack.split_at(ack.find('[').expect("an ack has arguments"));
-            answers.push(serde_json::from_str::<Value>(answer).unwrap()[0].take());
+            let (_, response) = ack.split_at(ack.find('[').expect("an ack has arguments"));
+            acks.push(serde_json::from_str::<Value>(response).unwrap()[0].take());
         }
     }
-    answers
+    acks
 }
 
 /// Waits for a packet that contains `word`.
-async fn hears(ws: &mut Client, word: &str) {
-    while !text(ws).await.expect("admitted after waiting").contains(word) {}
+async fn wait_for_text(ws: &mut Client, word: &str) {
+    while !next_text(ws).await.expect("admitted after waiting").contains(word) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_sends_too_many_events_is_slowed_and_then_told() {
+async fn event_flood_is_throttled_and_then_rate_limited() {
     let node = Node::start(|config| config.limits.events = 100).await;
     let (mut loud, mut quiet) = (node.client().await, node.client().await);
     let began = Instant::now();
-    let answers = flood(&mut loud, 1800).await;
+    let acks = flood(&mut loud, 1800).await;
     assert!(began.elapsed() > Duration::from_secs(2), "500 at once, then 400 a second: {:?}", began.elapsed());
-    let (ok, refused): (Vec<Value>, Vec<Value>) = answers.into_iter().partition(|answer| answer["ok"] == true);
+    let (ok, refused): (Vec<Value>, Vec<Value>) = acks.into_iter().partition(|response| response["ok"] == true);
     assert!(ok.len() >= 1000 && !refused.is_empty(), "{} and {}", ok.len(), refused.len());
-    assert!(refused.iter().all(|answer| answer["error"]["code"] == "rate_limited" && answer["error"]["retry"] == true));
-    assert!(node.reached("events").await > 0);
+    assert!(
+        refused
+            .iter()
+            .all(|response| response["error"]["code"] == "rate_limited" && response["error"]["retry"] == true)
+    );
+    assert!(node.limit_hits("events").await > 0);
     let calm = async {
         while flood(&mut loud, 1).await[0]["ok"] != true {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, calm).await.expect("it is served again once it has slowed down");
+    timeout(WAIT_TIMEOUT, calm).await.expect("it is served again once it has slowed down");
     let without_end = async {
         loop {
             flood(&mut loud, 100).await;
@@ -116,16 +121,16 @@ async fn a_client_that_sends_too_many_events_is_slowed_and_then_told() {
     };
     tokio::select! {
         () = without_end => {}
-        answers = flood(&mut quiet, 1) => assert_eq!(answers[0]["ok"], true, "its neighbour is served meanwhile"),
+        acks = flood(&mut quiet, 1) => assert_eq!(acks[0]["ok"], true, "its neighbour is served meanwhile"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_client_buffered_offline_is_all_taken() {
+async fn burst_of_events_buffered_offline_is_accepted() {
     let node = Node::start(|_| {}).await;
-    let answers = flood(&mut node.client().await, 3000).await;
-    assert!(answers.iter().all(|answer| answer["ok"] == true));
-    assert_eq!(node.reached("events").await, 0);
+    let acks = flood(&mut node.client().await, 3000).await;
+    assert!(acks.iter().all(|response| response["ok"] == true));
+    assert_eq!(node.limit_hits("events").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,23 +138,23 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
     let node = Node::start(|config| config.limits.bytes = 200 << 10).await;
     let mut ws = node.client().await;
     send(&mut ws, r#"421["join","a"]"#).await;
-    while !text(&mut ws).await.unwrap().starts_with("431") {}
+    while !next_text(&mut ws).await.unwrap().starts_with("431") {}
     let (began, long) = (Instant::now(), "x".repeat(50 << 10));
     for n in 0..12 {
         ws.feed(Message::text(format!("4210{n}[\"message\",{{\"room\":\"a\",\"text\":\"{long}\"}}]"))).await.unwrap();
     }
     ws.flush().await.unwrap();
-    while !text(&mut ws).await.expect("nothing is refused").starts_with("431011[{\"ok\":true") {}
+    while !next_text(&mut ws).await.expect("nothing is refused").starts_with("431011[{\"ok\":true") {}
     assert!(
         began.elapsed() > Duration::from_millis(1900),
         "200 KiB at once, 400 in two seconds: {:?}",
         began.elapsed()
     );
-    assert!(node.reached("bytes").await > 0);
+    assert!(node.limit_hits("bytes").await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_has_a_share_of_the_history_and_a_full_room_costs_nothing() {
+async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
     let node = Node::start(|config| {
         config.limits.history_per_user = 64 << 10;
         config.history.size = 20;
@@ -159,14 +164,14 @@ async fn a_user_has_a_share_of_the_history_and_a_full_room_costs_nothing() {
     let text_of = "x".repeat(1 << 10);
     for room in ["a", "b", "c", "d"] {
         send(&mut ws, &format!("420[\"join\",\"{room}\"]")).await;
-        hears(&mut ws, "430").await;
+        wait_for_text(&mut ws, "430").await;
     }
-    let mut say = async |room: &str| {
+    let mut send_message = async |room: &str| {
         send(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text_of}\"}}]")).await;
         loop {
-            let packet = text(&mut ws).await.expect("connected");
-            if let Some(answer) = packet.strip_prefix("431") {
-                return answer.contains("\"ok\":true");
+            let packet = next_text(&mut ws).await.expect("connected");
+            if let Some(response) = packet.strip_prefix("431") {
+                return response.contains("\"ok\":true");
             }
         }
     };
@@ -174,108 +179,119 @@ async fn a_user_has_a_share_of_the_history_and_a_full_room_costs_nothing() {
     for room in ["a", "b", "c", "d"] {
         let mut count = 0;
         for _ in 0..30 {
-            count += usize::from(say(room).await);
+            count += usize::from(send_message(room).await);
         }
         taken.push(count);
     }
     assert_eq!(taken[..2], [30, 30], "older messages are evicted there");
     assert!(taken[3] < 20, "{taken:?}");
-    assert!(say("a").await, "a full room");
-    assert!(node.reached("history-per-user").await > 0);
+    assert!(send_message("a").await, "a full room");
+    assert!(node.limit_hits("history-per-user").await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn localhost_answers_on_both_of_its_addresses() {
+async fn localhost_is_served_on_ipv6_too() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
         return eprintln!("this machine has no IPv6");
     }
     let node = Node::start(|_| {}).await;
-    let (status, body) =
-        http::ask(([0, 0, 0, 0, 0, 0, 0, 1], node.client.port()).into(), "GET", "/livez", http::LOCAL, "")
-            .await
-            .expect("a response");
+    let (status, body) = http::try_request(
+        ([0, 0, 0, 0, 0, 0, 0, 1], node.client.port()).into(),
+        "GET",
+        "/livez",
+        http::LOCALHOST_HEADER,
+        "",
+    )
+    .await
+    .expect("a response");
     assert_eq!((status, body.as_str()), (200, "live"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_wait_for_their_turn_and_those_that_return_go_first() {
+async fn connect_rate_limit_admits_returning_clients_first() {
     let node = Node::start(|config| config.limits.handshakes = 5).await;
     let mut ws = node.websocket().await;
     send(&mut ws, "40").await;
-    let reply: Value = serde_json::from_str(&text(&mut ws).await.unwrap()[2..]).unwrap();
+    let reply: Value = serde_json::from_str(&next_text(&mut ws).await.unwrap()[2..]).unwrap();
     // The session of a client that leaves before its `ready` is closed at once.
-    assert!(text(&mut ws).await.unwrap().contains("ready"));
+    assert!(next_text(&mut ws).await.unwrap().contains("ready"));
     drop(ws);
     let began = Instant::now();
-    let mut crowd = Vec::new();
+    let mut new_clients = Vec::new();
     for _ in 0..20 {
         let mut ws = node.websocket().await;
         send(&mut ws, "40").await;
-        crowd.push(ws);
+        new_clients.push(ws);
     }
     let mut returning = node.websocket().await;
     send(&mut returning, &format!("40{{\"pid\":{}}}", reply["pid"])).await;
-    let last = crowd.last_mut().expect("somebody waits");
+    let last = new_clients.last_mut().expect("somebody waits");
     tokio::select! {
         biased;
-        () = hears(&mut returning, "\"recovered\":true") => {}
-        () = hears(last, "ready") => panic!("a new client came before the one that returns"),
+        () = wait_for_text(&mut returning, "\"recovered\":true") => {}
+        () = wait_for_text(last, "ready") => panic!("a new client came before the one that returns"),
     }
-    for ws in &mut crowd {
-        hears(ws, "ready").await;
+    for ws in &mut new_clients {
+        wait_for_text(ws, "ready").await;
     }
     assert!(began.elapsed() > Duration::from_secs(2), "{:?}", began.elapsed());
-    assert!(node.reached("handshakes").await >= 10);
+    assert!(node.limit_hits("handshakes").await >= 10);
 }
 
 /// Balancers and operators notice a full node, and a supervisor does not restart it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_node_says_so_and_lives() {
+async fn full_node_is_not_ready_but_live() {
     let node = Node::start(|config| config.limits.connections = 2).await;
     let clients = [node.client().await, node.client().await];
-    let get = async |at: SocketAddr, path: &str| http::ask(at, "GET", path, http::LOCAL, "").await.expect("a response");
+    let get = async |at: SocketAddr, path: &str| {
+        http::try_request(at, "GET", path, http::LOCALHOST_HEADER, "").await.expect("a response")
+    };
     let full = async |at| get(at, "/readyz").await == (503, "full".to_owned());
     let both = async { while !(full(node.client).await && full(node.admin).await) {} };
-    timeout(PATIENCE, both).await.expect("both ports report it");
+    timeout(WAIT_TIMEOUT, both).await.expect("both ports report it");
     assert_eq!(get(node.client, "/livez").await, (200, "live".to_owned()));
     let cluster: Value = serde_json::from_str(&get(node.admin, "/v1/cluster").await.1).expect("JSON");
-    let [of, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
-    assert!(ready == true && of[0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
-    assert!(node.reached("connections").await >= 1);
+    let [warnings, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
+    assert!(ready == true && warnings[0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
+    assert!(node.limit_hits("connections").await >= 1);
     drop(clients);
-    http::ready(node.client).await;
+    http::wait_ready(node.client).await;
 }
 
-const HANDSHAKE: &str = "/socket.io/?EIO=4&transport=polling";
+const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
 /// Starts a client port behind a balancer of this machine. Each client address may have two sessions.
-async fn port(speaks_proxy: bool) -> edge::Node {
-    let proxies = Proxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
-    edge::Node::start(client::PortLimits { proxies, places: Places::new(2, Default::default()), ..Default::default() })
-        .await
+async fn start_client_port(speaks_proxy: bool) -> client_port::Node {
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
+    client_port::Node::start(client::PortLimits {
+        proxies,
+        address_limit: AddressLimit::new(2, Default::default()),
+        ..Default::default()
+    })
+    .await
 }
 
-async fn ask(node: &edge::Node, before: &str, address: &str) -> TcpStream {
+async fn send_handshake(node: &client_port::Node, before: &str, address: &str) -> TcpStream {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
-    let request = format!("{before}GET {HANDSHAKE} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
+    let request = format!("{before}GET {HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
     tcp.write_all(request.as_bytes()).await.unwrap();
     tcp
 }
 
 /// Reads the status of a response. The connection stays open.
-async fn status(tcp: &mut TcpStream) -> String {
+async fn read_status(tcp: &mut TcpStream) -> String {
     let mut start = [0; 12];
     tokio::io::AsyncReadExt::read_exact(tcp, &mut start).await.unwrap();
     String::from_utf8(start[9..].to_vec()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_behind_a_balancer_has_so_many_sessions() {
-    let node = port(false).await;
+async fn sessions_are_limited_per_forwarded_address() {
+    let node = start_client_port(false).await;
     for (address, wanted) in
         [("203.0.113.9", "200"), ("203.0.113.9", "200"), ("203.0.113.9", "503"), ("203.0.113.8", "200")]
     {
-        assert_eq!(status(&mut ask(&node, "", address).await).await, wanted, "{address}");
+        assert_eq!(read_status(&mut send_handshake(&node, "", address).await).await, wanted, "{address}");
     }
     // The server accepts the WebSocket and then closes it. A refused upgrade would make the client use long-polling
     // permanently.
@@ -284,42 +300,44 @@ async fn an_address_behind_a_balancer_has_so_many_sessions() {
     request.headers_mut().insert("x-forwarded-for", "203.0.113.9".parse().unwrap());
     let tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
-    assert!(text(&mut ws).await.unwrap().starts_with("0{"));
-    assert!(matches!(next(&mut ws).await, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012));
+    assert!(next_text(&mut ws).await.unwrap().starts_with("0{"));
+    assert!(
+        matches!(next_message(&mut ws).await, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012)
+    );
     // A slot becomes free when its session ends.
     node.transports.all().iter().for_each(|transport| transport.cut());
     let again = async {
-        while status(&mut ask(&node, "", "203.0.113.9").await).await != "200" {
+        while read_status(&mut send_handshake(&node, "", "203.0.113.9").await).await != "200" {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, again).await.expect("free again");
+    timeout(WAIT_TIMEOUT, again).await.expect("free again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_that_the_proxy_protocol_names_has_so_many_connections() {
-    let node = port(true).await;
+async fn connections_are_limited_per_proxy_protocol_address() {
+    let node = start_client_port(true).await;
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
-    let (mut one, mut two) = (ask(&node, header, "").await, ask(&node, header, "").await);
-    assert_eq!([status(&mut one).await, status(&mut two).await], ["200", "200"]);
-    assert_eq!(answer(&mut ask(&node, header, "").await).await, (503, "full".to_owned()));
+    let (mut one, mut two) = (send_handshake(&node, header, "").await, send_handshake(&node, header, "").await);
+    assert_eq!([read_status(&mut one).await, read_status(&mut two).await], ["200", "200"]);
+    assert_eq!(read_response(&mut send_handshake(&node, header, "").await).await, (503, "full".to_owned()));
     drop(one);
     let again = async {
-        while status(&mut ask(&node, header, "").await).await != "200" {
+        while read_status(&mut send_handshake(&node, header, "").await).await != "200" {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, again).await.expect("free again");
+    timeout(WAIT_TIMEOUT, again).await.expect("free again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_balancer_that_nobody_has_named_is_not_one_client() {
-    let places = Places::new(2, Default::default());
-    let node = edge::Node::start(client::PortLimits { places, ..Default::default() }).await;
+async fn unconfigured_balancer_is_not_limited_as_one_client() {
+    let places = AddressLimit::new(2, Default::default());
+    let node = client_port::Node::start(client::PortLimits { address_limit: places, ..Default::default() }).await;
     let mut all = Vec::new();
     for _ in 0..10 {
-        let mut tcp = ask(&node, "", "203.0.113.9").await;
-        assert_eq!(status(&mut tcp).await, "200");
+        let mut tcp = send_handshake(&node, "", "203.0.113.9").await;
+        assert_eq!(read_status(&mut tcp).await, "200");
         all.push(tcp);
     }
 }

@@ -1,19 +1,19 @@
 //! Whole nodes: a cluster of one or three in this process, or as processes of their own where one of them is killed.
 
+#[path = "../../raft/tests/process/fault_proxy.rs"]
+mod fault_proxy;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod processes;
-#[path = "../../raft/tests/process/proxy.rs"]
-mod proxy;
-mod single;
+mod single_node;
 
 mod adapter;
 mod admin;
 mod admin_access;
-mod admin_page;
-mod alone;
-mod big_room;
+mod admin_manual;
+mod drain_and_handlers;
+mod large_room;
 mod limits;
+mod membership;
 mod metrics;
-mod nodes;
-mod one_way;
+mod one_way_partition;

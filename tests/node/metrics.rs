@@ -6,12 +6,12 @@ use serde_json::json;
 
 use crate::{
     harness::http,
-    processes::{Cluster, client::Client},
+    processes::{ProcessCluster, client::Client},
 };
 
 /// Time for which clients stay disconnected.
-const AWAY: Duration = Duration::from_millis(300);
-const NAMES: [(&str, &str); 30] = [
+const RECONNECT_DELAY: Duration = Duration::from_millis(300);
+const METRIC_TYPES: [(&str, &str); 30] = [
     ("moim_messages_accepted_total", "counter"),
     ("moim_messages_delivered_total", "counter"),
     ("moim_connections_opened_total", "counter"),
@@ -51,7 +51,7 @@ struct Scrape {
 }
 
 impl Scrape {
-    async fn of(admin: SocketAddr) -> Self {
+    async fn fetch(admin: SocketAddr) -> Self {
         let (head, text) = http::get(admin, "/metrics").await.unwrap();
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/plain; version=0.0.4"), "{head}");
         let samples = text.lines().filter(|line| !line.starts_with('#')).map(|line| {
@@ -65,30 +65,30 @@ impl Scrape {
         *self.samples.get(name).unwrap_or_else(|| panic!("{name} is not in\n{}", self.text))
     }
 
-    fn gaps(&self, cause: &str) -> (f64, f64) {
+    fn session_gaps(&self, cause: &str) -> (f64, f64) {
         let of = |part| self.get(&format!("moim_session_gap_seconds_{part}{{cause=\"{cause}\"}}"));
         (of("count"), of("sum"))
     }
 }
 
-async fn scrape(cluster: &Cluster) -> Vec<Scrape> {
+async fn scrape_all(cluster: &ProcessCluster) -> Vec<Scrape> {
     let mut all = Vec::new();
-    for admin in &cluster.admins {
-        all.push(Scrape::of(*admin).await);
+    for admin in &cluster.admin_addresses {
+        all.push(Scrape::fetch(*admin).await);
     }
     all
 }
 
 /// Reconnects the clients of a stopped node to other nodes, after `RECONNECT_DELAY`.
-async fn move_on(cluster: &Cluster, clients: Vec<Client>, to: [usize; 2]) -> Vec<Client> {
+async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<Client>, to: [usize; 2]) -> Vec<Client> {
     for client in &clients {
-        client.disconnected().await;
+        client.wait_disconnected().await;
     }
-    tokio::time::sleep(AWAY).await;
+    tokio::time::sleep(RECONNECT_DELAY).await;
     let mut moved = Vec::new();
     for (n, client) in clients.into_iter().enumerate() {
         let node = to[n % 2];
-        let back = Client::connect_as(cluster.clients[node], node, &json!({ "pid": client.pid })).await;
+        let back = Client::connect_with_auth(cluster.clients[node], node, &json!({ "pid": client.pid })).await;
         assert_eq!(back.sid, client.sid, "the same session");
         moved.push(back);
     }
@@ -96,11 +96,11 @@ async fn move_on(cluster: &Cluster, clients: Vec<Client>, to: [usize; 2]) -> Vec
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_name_is_there_from_the_start() {
-    let cluster = Cluster::start().await;
-    let all = scrape(&cluster).await;
+async fn every_metric_is_exported_from_the_start() {
+    let cluster = ProcessCluster::start().await;
+    let all = scrape_all(&cluster).await;
     for Scrape { text, .. } in &all {
-        for (name, kind) in NAMES {
+        for (name, kind) in METRIC_TYPES {
             let help = text.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} ")));
             assert!(help.is_some_and(|help| !help.is_empty()), "{name} has no help in\n{text}");
             assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is no {kind} in\n{text}");
@@ -108,7 +108,7 @@ async fn every_name_is_there_from_the_start() {
     }
     for node in &all {
         assert_eq!(node.get("moim_sessions_resumed_total"), 0.0, "zero is reported too");
-        assert_eq!(node.gaps("killed"), (0.0, 0.0));
+        assert_eq!(node.session_gaps("killed"), (0.0, 0.0));
         assert_eq!(node.get("moim_replays_refused_total{cause=\"trimmed\"}"), 0.0);
         for name in ["moim_batch_commands_count", "moim_commit_seconds_count", "moim_sync_seconds_count"] {
             assert!(node.get(name) >= 1.0, "{name}");
@@ -123,8 +123,8 @@ async fn every_name_is_there_from_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_were_moved_are_counted_where_they_live_on() {
-    let mut cluster = Cluster::start().await;
+async fn moved_clients_are_counted_on_their_new_node() {
+    let mut cluster = ProcessCluster::start().await;
     let mut clients = Vec::new();
     for _ in 0..6 {
         clients.push(Client::connect(cluster.clients[2], 2).await);
@@ -133,7 +133,7 @@ async fn clients_that_were_moved_are_counted_where_they_live_on() {
         assert_eq!(client.call("join", json!("room")).await[0]["ok"], json!(true));
     }
     assert_eq!(clients[0].call("message", json!({ "room": "room", "text": "hello" })).await[0]["ok"], json!(true));
-    let all = scrape(&cluster).await;
+    let all = scrape_all(&cluster).await;
     assert_eq!(all[2].get("moim_sockets"), 6.0);
     assert!(all.iter().all(|node| node.get("moim_ready") == 1.0));
     assert_eq!(all[2].get("moim_connections{transport=\"websocket\"}"), 6.0);
@@ -144,13 +144,13 @@ async fn clients_that_were_moved_are_counted_where_they_live_on() {
     assert_eq!(all[0].get("moim_messages_accepted_total"), 0.0, "it came to another node");
 
     // Their node is stopped cleanly and started again.
-    cluster.end(2).await;
-    let mut clients = move_on(&cluster, clients, [0, 1]).await;
-    cluster.start_again(2).await;
-    let all = scrape(&cluster).await;
-    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.gaps("drain")).collect();
+    cluster.stop_node(2).await;
+    let mut clients = reconnect_elsewhere(&cluster, clients, [0, 1]).await;
+    cluster.restart(2).await;
+    let all = scrape_all(&cluster).await;
+    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gaps("drain")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
-    assert!(gaps.iter().map(|gap| gap.1).sum::<f64>() >= 6.0 * AWAY.as_secs_f64(), "{gaps:?}");
+    assert!(gaps.iter().map(|gap| gap.1).sum::<f64>() >= 6.0 * RECONNECT_DELAY.as_secs_f64(), "{gaps:?}");
     assert_eq!(all.iter().map(|node| node.get("moim_sockets")).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
     // The joins at least are replayed: the clients gave no offset, so the node cannot know which of them they have
     // seen.
@@ -161,17 +161,17 @@ async fn clients_that_were_moved_are_counted_where_they_live_on() {
     // a takeover.
     let there: Vec<Client> = clients.extract_if(.., |client| client.node == 1).collect();
     cluster.kill(1).await;
-    let moved = move_on(&cluster, there, [0, 0]).await;
-    let all = [Scrape::of(cluster.admins[0]).await, Scrape::of(cluster.admins[2]).await];
-    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.gaps("killed")).collect();
+    let moved = reconnect_elsewhere(&cluster, there, [0, 0]).await;
+    let all = [Scrape::fetch(cluster.admin_addresses[0]).await, Scrape::fetch(cluster.admin_addresses[2]).await];
+    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gaps("killed")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
-    assert!(gaps.iter().all(|(count, sum)| *sum >= count * AWAY.as_secs_f64()), "{gaps:?}");
+    assert!(gaps.iter().all(|(count, sum)| *sum >= count * RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
     assert_eq!(all.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
 
     // No node knows that this connection is dead, so its session is taken over.
     let auth = json!({ "pid": moved[0].pid });
-    let back = Client::connect_as(cluster.clients[2], 2, &auth).await;
+    let back = Client::connect_with_auth(cluster.clients[2], 2, &auth).await;
     assert_eq!(back.sid, moved[0].sid);
-    assert_eq!(Scrape::of(cluster.admins[2]).await.gaps("takeover").0, 1.0);
+    assert_eq!(Scrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").0, 1.0);
     cluster.stop().await;
 }

@@ -34,17 +34,17 @@ struct Message {
     text: Box<RawValue>,
 }
 
-fn enter<A: Adapter>(socket: SocketRef<A>, auth: Auth, redis: MultiplexedConnection) {
+fn on_connect<A: Adapter>(socket: SocketRef<A>, auth: Auth, redis: MultiplexedConnection) {
     socket.extensions.insert(redis);
     socket.extensions.insert(User(auth.user.as_str().into()));
-    socket.on("join", join::<A>);
-    socket.on("leave", leave::<A>);
-    socket.on("message", message::<A>);
+    socket.on("join", on_join::<A>);
+    socket.on("leave", on_leave::<A>);
+    socket.on("message", on_message::<A>);
     let ready = json!({ "user": auth.user, "sid": socket.id, "rooms": [], "recovered": false });
     socket.emit("ready", &ready).ok();
 }
 
-async fn join<A: Adapter>(
+async fn on_join<A: Adapter>(
     socket: SocketRef<A>,
     Data(room): Data<String>,
     ack: AckSender<A>,
@@ -56,7 +56,7 @@ async fn join<A: Adapter>(
     ack.send(&json!({ "ok": done.is_ok(), "room": room })).ok();
 }
 
-async fn leave<A: Adapter>(
+async fn on_leave<A: Adapter>(
     socket: SocketRef<A>,
     Data(room): Data<String>,
     ack: AckSender<A>,
@@ -68,7 +68,7 @@ async fn leave<A: Adapter>(
     ack.send(&json!({ "ok": done.is_ok(), "room": room })).ok();
 }
 
-async fn message<A: Adapter>(
+async fn on_message<A: Adapter>(
     socket: SocketRef<A>,
     io: SocketIo<A>,
     Data(message): Data<Message>,
@@ -92,7 +92,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let adapter = RedisAdapterCtr::new_with_redis(&client).await?;
     let (layer, io) = SocketIo::builder().with_adapter::<RedisAdapter<_>>(adapter).build_layer();
     let redis = client.get_multiplexed_async_connection().await?;
-    io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<Auth>| enter(socket, auth, redis.clone())).await?;
+    io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<Auth>| on_connect(socket, auth, redis.clone()))
+        .await?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     // The CONNECT reply and `ready` would otherwise be 41 ms apart. moim sets this option too.
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| _ = stream.set_nodelay(true));

@@ -31,13 +31,13 @@ use raft_log::{
     api::{raft_log_writer::RaftLogWriter, types::Types},
 };
 
-const SEEDS: u64 = 9;
-const STEPS: usize = 150;
+const SEED_COUNT: u64 = 9;
+const STEPS_PER_SEED: usize = 150;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Theirs;
+struct ReferenceTypes;
 
-impl Types for Theirs {
+impl Types for ReferenceTypes {
     /// Term and index.
     type LogId = (u64, u64);
     type LogPayload = String;
@@ -54,26 +54,26 @@ impl Types for Theirs {
     }
 }
 
-type Id = (u64, u64);
+type TermAndIndex = (u64, u64);
 
 /// Contents of a log, as it reports them.
 #[derive(Debug, PartialEq, Eq)]
-struct State {
-    entries: Vec<(Id, String)>,
-    last: Option<Id>,
-    purged: Option<Id>,
-    committed: Option<Id>,
+struct LogContents {
+    entries: Vec<(TermAndIndex, String)>,
+    last: Option<TermAndIndex>,
+    purged: Option<TermAndIndex>,
+    committed: Option<TermAndIndex>,
     vote: Option<u64>,
 }
 
-struct Pair {
+struct LogPair {
     dir: tempfile::TempDir,
     options: Options,
     ours: Log,
-    theirs: RaftLog<Theirs>,
+    theirs: RaftLog<ReferenceTypes>,
 }
 
-fn open_theirs(dir: &Path) -> RaftLog<Theirs> {
+fn open_reference_log(dir: &Path) -> RaftLog<ReferenceTypes> {
     let mut config = Config::new(dir.to_str().unwrap());
     config.wal.chunk_max_records = Some(23);
     config.wal.flush_batch_wait = Some(std::time::Duration::ZERO);
@@ -82,12 +82,12 @@ fn open_theirs(dir: &Path) -> RaftLog<Theirs> {
     RaftLog::open(Arc::new(config)).unwrap()
 }
 
-impl Pair {
+impl LogPair {
     fn new(options: Options) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("theirs")).unwrap();
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
-        let theirs = open_theirs(&dir.path().join("theirs"));
+        let theirs = open_reference_log(&dir.path().join("theirs"));
         Self { dir, options, ours, theirs }
     }
 
@@ -99,21 +99,21 @@ impl Pair {
 
     async fn append(&mut self, term: u64, indexes: std::ops::Range<u64>) {
         queue(&mut self.ours, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
-        let pair = |index| ((term, index), text(entry(term, index)));
+        let pair = |index| ((term, index), payload_text(entry(term, index)));
         self.theirs.append(indexes.map(pair)).unwrap();
     }
 
-    async fn truncate(&mut self, next: u64, last: Option<Id>) {
+    async fn truncate(&mut self, next: u64, last: Option<TermAndIndex>) {
         self.ours.truncate_after(last.map(|(term, index)| id(term, index))).await.unwrap();
         self.theirs.truncate(next).unwrap();
     }
 
-    async fn purge(&mut self, upto: Id) {
+    async fn purge(&mut self, upto: TermAndIndex) {
         self.ours.purge(id(upto.0, upto.1)).await.unwrap();
         self.theirs.purge(upto).unwrap();
     }
 
-    async fn commit(&mut self, upto: Id) {
+    async fn commit(&mut self, upto: TermAndIndex) {
         self.ours.save_committed(Some(id(upto.0, upto.1))).await.unwrap();
         self.theirs.commit(upto).unwrap();
     }
@@ -127,29 +127,29 @@ impl Pair {
         done.recv().unwrap().unwrap();
         drop(theirs);
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
-        let theirs = open_theirs(&dir.path().join("theirs"));
+        let theirs = open_reference_log(&dir.path().join("theirs"));
         Self { dir, options, ours, theirs }
     }
 
-    async fn ours(&mut self) -> State {
+    async fn ours(&mut self) -> LogContents {
         let state = self.ours.get_log_state().await.unwrap();
         let entries = self.ours.try_get_log_entries(..).await.unwrap();
-        State {
-            entries: entries.into_iter().map(|entry| (pair(entry.log_id), text(entry))).collect(),
-            last: state.last_log_id.map(pair),
-            purged: state.last_purged_log_id.map(pair),
-            committed: self.ours.read_committed().await.unwrap().map(pair),
+        LogContents {
+            entries: entries.into_iter().map(|entry| (term_and_index(entry.log_id), payload_text(entry))).collect(),
+            last: state.last_log_id.map(term_and_index),
+            purged: state.last_purged_log_id.map(term_and_index),
+            committed: self.ours.read_committed().await.unwrap().map(term_and_index),
             vote: self.ours.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
         }
     }
 
-    fn theirs(&self) -> State {
+    fn theirs(&self) -> LogContents {
         let state = self.theirs.log_state();
         let first = state.purged().map_or(0, |id| id.1 + 1);
         let end = state.last().map_or(0, |id| id.1 + 1);
         let entries =
             if first < end { self.theirs.read(first, end).collect::<Result<_, _>>().unwrap() } else { vec![] };
-        State {
+        LogContents {
             entries,
             last: state.last().copied(),
             purged: state.purged().copied(),
@@ -159,11 +159,11 @@ impl Pair {
     }
 }
 
-fn pair(id: LogId) -> Id {
+fn term_and_index(id: LogId) -> TermAndIndex {
     (id.leader_id.term, id.index)
 }
 
-fn text(entry: Entry) -> String {
+fn payload_text(entry: Entry) -> String {
     match entry.payload {
         EntryPayload::Normal(Payload(bytes)) => String::from_utf8(bytes.to_vec()).unwrap(),
         other => panic!("{other:?} was never written"),
@@ -171,59 +171,59 @@ fn text(entry: Entry) -> String {
 }
 
 /// A small pseudo-random generator. A seed gives the same numbers in every run.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+impl SeededRng {
+    fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % sides
+        (self.0 >> 33) % bound
     }
 }
 
-async fn compare(seed: u64) {
-    let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let cache_bytes = [0, 700, 1 << 20][dice.roll(3) as usize];
-    let segment_bytes = [1, 300, 3000][dice.roll(3) as usize];
-    let mut pair = Pair::new(Options { cache_bytes, ..options(segment_bytes) });
+async fn compare_logs(seed: u64) {
+    let mut rng = SeededRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let cache_bytes = [0, 700, 1 << 20][rng.below(3) as usize];
+    let segment_bytes = [1, 300, 3000][rng.below(3) as usize];
+    let mut pair = LogPair::new(Options { cache_bytes, ..options(segment_bytes) });
     let mut term = 1;
-    for step in 0..STEPS {
+    for step in 0..STEPS_PER_SEED {
         let state = pair.theirs();
         let next = state.last.map_or(0, |last| last.1 + 1);
         let committed = state.committed.map_or(0, |id| id.1 + 1).max(state.purged.map_or(0, |id| id.1 + 1));
         let at = |index: u64| state.entries.iter().map(|(id, _)| *id).find(|id| id.1 == index).or(state.purged);
-        match dice.roll(12) {
+        match rng.below(12) {
             0 => {
                 term += 1;
                 pair.vote(term).await;
             }
             // A conflict: uncommitted entries are truncated, and entries of an older or a newer term replace them.
             1 | 2 if next > committed => {
-                let from = committed + dice.roll(next - committed);
+                let from = committed + rng.below(next - committed);
                 let last = from.checked_sub(1).and_then(at);
                 pair.truncate(from, last).await;
                 let older = last.map_or(1, |last| last.0);
-                let count = 1 + dice.roll(4);
-                let term = if dice.roll(2) == 0 { older } else { term };
+                let count = 1 + rng.below(4);
+                let term = if rng.below(2) == 0 { older } else { term };
                 pair.append(term, from..from + count).await;
             }
             3 if committed > 0 => {
-                if let Some(upto) = at(dice.roll(committed)).filter(|id| Some(*id) > state.purged) {
+                if let Some(upto) = at(rng.below(committed)).filter(|id| Some(*id) > state.purged) {
                     pair.purge(upto).await;
                 }
             }
             // An installed snapshot that reaches beyond the end of the log.
-            4 if dice.roll(4) == 0 => {
-                let upto = (term, next + dice.roll(20));
+            4 if rng.below(4) == 0 => {
+                let upto = (term, next + rng.below(20));
                 pair.purge(upto).await;
                 pair.commit(upto).await;
             }
             5 => pair = pair.reopen().await,
             6 | 7 if next > committed => {
-                let upto = at(committed + dice.roll(next - committed)).unwrap();
+                let upto = at(committed + rng.below(next - committed)).unwrap();
                 pair.commit(upto).await;
             }
             _ => {
-                let count = 1 + dice.roll(6);
+                let count = 1 + rng.below(6);
                 pair.append(term, next..next + count).await;
             }
         }
@@ -236,8 +236,8 @@ async fn compare(seed: u64) {
 #[tokio::test]
 async fn a_random_history_leaves_the_same_state_as_in_an_independent_log() {
     let given = env::var("MOIM_TEST_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    for seed in given.map_or(0..SEEDS, |seed| seed..seed + 1) {
+    for seed in given.map_or(0..SEED_COUNT, |seed| seed..seed + 1) {
         eprintln!("MOIM_TEST_SEED={seed}");
-        compare(seed).await;
+        compare_logs(seed).await;
     }
 }

@@ -15,27 +15,27 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::harness::{
-    binary::{end, moim, within},
+    binary::{holds_within, moim_command, run_to_exit},
     ports,
 };
 
 #[test]
 fn a_wrong_flag_exits_2_and_names_the_right_one() {
-    let (code, error) = end(moim(&["serve", "--drain-windw", "3s"]));
+    let (code, error) = run_to_exit(moim_command(&["serve", "--drain-windw", "3s"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--drain-window"), "{error}");
 
-    let (code, error) = end(moim(&["serve", "--auth", "open", "--drain-window", "3"]));
+    let (code, error) = run_to_exit(moim_command(&["serve", "--auth", "open", "--drain-window", "3"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--drain-window") && error.contains("500ms, 120s"), "{error}");
 }
 
 #[test]
-fn serve_wants_to_be_told_how_users_are_known() {
-    let (code, error) = end(moim(&["serve"]));
+fn serve_requires_auth_settings() {
+    let (code, error) = run_to_exit(moim_command(&["serve"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--auth open"), "{error}");
-    let (code, error) = end(moim(&["serve", "--auth", "jwt"]));
+    let (code, error) = run_to_exit(moim_command(&["serve", "--auth", "jwt"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--jwt-keys") && error.contains("moim token secret"), "{error}");
 }
@@ -46,18 +46,18 @@ fn a_wrong_file_is_refused_with_line_and_column() {
     let file = folder.path().join("moim.toml");
     std::fs::write(&file, "auth = \"open\"\n[drain]\nwindw = \"3s\"\n").expect("written");
     for command in [&["serve"][..], &["config", "check"]] {
-        let mut command = moim(command);
+        let mut command = moim_command(command);
         command.arg("--config").arg(&file);
-        let (code, error) = end(command);
+        let (code, error) = run_to_exit(command);
         assert_eq!(code, Some(2));
         assert!(
             error.contains("moim.toml:3:1: unknown setting \"drain.windw\"; did you mean \"drain.window\""),
             "{error}"
         );
     }
-    let mut missing = moim(&["serve"]);
+    let mut missing = moim_command(&["serve"]);
     missing.env("MOIM_CONFIG", folder.path().join("none.toml"));
-    let (code, error) = end(missing);
+    let (code, error) = run_to_exit(missing);
     assert!(code == Some(1) && error.contains("none.toml"), "its disk may not be mounted yet: {error}");
 }
 
@@ -84,26 +84,29 @@ fn config_check_refuses_what_serve_refuses() {
         &["--auth", "open", "--log-filter", "moim=loud"],
     ];
     for case in cases {
-        let said = [&["config", "check"][..], &["serve"]].map(|command| {
-            let mut command = moim(&[command, case].concat());
+        let output = [&["config", "check"][..], &["serve"]].map(|command| {
+            let mut command = moim_command(&[command, case].concat());
             command.args(["--data"]).arg(folder.path().join("data"));
-            end(command)
+            run_to_exit(command)
         });
         // A missing file is a transient error, so a supervisor retries.
         let code = if case.contains(&"nowhere") { 1 } else { 2 };
-        assert!(said[0].0 == Some(2) && said[1].0 == Some(code) && said[0].1 == said[1].1, "{case:?}: {said:?}");
+        assert!(
+            output[0].0 == Some(2) && output[1].0 == Some(code) && output[0].1 == output[1].1,
+            "{case:?}: {output:?}"
+        );
     }
-    assert_eq!(end(moim(&["config", "check", "--auth", "open"])), (Some(0), String::new()));
+    assert_eq!(run_to_exit(moim_command(&["config", "check", "--auth", "open"])), (Some(0), String::new()));
 }
 
 #[test]
-fn a_configuration_in_another_encoding_is_named_and_an_empty_name_is_none() {
+fn non_utf8_config_is_reported_and_an_empty_path_is_ignored() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("moim.toml");
     let shown = |name: &Path| {
-        let mut command = moim(&["config", "show"]);
+        let mut command = moim_command(&["config", "show"]);
         command.env("MOIM_CONFIG", name);
-        end(command)
+        run_to_exit(command)
     };
     std::fs::write(&file, b"auth = \"open\"\nname = \"\xe9\"").expect("written");
     assert!(shown(&file).1.contains("line 2 has a character that is not UTF-8"), "{:?}", shown(&file));
@@ -112,9 +115,9 @@ fn a_configuration_in_another_encoding_is_named_and_an_empty_name_is_none() {
 
 #[test]
 fn a_wrong_variable_is_refused() {
-    let mut command = moim(&["serve", "--auth", "open"]);
+    let mut command = moim_command(&["serve", "--auth", "open"]);
     command.env("MOIM_DRAIN_WINDW", "3s");
-    let (code, error) = end(command);
+    let (code, error) = run_to_exit(command);
     assert_eq!(code, Some(2));
     assert!(error.contains("MOIM_DRAIN_WINDOW"), "{error}");
 }
@@ -124,21 +127,21 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("moim.toml");
     std::fs::write(&file, "[drain]\nwindow = \"2s\"\ndelay = \"2s\"\ndeadline = \"20s\"\n").expect("written");
-    let mut command = moim(&["config", "show", "--drain-window", "4s"]);
+    let mut command = moim_command(&["config", "show", "--drain-window", "4s"]);
     command.env("MOIM_CONFIG", &file).env("MOIM_DRAIN_WINDOW", "3s").env("MOIM_DRAIN_DELAY", "3s");
     let text = String::from_utf8(command.output().expect("the binary runs").stdout).expect("text");
     let line = |key: &str| text.lines().find(|line| line.starts_with(key)).unwrap_or_default().split_whitespace();
     assert_eq!(line("drain.window").collect::<Vec<_>>(), ["drain.window", "4s", "--drain-window"]);
     assert_eq!(line("drain.delay").collect::<Vec<_>>(), ["drain.delay", "3s", "environment", "MOIM_DRAIN_DELAY"]);
-    let place = format!("{}:4:12", file.display());
-    assert_eq!(line("drain.deadline").collect::<Vec<_>>(), ["drain.deadline", "20s", &place]);
+    let location = format!("{}:4:12", file.display());
+    assert_eq!(line("drain.deadline").collect::<Vec<_>>(), ["drain.deadline", "20s", &location]);
     assert_eq!(line("session.ttl").collect::<Vec<_>>(), ["session.ttl", "2m", "default"]);
 }
 
 #[test]
-fn nobody_to_ask_exits_1_and_says_how_to_name_a_node() {
-    let free = ports::address();
-    let (code, error) = end(moim(&["status", "--admin", &free.to_string()]));
+fn unreachable_node_exits_1_and_suggests_the_admin_flag() {
+    let free = ports::reserve_address();
+    let (code, error) = run_to_exit(moim_command(&["status", "--admin", &free.to_string()]));
     assert_eq!(code, Some(1));
     assert!(error.contains("--admin HOST:PORT"), "{error}");
 }
@@ -146,13 +149,13 @@ fn nobody_to_ask_exits_1_and_says_how_to_name_a_node() {
 #[test]
 fn an_address_without_a_port_is_wrong_usage() {
     for wrong in ["localhost", ":3100", "", "https://127.0.0.1", ","] {
-        let (code, error) = end(moim(&["status", "--admin", wrong]));
+        let (code, error) = run_to_exit(moim_command(&["status", "--admin", wrong]));
         assert!(code == Some(2) && error.contains("HOST:PORT, such as 127.0.0.1:3100"), "{wrong}: {code:?} {error}");
     }
 }
 
 #[test]
-fn an_empty_name_or_number_is_refused_before_anything_is_asked() {
+fn invalid_name_or_count_is_refused_before_any_request() {
     let cases: [&[&str]; 7] = [
         &["node", "add", ""],
         &["node", "add", "my node"],
@@ -163,45 +166,46 @@ fn an_empty_name_or_number_is_refused_before_anything_is_asked() {
         &["bench", "connect", "--sockets", "0"],
     ];
     for case in cases {
-        let (code, error) = end(moim(case));
+        let (code, error) = run_to_exit(moim_command(case));
         assert!(code == Some(2) && error.contains("invalid value"), "{case:?}: {code:?} {error}");
     }
 }
 
 #[test]
-fn what_a_full_disk_does_not_take_fails_the_command() {
+fn full_stdout_fails_the_command_but_a_closed_pipe_does_not() {
     for command in [&["token", "secret"][..], &["config", "init"], &["completions", "bash"]] {
-        let mut full = moim(command);
+        let mut full = moim_command(command);
         full.stdout(File::create("/dev/full").expect("Linux has it"));
-        let (code, error) = end(full);
+        let (code, error) = run_to_exit(full);
         assert!(code == Some(1) && error.contains("standard output cannot be written"), "{command:?}: {error}");
-        let mut unread = moim(command);
+        let mut unread = moim_command(command);
         unread.stdout(std::io::pipe().expect("a pipe").1);
-        assert_eq!(end(unread), (Some(0), String::new()), "{command:?}: nobody wants to read it");
+        assert_eq!(run_to_exit(unread), (Some(0), String::new()), "{command:?}: nobody wants to read it");
     }
 }
 
 #[test]
-fn no_token_is_made_that_nobody_can_use() {
+fn token_ttl_out_of_range_is_refused() {
     for ttl in ["0s", "300ms", "40000000d"] {
-        let (code, error) = end(moim(&["token", "create", "--key", "none", "--user", "ada", "--ttl", ttl]));
+        let (code, error) =
+            run_to_exit(moim_command(&["token", "create", "--key", "none", "--user", "ada", "--ttl", ttl]));
         assert!(code == Some(2) && error.contains("a token is valid for 1s to 36500d"), "{ttl}: {error}");
     }
 }
 
 #[test]
-fn a_change_names_its_address_unless_the_command_line_does() {
-    let free = ports::address().to_string();
-    let mut by_variable = moim(&["node", "promote", "a"]);
+fn change_prints_its_target_unless_given_by_flag() {
+    let free = ports::reserve_address().to_string();
+    let mut by_variable = moim_command(&["node", "promote", "a"]);
     by_variable.env("MOIM_ADMIN", &free);
-    let (code, error) = end(by_variable);
+    let (code, error) = run_to_exit(by_variable);
     assert!(code == Some(1) && error.starts_with(&format!("moim: asking {free}\n")), "{error}");
-    let (code, error) = end(moim(&["node", "promote", "a", "--admin", &free]));
+    let (code, error) = run_to_exit(moim_command(&["node", "promote", "a", "--admin", &free]));
     assert!(code == Some(1) && !error.contains("moim: asking"), "{error}");
 }
 
 /// A backup of the first format, which every later version can restore.
-const BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/golden/backup-1");
+const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/golden/backup-1");
 
 /// Root restores, and the node runs as another user.
 #[test]
@@ -213,9 +217,9 @@ fn a_restored_folder_belongs_to_the_owner_of_the_folder_above() {
     }
     let data = above.path().join("node");
     let restore = || {
-        let mut command = moim(&["restore", BACKUP, "--data"]);
+        let mut command = moim_command(&["restore", GOLDEN_BACKUP, "--data"]);
         command.arg(&data);
-        end(command)
+        run_to_exit(command)
     };
     let (code, error) = restore();
     assert_eq!(code, Some(0), "{error}");
@@ -231,10 +235,10 @@ fn a_restored_folder_belongs_to_the_owner_of_the_folder_above() {
     let (code, error) = restore();
     assert!(code == Some(3) && error.contains("is not empty") && error.contains("Nothing was written"), "{error}");
     // A repeated command makes no further cluster, because the other nodes would not belong to it.
-    let mut recover = moim(&["node", "recover", "--force", "--data"]);
+    let mut recover = moim_command(&["node", "recover", "--force", "--data"]);
     let Output { status, stdout, .. } = recover.arg(&data).output().expect("the binary runs");
-    let said = String::from_utf8_lossy(&stdout);
-    assert!(status.success() && said.contains("needs no recovery. Nothing was changed"), "{said}");
+    let output = String::from_utf8_lossy(&stdout);
+    assert!(status.success() && output.contains("needs no recovery. Nothing was changed"), "{output}");
 }
 
 #[test]
@@ -242,9 +246,9 @@ fn a_backup_does_not_replace_another_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let letter = folder.path().join("letter");
     std::fs::write(&letter, "dear").expect("written");
-    let mut command = moim(&["backup", "--admin", &ports::address().to_string()]);
+    let mut command = moim_command(&["backup", "--admin", &ports::reserve_address().to_string()]);
     command.arg(&letter);
-    let (code, error) = end(command);
+    let (code, error) = run_to_exit(command);
     assert!(code == Some(2) && error.contains("exists and is no backup"), "{code:?} {error}");
     assert_eq!(std::fs::read_to_string(&letter).expect("it is there"), "dear");
 }
@@ -252,37 +256,38 @@ fn a_backup_does_not_replace_another_file() {
 /// The admin ports of three machines are all on loopback, so a reported address does not identify a node. The node that
 /// gets the request has to forward it.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_meant_for_one_node_is_passed_on_by_whichever_is_asked() {
+async fn drain_and_undrain_name_the_target_node_in_the_path() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound").to_string();
     let nodes = ["a", "b", "c"].map(|name| json!({ "name": name, "admin": address }));
-    let (tell, mut posted) = mpsc::unbounded_channel();
-    let post = async move |uri: Uri| tell.send(uri.to_string()).map(|()| Json(json!({}))).map_err(|e| e.to_string());
+    let (sender, mut posted) = mpsc::unbounded_channel();
+    let post = async move |uri: Uri| sender.send(uri.to_string()).map(|()| Json(json!({}))).map_err(|e| e.to_string());
     let routes = Router::new().route("/v1/cluster", get(Json(json!({ "nodes": nodes })))).fallback(post);
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
     for what in ["drain", "undrain"] {
-        let command = moim(&[what, "b", "--admin", &address]);
-        let (code, error) = tokio::task::spawn_blocking(|| end(command)).await.expect("no panic");
+        let command = moim_command(&[what, "b", "--admin", &address]);
+        let (code, error) = tokio::task::spawn_blocking(|| run_to_exit(command)).await.expect("no panic");
         assert_eq!(code, Some(0), "{error}");
         assert_eq!(posted.recv().await, Some(format!("/v1/nodes/b/{what}")));
     }
 }
 
 #[test]
-fn a_rolling_restart_wants_to_know_how_and_explains_it() {
-    let (code, error) = end(moim(&["rolling-restart"]));
+fn rolling_restart_requires_a_method_and_shows_examples() {
+    let (code, error) = run_to_exit(moim_command(&["rolling-restart"]));
     assert_eq!(code, Some(2));
     assert!(error.contains("--restart 'kill -TERM $(cat DIR/{name}.pid)'"), "{error}");
     assert!(error.lines().all(|line| line.len() <= 80), "wider than a terminal: {error}");
-    let (code, error) = end(moim(&["rolling-restart", "--restart", " "]));
+    let (code, error) = run_to_exit(moim_command(&["rolling-restart", "--restart", " "]));
     assert!(code == Some(2) && error.contains("--restart 'ssh {name}"), "{error}");
-    let nobody = ports::address().to_string();
-    let (code, error) = end(moim(&["rolling-restart", "--admin", &nobody, "--restart", "systemctl restart moim"]));
+    let nobody = ports::reserve_address().to_string();
+    let (code, error) =
+        run_to_exit(moim_command(&["rolling-restart", "--admin", &nobody, "--restart", "systemctl restart moim"]));
     assert!(code == Some(1) && error.contains("--restart has no {name}"), "{error}");
 }
 
 /// A development cluster of one test. It is stopped when dropped.
-struct Dev {
+struct DevCluster {
     process: Child,
     port: u16,
     folder: PathBuf,
@@ -290,12 +295,12 @@ struct Dev {
 
 /// A port with which `moim dev` finds all of its ports free.
 fn base_port() -> u16 {
-    ports::port_with(&[1, 2, 3, 101, 102, 103, 201, 202, 203])
+    ports::reserve_port_group(&[1, 2, 3, 101, 102, 103, 201, 202, 203])
 }
 
-impl Dev {
+impl DevCluster {
     fn start(port: u16) -> Self {
-        let mut command = moim(&["dev", "--port", &port.to_string()]);
+        let mut command = moim_command(&["dev", "--port", &port.to_string()]);
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let output = BufReader::new(process.stdout.take().expect("piped"));
         let mut lines = output.lines().map_while(Result::ok);
@@ -320,13 +325,13 @@ impl Dev {
         use std::io::{Read, Write};
         let Ok(mut stream) = std::net::TcpStream::connect(("127.0.0.1", self.port + node)) else { return false };
         let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        let mut answer = String::new();
-        let _ = stream.read_to_string(&mut answer);
-        answer.starts_with("HTTP/1.1 200")
+        let mut response = String::new();
+        let _ = stream.read_to_string(&mut response);
+        response.starts_with("HTTP/1.1 200")
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -335,19 +340,19 @@ impl Drop for Dev {
 }
 
 /// True if the process is gone, or has ended and nobody has waited for it.
-fn is_gone(pid: &str) -> bool {
+fn has_exited(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_none_or(|rest| rest.is_empty() || rest.trim_start().starts_with('Z'))
 }
 
 #[test]
-fn dev_starts_killed_and_stopped_nodes_again_and_leaves_nothing_behind() {
-    let mut dev = Dev::start(base_port());
+fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
+    let mut dev = DevCluster::start(base_port());
     let before = dev.pids();
     dev.signal("-9", &before[1]);
     dev.signal("-TERM", &before[2]);
     assert!(
-        within(20, || {
+        holds_within(20, || {
             let now = dev.pids();
             now[1] != before[1] && now[2] != before[2] && (0..=3).all(|node| dev.is_ready(node))
         }),
@@ -358,21 +363,21 @@ fn dev_starts_killed_and_stopped_nodes_again_and_leaves_nothing_behind() {
     assert_eq!(after[0], before[0], "and nobody else was touched");
     dev.signal("-TERM", &dev.process.id().to_string());
     let mut code = None;
-    assert!(within(15, || {
+    assert!(holds_within(15, || {
         code = dev.process.try_wait().expect("a child");
         code.is_some()
     }));
     assert_eq!(code.and_then(|code| code.code()), Some(0));
-    assert!(after.iter().all(|pid| is_gone(pid)));
+    assert!(after.iter().all(|pid| has_exited(pid)));
     assert!(!dev.folder.exists(), "its data is gone");
 }
 
 #[test]
-fn dev_killed_with_9_takes_its_nodes_with_it() {
-    let mut dev = Dev::start(base_port());
+fn dev_nodes_exit_when_dev_gets_sigkill() {
+    let mut dev = DevCluster::start(base_port());
     let nodes = dev.pids();
     dev.process.kill().expect("it runs");
-    assert!(within(15, || nodes.iter().all(|pid| is_gone(pid))), "no node outlives its parent");
+    assert!(holds_within(15, || nodes.iter().all(|pid| has_exited(pid))), "no node outlives its parent");
 }
 
 #[test]
@@ -380,7 +385,7 @@ fn dev_names_a_port_in_use_before_it_starts_anything() {
     let port = base_port();
     // The last of the ports is taken. If nodes were started one by one, some would be running by now.
     let _taken = TcpListener::bind(("127.0.0.1", port + 203)).expect("a free port");
-    let mut command = moim(&["dev", "--port", &port.to_string()]);
+    let mut command = moim_command(&["dev", "--port", &port.to_string()]);
     let Output { status, stdout, stderr } = command.output().expect("the binary runs");
     assert_eq!(status.code(), Some(1));
     let error = String::from_utf8_lossy(&stderr);
@@ -389,12 +394,12 @@ fn dev_names_a_port_in_use_before_it_starts_anything() {
 }
 
 #[test]
-fn dev_says_at_once_that_browsers_refuse_a_port() {
+fn dev_warns_of_ports_that_browsers_refuse() {
     for (port, refused) in [(6000, 6000), (5898, 6000)] {
         // One of the ports is taken, by this test or by somebody else, so no node is started.
         let _taken = TcpListener::bind(("127.0.0.1", port + 203));
         let Output { status, stdout, .. } =
-            moim(&["dev", "--port", &port.to_string()]).output().expect("the binary runs");
+            moim_command(&["dev", "--port", &port.to_string()]).output().expect("the binary runs");
         let text = String::from_utf8_lossy(&stdout);
         assert!(status.code() == Some(1) && text.contains(&format!("Browsers refuse port {refused}")), "{text}");
     }

@@ -13,7 +13,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::harness::{PATIENCE, binary::within, ports};
+use crate::harness::{WAIT_TIMEOUT, binary::holds_within, ports};
 
 /// A file system of 16 MiB in memory, unmounted when dropped.
 struct SmallDisk(TempDir);
@@ -35,7 +35,7 @@ impl SmallDisk {
         let found = Command::new("df").args(["--output=used,size", "-k"]).arg(self.0.path()).output().unwrap();
         let text = String::from_utf8(found.stdout).unwrap();
         let numbers: Vec<u64> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-        let mut file = OpenOptions::new().create(true).append(true).open(self.filler()).unwrap();
+        let mut file = OpenOptions::new().create(true).append(true).open(self.filler_path()).unwrap();
         let now = file.metadata().unwrap().len();
         let wanted = ((numbers[1] * percent / 100) << 10).saturating_sub((numbers[0] << 10) - now);
         match wanted.checked_sub(now) {
@@ -45,12 +45,12 @@ impl SmallDisk {
         }
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.0.path().join("filler")
     }
 
-    fn empty(&self) {
-        fs::remove_file(self.filler()).unwrap();
+    fn remove_filler(&self) {
+        fs::remove_file(self.filler_path()).unwrap();
     }
 }
 
@@ -65,7 +65,7 @@ struct Node {
     admin: SocketAddr,
 }
 
-fn serve(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
+fn spawn_node(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
     let any = "127.0.0.1:0";
     program
         .args(["serve", "--auth", "open", "--client", any, "--peer", any, "--log-filter", "error"])
@@ -82,41 +82,41 @@ fn serve(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
 
 impl Node {
     fn start(disk: &SmallDisk) -> Self {
-        let admin = ports::address();
-        let child = serve(&mut Command::new(env!("CARGO_BIN_EXE_moim")), &disk.0.path().join("data"), admin);
+        let admin = ports::reserve_address();
+        let child = spawn_node(&mut Command::new(env!("CARGO_BIN_EXE_moim")), &disk.0.path().join("data"), admin);
         Self { child, admin }
     }
 
     /// The node's response to `/readyz`.
-    fn ready(&self) -> Option<String> {
-        self.ask("/readyz")
+    fn get_readiness(&self) -> Option<String> {
+        self.get("/readyz")
     }
 
-    fn ask(&self, path: &str) -> Option<String> {
+    fn get(&self, path: &str) -> Option<String> {
         let mut stream = TcpStream::connect(self.admin).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
     }
 
     /// Waits until the node's readiness contains this text.
     #[track_caller]
-    fn until(&mut self, wanted: &str) {
-        self.until_at("/readyz", wanted);
+    fn wait_for_readiness(&mut self, wanted: &str) {
+        self.wait_for_response("/readyz", wanted);
     }
 
     #[track_caller]
-    fn until_at(&mut self, path: &str, wanted: &str) {
+    fn wait_for_response(&mut self, path: &str, wanted: &str) {
         let (began, mut last) = (Instant::now(), None);
-        while began.elapsed() < PATIENCE {
-            last = self.ask(path);
-            if last.as_ref().is_some_and(|answer| answer.contains(wanted)) {
+        while began.elapsed() < WAIT_TIMEOUT {
+            last = self.get(path);
+            if last.as_ref().is_some_and(|response| response.contains(wanted)) {
                 return;
             }
             if let Some(status) = self.child.try_wait().unwrap() {
-                panic!("it has ended: {status}: {}", said(&mut self.child));
+                panic!("it has ended: {status}: {}", read_stderr(&mut self.child));
             }
             sleep(Duration::from_millis(100));
         }
@@ -137,65 +137,65 @@ impl Drop for Node {
 }
 
 /// Waits until a process has ended. One that does not end in time is killed.
-fn ended(child: &mut Child) -> ExitStatus {
-    if !within(PATIENCE.as_secs(), || child.try_wait().unwrap().is_some()) {
+fn wait_or_kill(child: &mut Child) -> ExitStatus {
+    if !holds_within(WAIT_TIMEOUT.as_secs(), || child.try_wait().unwrap().is_some()) {
         child.kill().unwrap();
     }
     child.wait().unwrap()
 }
 
-fn said(child: &mut Child) -> String {
+fn read_stderr(child: &mut Child) -> String {
     let mut text = String::new();
     child.stderr.take().unwrap().read_to_string(&mut text).unwrap();
     text
 }
 
 #[test]
-fn a_full_disk_takes_a_node_out_of_service_and_room_brings_it_back() {
+fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let Some(disk) = SmallDisk::mount() else { return };
     let mut node = Node::start(&disk);
-    node.until("200 OK");
+    node.wait_for_readiness("200 OK");
     disk.fill(83);
-    node.until_at("/v1/cluster", "more than 80 % full (disk.warn): make room");
-    assert!(node.ready().unwrap().contains("200 OK"), "it still takes clients");
+    node.wait_for_response("/v1/cluster", "more than 80 % full (disk.warn): make room");
+    assert!(node.get_readiness().unwrap().contains("200 OK"), "it still takes clients");
     disk.fill(94);
-    node.until("disk");
-    assert!(node.ready().unwrap().contains("503"));
-    disk.empty();
-    node.until("200 OK");
+    node.wait_for_readiness("disk");
+    assert!(node.get_readiness().unwrap().contains("503"));
+    disk.remove_filler();
+    node.wait_for_readiness("200 OK");
 
     // The node still starts with no byte left, because it uses its reserve.
     let reserve = disk.0.path().join("data/reserve");
-    assert!(within(PATIENCE.as_secs(), || reserve.exists()), "no new reserve");
+    assert!(holds_within(WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
     node.kill();
     disk.fill(200);
     let mut node = Node::start(&disk);
     // The reserve is a quarter of this small disk. Once it is released there is free space again for a moment.
-    node.until("200 OK");
+    node.wait_for_readiness("200 OK");
     assert!(!reserve.exists());
     disk.fill(95);
-    node.until("disk");
+    node.wait_for_readiness("disk");
     node.kill();
 
     // A node without a reserve reports what is missing. It ends if it needs space to start, and waits for space
     // otherwise.
-    disk.empty();
+    disk.remove_filler();
     disk.fill(200);
     let mut node = Node::start(&disk);
-    let mut answer = String::new();
-    let says = || {
-        answer = node.ask("/readyz?verbose").unwrap_or_default();
-        answer.contains("make room") || node.child.try_wait().unwrap().is_some()
+    let mut response = String::new();
+    let has_reacted = || {
+        response = node.get("/readyz?verbose").unwrap_or_default();
+        response.contains("make room") || node.child.try_wait().unwrap().is_some()
     };
-    assert!(within(PATIENCE.as_secs(), says), "{answer}");
+    assert!(holds_within(WAIT_TIMEOUT.as_secs(), has_reacted), "{response}");
     if let Some(status) = node.child.try_wait().unwrap() {
-        let why = said(&mut node.child);
+        let why = read_stderr(&mut node.child);
         assert!(!status.success() && why.contains("No space left"), "{status}: {why}");
     }
     node.kill();
-    disk.empty();
+    disk.remove_filler();
     let mut node = Node::start(&disk);
-    node.until("200 OK");
+    node.wait_for_readiness("200 OK");
 }
 
 #[test]
@@ -207,9 +207,9 @@ fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     let mut strace = Command::new("strace");
     let fault = "inject=fdatasync:error=EIO:when=3+";
     strace.args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", fault, env!("CARGO_BIN_EXE_moim")]);
-    let mut child = serve(&mut strace, &dir.path().join("data"), ports::address());
-    let status = ended(&mut child);
-    let why = said(&mut child);
+    let mut child = spawn_node(&mut strace, &dir.path().join("data"), ports::reserve_address());
+    let status = wait_or_kill(&mut child);
+    let why = read_stderr(&mut child);
     assert_eq!(status.code(), Some(1), "{why}");
     // One line is for the log, and the last one is the final message.
     let lines: Vec<&str> = why.lines().collect();

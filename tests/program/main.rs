@@ -4,7 +4,7 @@
 mod harness;
 
 mod cli;
-mod door;
+mod conventions;
 mod full_disk;
 mod layers;
 mod rolling_restart;

@@ -15,14 +15,14 @@ use std::{
 };
 
 use crate::harness::{
-    PATIENCE,
-    binary::{end, moim, within},
+    WAIT_TIMEOUT,
+    binary::{holds_within, moim_command, run_to_exit},
     ports,
 };
 
 /// A supervisor restarts the node after this exit code, until the transient error is gone.
 #[test]
-fn serve_exits_1_on_trouble_that_may_pass() {
+fn serve_exits_1_on_transient_errors() {
     let (taken, folder) = (TcpListener::bind("127.0.0.1:0").expect("a port"), tempfile::tempdir().expect("a folder"));
     let (taken, data) = (taken.local_addr().expect("bound").to_string(), folder.path().join("node"));
     let _taken = TcpListener::bind(&taken);
@@ -38,12 +38,12 @@ fn serve_exits_1_on_trouble_that_may_pass() {
     ];
     for (args, why) in cases {
         let mut command =
-            moim(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data"]);
+            moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data"]);
         command.arg(&data).args(args);
         if !args.contains(&"--client") {
             command.args(["--client", "127.0.0.1:0"]);
         }
-        let (code, error) = end(command);
+        let (code, error) = run_to_exit(command);
         assert!(code == Some(1) && error.contains(why), "{args:?}: {code:?} {error}");
     }
 }
@@ -54,22 +54,24 @@ fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
     for (file, why) in [("identity", "cannot be used"), ("letter", "it holds letter")] {
         let data = tempfile::tempdir().expect("a folder");
         std::fs::write(data.path().join(file), "dear").expect("written");
-        let mut command = moim(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+        let mut command =
+            moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
         command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data.path());
-        let (code, error) = end(command);
+        let (code, error) = run_to_exit(command);
         assert!(code == Some(3) && error.contains(why) && error.lines().count() == 1, "{code:?} {error}");
     }
 }
 
 /// A node with its log. It is a cluster by itself, or joins one.
-struct Alone {
+struct NodeProcess {
     process: Child,
     log: Receiver<String>,
 }
 
-impl Alone {
+impl NodeProcess {
     fn start(data: &Path, peer: &str, args: &[&str]) -> Self {
-        let mut command = moim(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+        let mut command =
+            moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
         command.args(["--peer", peer, "--data"]).arg(data).args(args);
         Self::run(command)
     }
@@ -77,15 +79,15 @@ impl Alone {
     fn run(mut command: Command) -> Self {
         let mut process = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let lines = BufReader::new(process.stderr.take().expect("piped")).lines().map_while(Result::ok);
-        let (tell, log) = channel();
+        let (sender, log) = channel();
         // The log is read to its end, because the node must be able to write.
-        std::thread::spawn(move || lines.for_each(|line| _ = tell.send(line)));
+        std::thread::spawn(move || lines.for_each(|line| _ = sender.send(line)));
         Self { process, log }
     }
 
     /// Waits for the first line of the log that contains `what`.
-    fn says(&self, what: &str) -> String {
-        let mut lines = std::iter::from_fn(|| self.log.recv_timeout(PATIENCE).ok());
+    fn wait_for_log(&self, what: &str) -> String {
+        let mut lines = std::iter::from_fn(|| self.log.recv_timeout(WAIT_TIMEOUT).ok());
         lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("it did not log {what:?}"))
     }
 
@@ -96,7 +98,7 @@ impl Alone {
     }
 }
 
-impl Drop for Alone {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -104,47 +106,47 @@ impl Drop for Alone {
 }
 
 #[test]
-fn a_settled_node_that_is_to_join_another_cluster_stays_and_says_so() {
+fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let folder = tempfile::tempdir().expect("a folder");
     let (a, b) = (folder.path().join("a"), folder.path().join("b"));
-    let free = ports::address().to_string();
-    let one = Alone::start(&a, &free, &["--name", "a"]);
-    one.says("forming the cluster");
-    let other = Alone::start(&b, "127.0.0.1:0", &["--name", "b"]);
-    other.says("forming the cluster");
+    let free = ports::reserve_address().to_string();
+    let one = NodeProcess::start(&a, &free, &["--name", "a"]);
+    one.wait_for_log("forming the cluster");
+    let other = NodeProcess::start(&b, "127.0.0.1:0", &["--name", "b"]);
+    other.wait_for_log("forming the cluster");
     other.stop();
     let ids = [&a, &b].map(|data| std::fs::read_to_string(data.with_extension("cluster")).expect("a marker"));
-    let [theirs, own] = ids.each_ref().map(|text| text.lines().next().expect("an id"));
+    let [theirs, ours] = ids.each_ref().map(|text| text.lines().next().expect("an id"));
 
-    let other = Alone::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
-    let warning = other.says("--join leads to a node that refuses this one");
-    assert!(warning.contains("WARN") && warning.contains(theirs) && warning.contains(own), "{warning}");
+    let other = NodeProcess::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
+    let warning = other.wait_for_log("--join leads to a node that refuses this one");
+    assert!(warning.contains("WARN") && warning.contains(theirs) && warning.contains(ours), "{warning}");
     assert!(warning.contains(&free) && warning.contains("an empty data folder"), "{warning}");
     other.stop();
     one.stop();
 }
 
 #[test]
-fn a_node_whose_settings_are_not_the_clusters_says_so_once_for_each_difference() {
+fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     let folder = tempfile::tempdir().expect("a folder");
     let (a, b) = (folder.path().join("a"), folder.path().join("b"));
-    let [free, learner] = [(); 2].map(|()| ports::address().to_string());
-    let leads = Alone::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
+    let [free, learner] = [(); 2].map(|()| ports::reserve_address().to_string());
+    let leads = NodeProcess::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
     // This node is a learner, so it never leads.
     let learns = ["--name", "b", "--join", &free, "--history-size", "10", "--history-ttl", "2d"];
-    let other = Alone::start(&b, &learner, &learns);
-    let warning = other.says("settings differ from the cluster's");
+    let other = NodeProcess::start(&b, &learner, &learns);
+    let warning = other.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("WARN") && warning.contains("history.size is 10 here and 1000 there"), "{warning}");
     assert!(!warning.contains("history.ttl"), "{warning}");
     leads.stop();
-    let leads = Alone::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
-    let warning = other.says("settings differ from the cluster's");
+    let leads = NodeProcess::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
+    let warning = other.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("history.ttl is 2d here and 3d there") && !warning.contains("history.size"), "{warning}");
     leads.stop();
 }
 
 /// A user to whom no file here belongs.
-const NOBODY: u32 = 65534;
+const NOBODY_UID: u32 = 65534;
 
 /// `moim serve` on `data`, run by a user who may write only where it is allowed.
 fn serve_as_nobody(folder: &Path, data: &Path) -> Command {
@@ -156,12 +158,12 @@ fn serve_as_nobody(folder: &Path, data: &Path) -> Command {
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_moim")).arg(&binary).status();
         assert!(copied.expect("cp runs").success());
     }
-    let built = moim(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+    let built = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
     let mut command = Command::new(binary);
     command.args(built.get_args()).args(["--peer", "127.0.0.1:0", "--data"]).arg(data).stdin(Stdio::null());
     built.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
     if is_root(folder) {
-        command.uid(NOBODY).gid(NOBODY);
+        command.uid(NOBODY_UID).gid(NOBODY_UID);
     }
     command
 }
@@ -172,16 +174,16 @@ fn is_root(folder: &Path) -> bool {
 }
 
 #[test]
-fn a_data_folder_that_no_marker_can_lie_beside_is_refused_before_anything_is_written() {
+fn unwritable_marker_is_refused_before_anything_is_written() {
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("moim");
     std::fs::create_dir(&data).expect("made");
     if is_root(folder.path()) {
-        chown(&data, Some(NOBODY), Some(NOBODY)).expect("root may");
+        chown(&data, Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     }
     let copied = serve_as_nobody(folder.path(), &data);
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o555)).expect("its owner may");
-    let (code, error) = end(copied);
+    let (code, error) = run_to_exit(copied);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
     let (marker, better) = (folder.path().join("moim.cluster"), data.join("n1"));
     assert!(error.contains(&format!("goes its marker {}", marker.display())), "{error}");
@@ -189,7 +191,7 @@ fn a_data_folder_that_no_marker_can_lie_beside_is_refused_before_anything_is_wri
     assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), 0);
 
     let mut node = serve_as_nobody(folder.path(), &better).stderr(Stdio::null()).spawn().expect("the binary runs");
-    assert!(within(20, || data.join("n1.cluster").exists()), "as it says");
+    assert!(holds_within(20, || data.join("n1.cluster").exists()), "as it says");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("its owner may");
@@ -197,7 +199,7 @@ fn a_data_folder_that_no_marker_can_lie_beside_is_refused_before_anything_is_wri
 
 /// A volume as Kubernetes mounts it with `fsGroup`: it belongs to root, and the group may write.
 #[test]
-fn a_volume_of_another_user_is_taken_if_this_one_may_write_there() {
+fn writable_volume_of_another_user_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
     if !is_root(folder.path()) {
         return; // Only root can make a folder of somebody else's.
@@ -206,19 +208,19 @@ fn a_volume_of_another_user_is_taken_if_this_one_may_write_there() {
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("its owner may");
     let data = folder.path().join("volume");
     std::fs::create_dir(&data).expect("made");
-    chown(&data, None, Some(NOBODY)).expect("root may");
+    chown(&data, None, Some(NOBODY_UID)).expect("root may");
     std::fs::set_permissions(&data, Permissions::from_mode(0o2775)).expect("its owner may");
     let mut node = serve_as_nobody(folder.path(), &data).stderr(Stdio::null()).spawn().expect("the binary runs");
-    assert!(within(20, || data.join("identity").exists()), "the node starts there");
+    assert!(holds_within(20, || data.join("identity").exists()), "the node starts there");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
     assert_eq!(data.metadata().expect("it is there").permissions().mode() & 0o7777, 0o2775);
 }
 
 #[test]
-fn a_node_that_is_stopped_before_it_served_speaks_of_no_lost_sessions() {
+fn node_stopped_before_serving_logs_no_lost_sessions() {
     let data = tempfile::tempdir().expect("a folder");
-    let mut command = moim(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+    let mut command = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
     command
         .args(["--peer", "127.0.0.1:0", "--join", "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "--expect", "3", "--data"])
         .arg(data.path());
@@ -233,141 +235,143 @@ fn a_node_that_is_stopped_before_it_served_speaks_of_no_lost_sessions() {
 }
 
 #[test]
-fn clients_that_there_are_no_descriptors_for_are_turned_away_and_the_node_lives() {
+fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
     let data = tempfile::tempdir().expect("a folder");
-    let client = ports::address();
-    let node = moim(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
+    let client = ports::reserve_address();
+    let node = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n 600; ulimit -S -n 100; exec \"$0\" \"$@\""]).arg(node.get_program());
     command.args(node.get_args()).args(["--client", &client.to_string(), "--data"]).arg(data.path());
     node.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
-    let node = Alone::run(command);
-    let warning = node.says("may have only 600 files open");
+    let node = NodeProcess::run(command);
+    let warning = node.wait_for_log("may have only 600 files open");
     assert!(warning.contains("allow 20512 for 20000 clients") && warning.contains("LimitNOFILE="), "{warning}");
 
     let connect = || TcpStream::connect(client).expect("somebody listens");
     let mut clients: Vec<TcpStream> = (0..700).map(|_| connect()).collect();
-    let (last, mut answer) = (clients.last_mut().expect("there are some"), String::new());
-    last.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
-    last.read_to_string(&mut answer).expect("the response arrives in time");
-    assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+    let (last, mut response) = (clients.last_mut().expect("there are some"), String::new());
+    last.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
+    last.read_to_string(&mut response).expect("the response arrives in time");
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
     node.stop();
 }
 
 /// A full disk under the log, a reader that has ended, and one that does not read.
 #[test]
-fn a_log_that_cannot_be_written_costs_its_lines_and_nothing_else() {
+fn unwritable_log_only_loses_its_lines() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     for (nth, stderr) in [Stdio::from(full), Stdio::piped(), Stdio::piped()].into_iter().enumerate() {
-        let (data, client) = (tempfile::tempdir().expect("a folder"), ports::address());
-        let mut command = moim(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
+        let (data, client) = (tempfile::tempdir().expect("a folder"), ports::reserve_address());
+        let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
         command.args(["--log-filter", "trace", "--client", &client.to_string(), "--data"]).arg(data.path());
         let mut node = command.stderr(stderr).spawn().expect("the binary runs");
         let unread = node.stderr.take().filter(|_| nth == 2);
         let ready = || {
-            let mut answer = String::new();
-            let asked = TcpStream::connect(client).and_then(|mut port| {
-                port.set_read_timeout(Some(PATIENCE))?;
+            let mut response = String::new();
+            let exchanged = TcpStream::connect(client).and_then(|mut port| {
+                port.set_read_timeout(Some(WAIT_TIMEOUT))?;
                 port.write_all(b"GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")?;
-                port.read_to_string(&mut answer)
+                port.read_to_string(&mut response)
             });
-            asked.is_ok() && answer.starts_with("HTTP/1.1 200 ")
+            exchanged.is_ok() && response.starts_with("HTTP/1.1 200 ")
         };
         // Each request writes to the log, more than a pipe holds.
-        assert!(within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
+        assert!(holds_within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
         let pid = node.id().to_string();
         let signal = |name| Command::new("kill").args([name, pid.as_str()]).status().expect("kill runs");
         assert!(signal("-HUP").success());
         assert!(ready(), "case {nth}: SIGHUP ends nothing");
         assert!(signal("-TERM").success());
-        assert!(within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
+        assert!(holds_within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
         assert_eq!(node.wait().expect("it has ended").code(), Some(0), "case {nth}");
         drop(unread);
     }
 }
 
 #[test]
-fn the_clusters_secrets_are_a_list_in_a_file_and_are_read_again_on_sighup() {
+fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
     let folder = tempfile::tempdir().expect("a folder");
     let [old, new, config] = ["old", "new", "moim.toml"].map(|name| folder.path().join(name));
     for (file, letter) in [(&old, "o"), (&new, "n")] {
         std::fs::write(file, letter.repeat(32)).expect("written");
     }
     std::fs::write(&config, format!("cluster-secret-file = [{old:?}, {new:?}]\n")).expect("written");
-    let node = Alone::start(&folder.path().join("data"), "127.0.0.1:0", &["--config", &config.display().to_string()]);
-    node.says("ready for clients");
+    let node =
+        NodeProcess::start(&folder.path().join("data"), "127.0.0.1:0", &["--config", &config.display().to_string()]);
+    node.wait_for_log("ready for clients");
     std::fs::write(&new, "a".repeat(32)).expect("written");
     // A node that gets no signal reloads the files every 10 seconds, and logs nothing if they are unchanged.
-    for said in [
+    for text in [
         "the cluster's secret has changed. This node uses the first of 2 secrets",
         "SIGHUP: the cluster's secret is the same",
     ] {
         let pid = node.process.id().to_string();
         assert!(Command::new("kill").args(["-HUP", &pid]).status().expect("kill runs").success());
-        node.says(said);
+        node.wait_for_log(text);
     }
 }
 
 /// The lines that somebody finds in the log after an incident, and the messages to systemd.
 #[test]
-fn a_node_tells_its_story_and_its_supervisor() {
+fn node_logs_its_status_and_notifies_systemd() {
     let folder = tempfile::tempdir().expect("a folder");
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
-    socket.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
     // The socket is read all the time, as systemd does. It holds ten messages, and a node that sends one more has to wait.
-    let (heard, messages) = channel();
+    let (sender, messages) = channel();
     std::thread::spawn(move || {
         let mut text = [0; 200];
         while let Ok(bytes) = socket.recv(&mut text) {
-            _ = heard.send(String::from_utf8_lossy(&text[..bytes]).into_owned());
+            _ = sender.send(String::from_utf8_lossy(&text[..bytes]).into_owned());
         }
     });
     let next = || messages.recv().expect("notified in time");
     // Watchdog heartbeats may come at any time, and so may the request for more time on a busy machine.
     let is_due = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
-    let told = || std::iter::repeat_with(next).find(is_due).expect("the iterator is endless");
+    let next_state = || std::iter::repeat_with(next).find(is_due).expect("the iterator is endless");
     let data = folder.path().join("data");
     std::fs::create_dir(&data).expect("made");
     let used = File::create(data.join("lock")).expect("made");
     used.lock().expect("nobody else has it");
-    let admin = ports::address().to_string();
-    let mut command = moim(&["serve", "--auth", "open", "--name", "n1", "--client", "127.0.0.1:0", "--admin", &admin]);
+    let admin = ports::reserve_address().to_string();
+    let mut command =
+        moim_command(&["serve", "--auth", "open", "--name", "n1", "--client", "127.0.0.1:0", "--admin", &admin]);
     command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data);
-    let node = Alone::run({
+    let node = NodeProcess::run({
         command.env("NOTIFY_SOCKET", folder.path().join("notify")).env("WATCHDOG_USEC", "300000");
         command
     });
     // The data folder is not free yet.
     while next() != "EXTEND_TIMEOUT_USEC=60000000\n" {}
     drop(used);
-    let start = node.says("moim starts");
+    let start = node.wait_for_log("moim starts");
     assert!(start.contains(env!("CARGO_PKG_VERSION")) && start.contains("name=\"n1\""), "{start}");
-    assert_eq!(told(), "READY=1\n");
-    node.says("ready for clients");
-    node.says("n1 leads, in term 1");
+    assert_eq!(next_state(), "READY=1\n");
+    node.wait_for_log("ready for clients");
+    node.wait_for_log("n1 leads, in term 1");
     while next() != "WATCHDOG=1\n" {}
 
-    let (code, error) = end(moim(&["upgrade", "--admin", &admin]));
+    let (code, error) = run_to_exit(moim_command(&["upgrade", "--admin", &admin]));
     assert_eq!(code, Some(0), "{error}");
-    let reloading = told();
+    let reloading = next_state();
     assert!(reloading.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{reloading}");
-    assert_eq!(told(), "READY=1\n");
+    assert_eq!(next_state(), "READY=1\n");
 
     let pid = node.process.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
-    assert_eq!(told(), "STOPPING=1\n");
-    node.says("moim has stopped");
+    assert_eq!(next_state(), "STOPPING=1\n");
+    node.wait_for_log("moim has stopped");
 }
 
 #[test]
-fn with_json_the_last_words_are_json_too() {
+fn final_error_is_json_if_the_log_is() {
     let data = tempfile::tempdir().expect("a folder");
     std::fs::write(data.path().join("letter"), "dear").expect("written");
     let any = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--log-format", "json"];
     for (auth, code, why) in [("open", 3, "it holds letter"), ("jwt", 2, "--jwt-keys")] {
-        let mut command = moim(&[&["serve", "--auth", auth][..], &any].concat());
+        let mut command = moim_command(&[&["serve", "--auth", auth][..], &any].concat());
         command.arg("--data").arg(data.path());
-        let (found, text) = end(command);
+        let (found, text) = run_to_exit(command);
         assert_eq!(found, Some(code), "{text}");
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect();
@@ -378,36 +382,36 @@ fn with_json_the_last_words_are_json_too() {
 
 #[test]
 fn a_proxy_header_that_is_not_expected_is_reported_once() {
-    let (data, client) = (tempfile::tempdir().expect("a folder"), ports::address());
-    let mut command = moim(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
+    let (data, client) = (tempfile::tempdir().expect("a folder"), ports::reserve_address());
+    let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     command.args(["--client", &client.to_string(), "--data"]).arg(data.path());
-    let node = Alone::run(command);
-    node.says("ready for clients");
+    let node = NodeProcess::run(command);
+    node.wait_for_log("ready for clients");
     for _ in 0..3 {
         let mut port = TcpStream::connect(client).expect("somebody listens");
-        port.set_read_timeout(Some(PATIENCE)).expect("it is not zero");
+        port.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
         port.write_all(b"PROXY TCP4 192.0.2.1 192.0.2.2 5000 3000\r\nGET /readyz HTTP/1.1\r\n\r\n").expect("sent");
-        let mut answer = String::new();
-        port.read_to_string(&mut answer).ok();
-        assert!(!answer.contains("200"), "{answer}");
+        let mut response = String::new();
+        port.read_to_string(&mut response).ok();
+        assert!(!response.contains("200"), "{response}");
     }
-    let line = node.says("begins with a PROXY header");
+    let line = node.wait_for_log("begins with a PROXY header");
     assert!(line.contains("WARN") && line.contains("trusted-proxies") && line.contains("127.0.0.1"), "{line}");
     let pid = node.process.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
-    let rest: Vec<String> = std::iter::from_fn(|| node.log.recv_timeout(PATIENCE).ok()).collect();
+    let rest: Vec<String> = std::iter::from_fn(|| node.log.recv_timeout(WAIT_TIMEOUT).ok()).collect();
     assert!(!rest.iter().any(|line| line.contains("PROXY")), "{rest:?}");
 }
 
 /// The files of `scripts/deploy/`, checked by the programs that read them. `clients/` tests those for HAProxy and
 /// nginx.
 #[test]
-fn systemd_takes_the_unit() {
+fn systemd_accepts_the_unit_file() {
     let (folder, unit) = (tempfile::tempdir().expect("a folder"), include_str!("../../scripts/deploy/moim.service"));
     let path = folder.path().join("moim.service");
     std::fs::write(&path, unit.replace("/usr/bin/moim", env!("CARGO_BIN_EXE_moim"))).expect("written");
     let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output();
     let Ok(verify) = verify else { return }; // A machine without systemd.
-    let said = String::from_utf8_lossy(&verify.stderr);
-    assert!(verify.status.success() && !said.contains("moim.service"), "{said}");
+    let text = String::from_utf8_lossy(&verify.stderr);
+    assert!(verify.status.success() && !text.contains("moim.service"), "{text}");
 }

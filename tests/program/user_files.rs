@@ -8,24 +8,24 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::each_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const OWN: [&str; 11] = [
+const RAW_READERS: [&str; 11] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
     "raft/src/backup/",
     "raft/src/golden/",
-    "src/node/handover/record.rs",
+    "src/node/upgrade/record.rs",
     "src/config/mod.rs",
     "src/bin/moim/cli/backup.rs",
     "src/bin/moim/dev/node.rs",
-    "src/bin/moim/dev/keys.rs",
-    "src/bin/moim/bench/servers.rs",
+    "src/bin/moim/dev/keyboard.rs",
+    "src/bin/moim/bench/server_usage.rs",
 ];
 
 /// A form that a text may have in a file, and the function that gives it that form.
-type Form = (&'static str, fn(&str) -> Vec<u8>);
+type FileForm = (&'static str, fn(&str) -> Vec<u8>);
 
-const ENCODINGS: [Form; 4] = [
+const ENCODINGS: [FileForm; 4] = [
     ("clean", |text| text.into()),
     ("a byte-order mark", |text| format!("\u{feff}{text}").into()),
     ("line ends of Windows", |text| text.replace('\n', "\r\n").into()),
@@ -33,19 +33,19 @@ const ENCODINGS: [Form; 4] = [
         format!("\u{feff}{text}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()
     }),
 ];
-const OF_PEM: [Form; 3] = [
+const PEM_FORMS: [FileForm; 3] = [
     ("line ends as text, in quotes", |text| format!("\"{}\"\n", text.replace('\n', "\\n")).into()),
     ("a block of YAML", |text| format!("file: |\n  {}", text.replace('\n', "\n  ")).into()),
     ("one line", |text| text.replace('\n', " ").into()),
 ];
-const OF_A_SECRET: [Form; 3] = [
+const SECRET_FORMS: [FileForm; 3] = [
     ("quotes", |text| format!("\"{}\"\n", text.trim()).into()),
     ("a name before it", |text| format!("SECRET={text}").into()),
     ("a comment before it", |text| format!("# of the chat\n{text}").into()),
 ];
 
 #[test]
-fn every_setting_takes_its_file_in_each_form() {
+fn every_setting_accepts_its_file_in_each_form() {
     let folder = tempfile::tempdir().unwrap();
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -55,16 +55,16 @@ fn every_setting_takes_its_file_in_each_form() {
     let (key, public, secret) = (key.serialize_pem(), key.public_key_pem(), "5ec4e7".repeat(8) + "\n");
     let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
     let files = [
-        ("tls.cert", &certificate, &OF_PEM[..]),
-        ("tls.key", &key, &OF_PEM),
-        ("admin-tls.cert", &certificate, &OF_PEM),
-        ("admin-tls.key", &key, &OF_PEM),
-        ("peer-tls.cert", &certificate, &OF_PEM),
-        ("peer-tls.key", &key, &OF_PEM),
-        ("peer-tls.ca", &authority, &OF_PEM),
-        ("jwt.keys", &public, &OF_PEM),
-        ("jwt.keys", &secret, &OF_A_SECRET),
-        ("cluster-secret-file", &secret, &OF_A_SECRET),
+        ("tls.cert", &certificate, &PEM_FORMS[..]),
+        ("tls.key", &key, &PEM_FORMS),
+        ("admin-tls.cert", &certificate, &PEM_FORMS),
+        ("admin-tls.key", &key, &PEM_FORMS),
+        ("peer-tls.cert", &certificate, &PEM_FORMS),
+        ("peer-tls.key", &key, &PEM_FORMS),
+        ("peer-tls.ca", &authority, &PEM_FORMS),
+        ("jwt.keys", &public, &PEM_FORMS),
+        ("jwt.keys", &secret, &SECRET_FORMS),
+        ("cluster-secret-file", &secret, &SECRET_FORMS),
         ("admin-tokens-file", &operator, &[]),
     ];
     let path = |name: &str| folder.path().join(name);
@@ -77,7 +77,7 @@ fn every_setting_takes_its_file_in_each_form() {
     );
     let check = || {
         let config = Settings::default().open(&path("moim.toml")).and_then(Settings::finish)?;
-        node::check(&config)
+        node::check_config(&config)
     };
     for (form, write) in ENCODINGS {
         fs::write(path("moim.toml"), write(&settings)).unwrap();
@@ -98,14 +98,15 @@ fn every_setting_takes_its_file_in_each_form() {
 }
 
 #[test]
-fn files_of_people_are_read_in_one_place() {
+fn user_files_have_a_single_reader() {
     let mut wrong = Vec::new();
     for root in ["src", "raft/src"] {
         each_file(Path::new(root), &mut |path, text| {
             let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let reads = ["fs::read(", "fs::read_to_string(", "File::open(", "pem_file_iter(", "from_pem_file("];
-            let is_own = OWN.iter().any(|own| path.starts_with(own) || path.to_string_lossy().starts_with(own));
-            if !is_own && reads.iter().any(|read| text.contains(read)) {
+            let is_exempt =
+                RAW_READERS.iter().any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
+            if !is_exempt && reads.iter().any(|read| text.contains(read)) {
                 wrong.push(path.display().to_string());
             }
         });

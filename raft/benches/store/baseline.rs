@@ -11,20 +11,20 @@ use std::{
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-use crate::path;
+use crate::delayed_link;
 
 /// Size of one write and of one message, about that of a command.
-const BYTES: usize = 200;
+const PAYLOAD_BYTES: usize = 200;
 
 /// Microseconds per call, and calls per second.
 #[derive(Clone, Copy)]
-pub struct Raw {
+pub struct Baseline {
     pub p50: f64,
     pub p99: f64,
     pub rate: f64,
 }
 
-impl Raw {
+impl Baseline {
     /// Repeats a call for this long.
     fn measure(time: Duration, mut once: impl FnMut()) -> Self {
         let (begun, mut took) = (Instant::now(), Vec::new());
@@ -40,26 +40,26 @@ impl Raw {
 }
 
 /// Appends to a file and syncs it, again and again.
-pub fn sync(dir: &Path, time: Duration) -> Raw {
-    sync_file(&dir.join("sync"), time)
+pub fn measure_sync(dir: &Path, time: Duration) -> Baseline {
+    measure_file_sync(&dir.join("sync"), time)
 }
 
 /// Like `measure_sync`, while two other threads sync on the same disk, as with three nodes on one machine.
-pub fn sync_of_three(dir: &Path, time: Duration) -> Raw {
+pub fn measure_concurrent_sync(dir: &Path, time: Duration) -> Baseline {
     std::thread::scope(|others| {
         for name in ["sync-2", "sync-3"] {
-            others.spawn(move || sync_file(&dir.join(name), time));
+            others.spawn(move || measure_file_sync(&dir.join(name), time));
         }
-        sync(dir, time)
+        measure_sync(dir, time)
     })
 }
 
-fn sync_file(path: &Path, time: Duration) -> Raw {
+fn measure_file_sync(path: &Path, time: Duration) -> Baseline {
     let file = OpenOptions::new().create(true).write(true).truncate(true).open(path).expect("a file");
     let mut offset = 0;
-    let raw = Raw::measure(time, || {
-        file.write_all_at(&[7; BYTES], offset).and_then(|()| file.sync_data()).expect("the disk works");
-        offset += BYTES as u64;
+    let raw = Baseline::measure(time, || {
+        file.write_all_at(&[7; PAYLOAD_BYTES], offset).and_then(|()| file.sync_data()).expect("the disk works");
+        offset += PAYLOAD_BYTES as u64;
     });
     _ = std::fs::remove_file(path);
     raw
@@ -68,31 +68,31 @@ fn sync_file(path: &Path, time: Duration) -> Raw {
 /// Sends a message and waits for the response, over a connection that takes `delay` in each direction. Both threads
 /// block, and each has its own core: on a shared one this would measure the switch between them, which is a tenth of
 /// what a peer costs.
-pub fn round_trip(time: Duration, delay: Duration) -> Raw {
+pub fn measure_round_trip(time: Duration, delay: Duration) -> Baseline {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = path::lengthen(listener.local_addr().expect("bound").to_string(), delay);
-    let mut here = TcpStream::connect(address).expect("it listens");
-    let (mut there, _) = listener.accept().expect("it was called");
-    here.set_nodelay(true).and_then(|()| there.set_nodelay(true)).expect("a TCP option");
+    let address = delayed_link::start_delay_proxy(listener.local_addr().expect("bound").to_string(), delay);
+    let mut client = TcpStream::connect(address).expect("it listens");
+    let (mut server, _) = listener.accept().expect("it was called");
+    client.set_nodelay(true).and_then(|()| server.set_nodelay(true)).expect("a TCP option");
     std::thread::scope(|threads| {
         threads.spawn(move || {
-            stay_on(1);
-            let mut bytes = [0; BYTES];
-            while there.read_exact(&mut bytes).and_then(|()| there.write_all(&bytes)).is_ok() {}
+            pin_to_core(1);
+            let mut bytes = [0; PAYLOAD_BYTES];
+            while server.read_exact(&mut bytes).and_then(|()| server.write_all(&bytes)).is_ok() {}
         });
-        let asking = threads.spawn(move || {
-            stay_on(0);
-            let mut bytes = [0; BYTES];
-            Raw::measure(time, || {
-                here.write_all(&bytes).and_then(|()| here.read_exact(&mut bytes)).expect("the echo responds");
+        let requester = threads.spawn(move || {
+            pin_to_core(0);
+            let mut bytes = [0; PAYLOAD_BYTES];
+            Baseline::measure(time, || {
+                client.write_all(&bytes).and_then(|()| client.read_exact(&mut bytes)).expect("the echo responds");
             })
         });
-        asking.join().expect("it measured")
+        requester.join().expect("it measured")
     })
 }
 
 /// Pins this thread to that core if it exists.
-fn stay_on(core: usize) {
+fn pin_to_core(core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);
     _ = sched_setaffinity(None, &cores);

@@ -12,101 +12,103 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    node::{DATA, LISTEN, SECRET},
-    path,
+    delayed_link,
+    node::{DATA_VARIABLE, LISTEN_VARIABLE, SECRET_VARIABLE},
 };
 
 /// Timeout of each wait. Nothing here takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ticks per second in the kernel's process accounting, on every Linux.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 pub struct Cluster {
     dir: TempDir,
     /// Address at which each node listens, and the one that the others use.
     listen: Vec<String>,
     peers: Vec<String>,
-    nodes: Vec<Node>,
+    nodes: Vec<StoreProcess>,
     /// Secret of the nodes. They encrypt their links if there is one.
     secret: &'static str,
     /// Number of sessions that were opened so far. The next ones get higher numbers.
     sessions: u64,
 }
 
-struct Node {
+struct StoreProcess {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
 /// The numbers in a node's response, by name.
-pub type Answer = HashMap<String, f64>;
+pub type NodeResponse = HashMap<String, f64>;
 
 impl Cluster {
     /// Starts the nodes and waits until all have started and one leads. The data is below cargo's target folder,
     /// because `/tmp` may not be on a disk.
     pub fn start(size: usize) -> Self {
-        Self::start_apart(size, Duration::ZERO)
+        Self::start_with_delay(size, Duration::ZERO)
     }
 
     /// Like `start`, with encrypted links.
     pub fn start_encrypted(size: usize) -> Self {
-        Self::start_as(size, Duration::ZERO, "a secret that is long enough for a cluster")
+        Self::start_with(size, Duration::ZERO, "a secret that is long enough for a cluster")
     }
 
     /// Like `start`, with a delay between the nodes.
-    pub fn start_apart(size: usize, delay: Duration) -> Self {
-        Self::start_as(size, delay, "")
+    pub fn start_with_delay(size: usize, delay: Duration) -> Self {
+        Self::start_with(size, delay, "")
     }
 
-    fn start_as(size: usize, delay: Duration, secret: &'static str) -> Self {
+    fn start_with(size: usize, delay: Duration, secret: &'static str) -> Self {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the data");
         let mut cluster = Self { dir, listen: Vec::new(), peers: Vec::new(), nodes: Vec::new(), secret, sessions: 0 };
         for i in 0..size {
             let mut node = cluster.spawn(i, "127.0.0.1:0");
-            let address = node.line();
-            cluster.peers.push(path::lengthen(address.clone(), delay));
+            let address = node.read_line();
+            cluster.peers.push(delayed_link::start_delay_proxy(address.clone(), delay));
             cluster.listen.push(address);
             cluster.nodes.push(node);
         }
-        (0..size).for_each(|i| cluster.introduce(i));
-        cluster.settle();
+        (0..size).for_each(|i| cluster.send_addresses(i));
+        cluster.wait_until_ready();
         cluster
     }
 
     /// Sends a node its own address and those of the others.
-    fn introduce(&mut self, i: usize) {
+    fn send_addresses(&mut self, i: usize) {
         let peers = format!("{} {}", self.peers[i], self.peers.join(","));
-        self.nodes[i].tell(&peers);
+        self.nodes[i].write_line(&peers);
     }
 
-    fn data(&self, i: usize) -> PathBuf {
+    fn data_dir(&self, i: usize) -> PathBuf {
         self.dir.path().join(format!("node-{i}"))
     }
 
-    fn spawn(&self, i: usize, listen: &str) -> Node {
+    fn spawn(&self, i: usize, listen: &str) -> StoreProcess {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.env(DATA, self.data(i)).env(LISTEN, listen).env(SECRET, self.secret);
+        command.env(DATA_VARIABLE, self.data_dir(i)).env(LISTEN_VARIABLE, listen).env(SECRET_VARIABLE, self.secret);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a child starts");
         let (input, output) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
-        Node { child, input, output: BufReader::new(output) }
+        StoreProcess { child, input, output: BufReader::new(output) }
     }
 
-    pub fn settle(&mut self) {
+    pub fn wait_until_ready(&mut self) {
         let begun = Instant::now();
-        while !(0..self.nodes.len()).all(|i| self.ask(i, "status")["started"] == 1.0) || self.leads().is_none() {
-            assert!(begun.elapsed() < PATIENCE, "the cluster does not become ready");
+        while !(0..self.nodes.len()).all(|i| self.request(i, "status")["started"] == 1.0)
+            || self.find_leader().is_none()
+        {
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "the cluster does not become ready");
             sleep(Duration::from_millis(50));
         }
     }
 
-    fn leads(&mut self) -> Option<usize> {
-        (0..self.nodes.len()).find(|i| self.ask(*i, "status")["leads"] == 1.0)
+    fn find_leader(&mut self) -> Option<usize> {
+        (0..self.nodes.len()).find(|i| self.request(*i, "status")["leads"] == 1.0)
     }
 
     pub fn leader(&mut self) -> usize {
-        self.settle();
-        self.leads().expect("it has just settled")
+        self.wait_until_ready();
+        self.find_leader().expect("it has just settled")
     }
 
     /// A node that does not lead.
@@ -114,26 +116,26 @@ impl Cluster {
         (self.leader() + 1) % self.nodes.len()
     }
 
-    pub fn ask(&mut self, i: usize, question: &str) -> Answer {
-        self.nodes[i].tell(question);
-        let line = self.nodes[i].line();
+    pub fn request(&mut self, i: usize, request: &str) -> NodeResponse {
+        self.nodes[i].write_line(request);
+        let line = self.nodes[i].read_line();
         let pair = |word: &str| word.split_once('=').and_then(|(name, n)| Some((name.to_owned(), n.parse().ok()?)));
-        line.split_whitespace().map(|word| pair(word).unwrap_or_else(|| panic!("{question}: {line}"))).collect()
+        line.split_whitespace().map(|word| pair(word).unwrap_or_else(|| panic!("{request}: {line}"))).collect()
     }
 
     /// Opens new sessions on a node. Returns the number of the first.
-    pub fn open(&mut self, node: usize, count: u64) -> u64 {
+    pub fn open_sessions(&mut self, node: usize, count: u64) -> u64 {
         let from = self.sessions;
         self.sessions += count;
-        let opened = self.ask(node, &format!("open {from} {count}"));
+        let opened = self.request(node, &format!("open {from} {count}"));
         assert_eq!(opened["failed"], 0.0, "sessions were not opened");
         from
     }
 
     /// CPU time that all nodes have used together.
-    pub fn cpu(&self) -> Cpu {
-        let mut all = Cpu::default();
-        self.nodes.iter().for_each(|node| all.add(node.child.id()));
+    pub fn cpu_time(&self) -> CpuTime {
+        let mut all = CpuTime::default();
+        self.nodes.iter().for_each(|node| all.add_process(node.child.id()));
         all
     }
 
@@ -142,42 +144,43 @@ impl Cluster {
         self.nodes[i].child.wait().expect("it has ended");
     }
 
-    pub fn runs(&mut self, i: usize) -> bool {
+    pub fn is_running(&mut self, i: usize) -> bool {
         self.nodes[i].child.try_wait().is_ok_and(|ended| ended.is_none())
     }
 
-    pub fn start_again(&mut self, i: usize) {
+    pub fn restart(&mut self, i: usize) {
         let mut node = self.spawn(i, &self.listen[i]);
-        node.line();
+        node.read_line();
         self.nodes[i] = node;
-        self.introduce(i);
-        self.settle();
+        self.send_addresses(i);
+        self.wait_until_ready();
     }
 
     /// Stops all nodes, and checks that they have the same state.
-    pub fn end(mut self) {
-        assert!(self.agree(), "the nodes' states differ");
+    pub fn verify_and_stop(mut self) {
+        assert!(self.states_match(), "the nodes' states differ");
     }
 
     /// Waits until all nodes have applied as much as the first of them, and compares their hashes.
-    fn agree(&mut self) -> bool {
+    fn states_match(&mut self) -> bool {
         let begun = Instant::now();
-        let index = (0..self.nodes.len()).map(|i| self.ask(i, "status")["applied"]).fold(0.0, f64::max);
-        while (0..self.nodes.len()).any(|i| self.ask(i, "status")["applied"] < index) {
-            assert!(begun.elapsed() < PATIENCE, "a node does not catch up");
+        let index = (0..self.nodes.len()).map(|i| self.request(i, "status")["applied"]).fold(0.0, f64::max);
+        while (0..self.nodes.len()).any(|i| self.request(i, "status")["applied"] < index) {
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "a node does not catch up");
             sleep(Duration::from_millis(50));
         }
-        let hashes: Vec<f64> = (0..self.nodes.len()).map(|i| self.ask(i, &format!("hash {index}"))["hash"]).collect();
+        let hashes: Vec<f64> =
+            (0..self.nodes.len()).map(|i| self.request(i, &format!("hash {index}"))["hash"]).collect();
         hashes[0] != 0.0 && hashes.windows(2).all(|pair| pair[0] == pair[1])
     }
 }
 
-impl Node {
-    fn tell(&mut self, line: &str) {
+impl StoreProcess {
+    fn write_line(&mut self, line: &str) {
         writeln!(self.input, "{line}").and_then(|()| self.input.flush()).expect("the node listens");
     }
 
-    fn line(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         let read = self.output.read_line(&mut line).expect("the node responds");
         assert!(read > 0, "a node has ended by itself");
@@ -185,7 +188,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for StoreProcess {
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
@@ -194,55 +197,55 @@ impl Drop for Node {
 
 /// CPU seconds by the purpose of the threads.
 #[derive(Clone, Copy, Default)]
-pub struct Cpu {
+pub struct CpuTime {
     log: f64,
     checkpoint: f64,
-    rest: f64,
+    other: f64,
 }
 
-impl Cpu {
-    fn add(&mut self, pid: u32) {
+impl CpuTime {
+    fn add_process(&mut self, pid: u32) {
         let (mut log, mut checkpoint) = (0.0, 0.0);
         for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
             match std::fs::read_to_string(task.path().join("comm")).unwrap_or_default().trim() {
-                "log" => log += stat(&task.path().join("stat")),
-                "checkpoint" => checkpoint += stat(&task.path().join("stat")),
+                "log" => log += read_cpu_seconds(&task.path().join("stat")),
+                "checkpoint" => checkpoint += read_cpu_seconds(&task.path().join("stat")),
                 _ => {}
             }
         }
         self.log += log;
         self.checkpoint += checkpoint;
-        self.rest += cpu(pid) - log - checkpoint;
+        self.other += process_cpu_seconds(pid) - log - checkpoint;
     }
 
     pub fn since(&self, before: &Self) -> Self {
         let (log, checkpoint) = (self.log - before.log, self.checkpoint - before.checkpoint);
-        Self { log, checkpoint, rest: self.rest - before.rest }
+        Self { log, checkpoint, other: self.other - before.other }
     }
 
     /// Seconds of all threads.
-    pub fn all(&self) -> f64 {
-        self.log + self.checkpoint + self.rest
+    pub fn total(&self) -> f64 {
+        self.log + self.checkpoint + self.other
     }
 
     /// Formats the microseconds per call, for this many calls.
-    pub fn over(&self, count: f64) -> String {
+    pub fn format_per_call(&self, count: f64) -> String {
         let each = |seconds: f64| seconds * 1e6 / count;
-        let all = each(self.all());
+        let all = each(self.total());
         let (log, checkpoint) = (each(self.log), each(self.checkpoint));
         format!("{all:.1} us ({log:.1} in the log's thread, {checkpoint:.1} in the checkpoint's)")
     }
 }
 
 /// CPU seconds of a process and its threads.
-pub fn cpu(pid: u32) -> f64 {
-    stat(Path::new(&format!("/proc/{pid}/stat")))
+pub fn process_cpu_seconds(pid: u32) -> f64 {
+    read_cpu_seconds(Path::new(&format!("/proc/{pid}/stat")))
 }
 
-fn stat(file: &Path) -> f64 {
+fn read_cpu_seconds(file: &Path) -> f64 {
     let stat = std::fs::read_to_string(file).unwrap_or_default();
     // The name of the command is in parentheses and may contain anything. `utime` and `stime` are fields 12 and 13
     // after it.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS
+    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SECOND
 }

@@ -11,23 +11,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for etcd to settle after its election.
-const SETTLE: Duration = Duration::from_secs(1);
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Length of a value in characters of base 64, about 160 bytes.
-const VALUE: usize = 212;
+const VALUE_LENGTH: usize = 212;
 
 pub struct Etcd {
-    nodes: Vec<Node>,
+    nodes: Vec<EtcdNode>,
 }
 
-struct Node {
+struct EtcdNode {
     child: Child,
     client: String,
 }
 
 /// Results of the puts.
-pub struct Seen {
+pub struct PutStats {
     pub rate: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -36,7 +36,7 @@ pub struct Seen {
 impl Etcd {
     /// Starts the nodes. `None` if etcd is not installed.
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
-        let ports: Vec<(String, String)> = (0..size).map(|_| (free(), free())).collect();
+        let ports: Vec<(String, String)> = (0..size).map(|_| (free_address(), free_address())).collect();
         let all: Vec<String> = ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
         let mut nodes = Vec::new();
         for (i, (peer, client)) in ports.into_iter().enumerate() {
@@ -47,18 +47,18 @@ impl Etcd {
             command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
             command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
-            nodes.push(Node { child, client });
+            nodes.push(EtcdNode { child, client });
         }
         Some(Self { nodes })
     }
 
     /// CPU seconds that all nodes have used together.
-    pub fn cpu(&self) -> f64 {
-        self.nodes.iter().map(|node| crate::cluster::cpu(node.child.id())).sum()
+    pub fn cpu_seconds(&self) -> f64 {
+        self.nodes.iter().map(|node| crate::cluster::process_cpu_seconds(node.child.id())).sum()
     }
 
     /// Writes through the leader, with this many clients.
-    pub fn put(&self, clients: usize, time: Duration) -> Seen {
+    pub fn measure_puts(&self, clients: usize, time: Duration) -> PutStats {
         let leader = self.leader();
         let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
         let client = |nth: usize| {
@@ -69,7 +69,7 @@ impl Etcd {
                 if begun >= until {
                     break;
                 }
-                let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(VALUE));
+                let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(VALUE_LENGTH));
                 connection.post("/v3/kv/put", &put);
                 if begun >= from && Instant::now() <= until {
                     took.push(begun.elapsed().as_secs_f64() * 1e3);
@@ -83,15 +83,15 @@ impl Etcd {
         });
         took.sort_unstable_by(f64::total_cmp);
         let at = |q: f64| took.get((took.len() as f64 * q) as usize).copied().unwrap_or(0.0);
-        Seen { rate: took.len() as f64 / (until - from).as_secs_f64(), p50_ms: at(0.5), p99_ms: at(0.99) }
+        PutStats { rate: took.len() as f64 / (until - from).as_secs_f64(), p50_ms: at(0.5), p99_ms: at(0.99) }
     }
 
     fn leader(&self) -> &str {
         let begun = Instant::now();
         loop {
-            assert!(begun.elapsed() < PATIENCE, "etcd does not find a leader");
-            sleep(SETTLE);
-            let leads = |node: &&Node| {
+            assert!(begun.elapsed() < ELECTION_WAIT_TIMEOUT, "etcd does not find a leader");
+            sleep(SETTLE_DELAY);
+            let leads = |node: &&EtcdNode| {
                 let Ok(stream) = TcpStream::connect(&node.client) else { return false };
                 let status = Connection(BufReader::new(stream)).post("/v3/maintenance/status", "{}");
                 let field = |name: &str| status.split(&format!(r#""{name}":""#)).nth(1)?.split('"').next();
@@ -104,7 +104,7 @@ impl Etcd {
     }
 }
 
-impl Drop for Node {
+impl Drop for EtcdNode {
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
@@ -135,14 +135,14 @@ impl Connection {
                 length = n.trim().parse().expect("a length");
             }
         }
-        let mut answer = vec![0; length];
-        self.0.read_exact(&mut answer).expect("etcd responds");
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut response = vec![0; length];
+        self.0.read_exact(&mut response).expect("etcd responds");
+        String::from_utf8_lossy(&response).into_owned()
     }
 }
 
 /// An address that is free at the moment.
-fn free() -> String {
+fn free_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("bound").to_string()
 }

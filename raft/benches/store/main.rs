@@ -12,18 +12,18 @@
 //! of them. `--quick` measures for a shorter time. Each row has its own cluster, whose nodes must have the same state
 //! at the end.
 
-mod alone;
 mod baseline;
 mod cluster;
+mod delayed_link;
 mod etcd;
 mod load;
 mod node;
-mod path;
 mod report;
+mod single_thread;
 
 use std::{path::Path, thread::sleep, time::Duration};
 
-use baseline::Raw;
+use baseline::Baseline;
 use cluster::Cluster;
 use etcd::Etcd;
 use report::{
@@ -32,32 +32,32 @@ use report::{
 };
 
 /// Number of proposers in the rows with many.
-const PROPOSERS: usize = 256;
+const PROPOSER_COUNT: usize = 256;
 /// Number of sessions whose users join rooms.
-const SESSIONS: u64 = 8192;
+const SESSION_COUNT: u64 = 8192;
 
 /// See the reason in `Cargo.toml`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
-    if let Some(data) = std::env::var_os(node::DATA) {
+    if let Some(data) = std::env::var_os(node::DATA_VARIABLE) {
         return node::main(data.into());
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has = |name: &str| arguments.iter().any(|a| a == name);
-    let mut bench = Bench { quick: has("--quick"), json: has("--json"), missed: false };
-    type Measure = fn(&mut Bench);
-    let rows: [(&str, Measure); 9] = [
-        ("alone", Bench::alone),
-        ("one", Bench::one),
-        ("far", Bench::far),
-        ("encrypted", Bench::encrypted),
-        ("join", Bench::joins),
-        ("session", Bench::sessions),
-        ("transfer", Bench::transfers),
-        ("kill", Bench::kills),
-        ("etcd", Bench::etcd),
+    let mut bench = Bench { quick: has("--quick"), json: has("--json"), limit_missed: false };
+    type MeasureFn = fn(&mut Bench);
+    let rows: [(&str, MeasureFn); 9] = [
+        ("alone", Bench::measure_single_thread),
+        ("one", Bench::measure_one_proposer),
+        ("far", Bench::measure_delayed_links),
+        ("encrypted", Bench::measure_encryption),
+        ("join", Bench::measure_joins),
+        ("session", Bench::measure_sessions),
+        ("transfer", Bench::measure_transfers),
+        ("kill", Bench::measure_leader_kills),
+        ("etcd", Bench::measure_etcd),
     ];
     let none = !rows.iter().any(|(name, _)| has(name));
     for (name, measure) in rows {
@@ -65,200 +65,201 @@ fn main() {
             measure(&mut bench);
         }
     }
-    std::process::exit(i32::from(bench.missed));
+    std::process::exit(i32::from(bench.limit_missed));
 }
 
 struct Bench {
     quick: bool,
     json: bool,
-    missed: bool,
+    limit_missed: bool,
 }
 
 impl Bench {
-    fn say(&mut self, row: Row) {
-        self.missed |= row.missed();
-        println!("{}", if self.json { row.json() } else { row.text() });
+    fn print_row(&mut self, row: Row) {
+        self.limit_missed |= row.misses_bound();
+        println!("{}", if self.json { row.to_json() } else { row.to_text() });
     }
 
     fn rounds(&self, all: usize) -> usize {
         if self.quick { all.div_ceil(3) } else { all }
     }
 
-    fn time(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(if self.quick { 2 } else { 6 })
     }
 
     /// Measures and prints the raw sync speed of the disk at this moment.
-    fn sync(&mut self) -> Raw {
-        let raw = baseline::sync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.time() / 6);
+    fn measure_raw_sync(&mut self) -> Baseline {
+        let raw = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.duration() / 6);
         let note = format!("p99 {:.0} us, {:.0} a second", raw.p99, raw.rate);
-        self.say(Row::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").note(note));
+        self.print_row(Row::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").note(note));
         raw
     }
 
     /// Cost of a join on a single node that neither waits nor sends.
-    fn alone(&mut self) {
-        let cost = alone::join(if self.quick { 1000 } else { 4000 });
+    fn measure_single_thread(&mut self) {
+        let cost = single_thread::measure_joins(if self.quick { 1000 } else { 4000 });
         let note = format!("encoding {:.2} us, decoding {:.2} us", cost.encode, cost.decode);
-        self.say(Row::new("one join applied, all state in memory", cost.apply, "us").note(note));
+        self.print_row(Row::new("one join applied, all state in memory", cost.apply, "us").note(note));
     }
 
-    fn one(&mut self) {
-        self.lone("one proposer", Duration::ZERO);
+    fn measure_one_proposer(&mut self) {
+        self.measure_write_latency("one proposer", Duration::ZERO);
     }
 
     /// One proposer on nodes with a delay between them, as between machines. It shows if a write needs more than one
     /// round trip.
-    fn far(&mut self) {
-        self.lone("one proposer, 1 ms apart", Duration::from_millis(1));
+    fn measure_delayed_links(&mut self) {
+        self.measure_write_latency("one proposer, 1 ms apart", Duration::from_millis(1));
     }
 
     /// Latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
-    fn lone(&mut self, what: &str, apart: Duration) {
-        let mut cluster = Cluster::start_apart(3, apart);
+    fn measure_write_latency(&mut self, what: &str, delay: Duration) {
+        let mut cluster = Cluster::start_with_delay(3, delay);
         let leader = cluster.leader();
-        let from = cluster.open(leader, 512);
-        let (turn, mut turns) = (self.time() / 20, Vec::new());
+        let from = cluster.open_sessions(leader, 512);
+        let (round, mut rounds) = (self.duration() / 20, Vec::new());
         for _ in 0..self.rounds(15) {
-            let sync = baseline::sync(Path::new(env!("CARGO_TARGET_TMPDIR")), turn).p50;
-            let trip = baseline::round_trip(turn / 3, apart).p50;
-            let ours = cluster.ask(leader, &format!("join {from} 512 1 {}", turn.as_millis()))["p50"];
-            let shared = baseline::sync_of_three(Path::new(env!("CARGO_TARGET_TMPDIR")), turn / 3).p50;
-            turns.push([ours / (sync + trip), ours, sync, trip, shared]);
+            let sync = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
+            let trip = baseline::measure_round_trip(round / 3, delay).p50;
+            let ours = cluster.request(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
+            let shared = baseline::measure_concurrent_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), round / 3).p50;
+            rounds.push([ours / (sync + trip), ours, sync, trip, shared]);
         }
-        let median = |nth: usize| median(turns.iter().map(|turn| turn[nth]).collect());
+        let median = |nth: usize| median(rounds.iter().map(|round| round[nth]).collect());
         let note = format!(
             "median of {} turns; ours {:.0} us, fdatasync {:.0} us ({:.0} when three do it at once), round trip {:.0} us",
-            turns.len(),
+            rounds.len(),
             median(1),
             median(2),
             median(4),
             median(3)
         );
         let row = Row::new(format!("{what}: latency / (sync + trip)"), median(0), "x").bound(Below(1.5));
-        self.say(row.note(note));
-        cluster.end();
+        self.print_row(row.note(note));
+        cluster.verify_and_stop();
     }
 
     /// Cost of encrypted links: alternates between two clusters, of which one has a secret.
-    fn encrypted(&mut self) {
+    fn measure_encryption(&mut self) {
         let mut clusters = [Cluster::start(3), Cluster::start_encrypted(3)].map(|mut cluster| {
             let leader = cluster.leader();
-            let from = cluster.open(leader, SESSIONS);
+            let from = cluster.open_sessions(leader, SESSION_COUNT);
             (cluster, leader, from)
         });
-        for proposers in [1, PROPOSERS] {
-            let (turn, mut latencies, mut costs) = (self.time() / 12, Vec::new(), Vec::new());
+        for proposers in [1, PROPOSER_COUNT] {
+            let (round, mut latencies, mut costs) = (self.duration() / 12, Vec::new(), Vec::new());
             for _ in 0..self.rounds(15) {
                 let [plain, encrypted] = clusters.each_mut().map(|(cluster, leader, from)| {
-                    let before = cluster.cpu();
-                    let order = format!("join {from} {SESSIONS} {proposers} {}", turn.as_millis());
-                    let seen = cluster.ask(*leader, &order);
-                    [seen["p50"], cluster.cpu().since(&before).all() / seen["done"]]
+                    let before = cluster.cpu_time();
+                    let request = format!("join {from} {SESSION_COUNT} {proposers} {}", round.as_millis());
+                    let stats = cluster.request(*leader, &request);
+                    [stats["p50"], cluster.cpu_time().since(&before).total() / stats["done"]]
                 });
                 latencies.push(encrypted[0] / plain[0]);
                 costs.push(encrypted[1] / plain[1]);
             }
             let row = Row::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
-            self.say(row.note("median of the ratios to a cluster without a secret"));
-            self.say(Row::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
+            self.print_row(row.note("median of the ratios to a cluster without a secret"));
+            self.print_row(Row::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
         }
-        clusters.into_iter().for_each(|(cluster, ..)| cluster.end());
+        clusters.into_iter().for_each(|(cluster, ..)| cluster.verify_and_stop());
     }
 
-    fn joins(&mut self) {
-        self.join("256 proposers on the leader", Cluster::leader, 60_000.0);
-        self.join("256 proposers on a follower", Cluster::follower, 40_000.0);
+    fn measure_joins(&mut self) {
+        self.measure_joins_on("256 proposers on the leader", Cluster::leader, 60_000.0);
+        self.measure_joins_on("256 proposers on a follower", Cluster::follower, 40_000.0);
     }
 
-    fn join(&mut self, what: &str, place: fn(&mut Cluster) -> usize, bound: f64) {
-        let raw = self.sync();
+    fn measure_joins_on(&mut self, what: &str, pick_node: fn(&mut Cluster) -> usize, bound: f64) {
+        let raw = self.measure_raw_sync();
         let mut cluster = Cluster::start(3);
-        let node = place(&mut cluster);
-        let from = cluster.open(node, SESSIONS);
-        let before = cluster.cpu();
-        let seen = cluster.ask(node, &format!("join {from} {SESSIONS} {PROPOSERS} {}", self.time().as_millis()));
+        let node = pick_node(&mut cluster);
+        let from = cluster.open_sessions(node, SESSION_COUNT);
+        let before = cluster.cpu_time();
+        let stats = cluster
+            .request(node, &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.duration().as_millis()));
         // The first tenth of the time is not in the count of joins.
-        let cpu = cluster.cpu().since(&before).over(seen["done"] * 10.0 / 9.0);
-        let row = Row::new(format!("{what}: joins"), seen["rate"], "/s").bound(AtLeast(bound));
-        self.say(row.ratio(raw.rate, "raw fdatasyncs a second").note(format!("cpu of all nodes a join: {cpu}")));
-        let note = format!("p50 {:.1} ms, max {:.0} ms", seen["p50"] / 1e3, seen["max"] / 1e3);
-        let row = Row::new(format!("{what}: p99"), seen["p99"] / 1e3, "ms").bound(Below(50.0));
-        self.say(row.ratio(raw.p99 / 1e3, "raw fdatasync, p99").note(note));
-        let failed = Row::new(format!("{what}: not taken"), seen["failed"], "joins");
-        self.say(failed.bound(Below(1.0)));
-        cluster.end();
+        let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
+        let row = Row::new(format!("{what}: joins"), stats["rate"], "/s").bound(AtLeast(bound));
+        self.print_row(row.ratio(raw.rate, "raw fdatasyncs a second").note(format!("cpu of all nodes a join: {cpu}")));
+        let note = format!("p50 {:.1} ms, max {:.0} ms", stats["p50"] / 1e3, stats["max"] / 1e3);
+        let row = Row::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").bound(Below(50.0));
+        self.print_row(row.ratio(raw.p99 / 1e3, "raw fdatasync, p99").note(note));
+        let failed = Row::new(format!("{what}: not taken"), stats["failed"], "joins");
+        self.print_row(failed.bound(Below(1.0)));
+        cluster.verify_and_stop();
     }
 
     /// Sessions are opened and lost on the leader, and resumed on another node.
-    fn sessions(&mut self) {
+    fn measure_sessions(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
         let mut cluster = Cluster::start(3);
-        let (there, here) = (cluster.leader(), cluster.follower());
-        let before = cluster.cpu();
+        let (leader, follower) = (cluster.leader(), cluster.follower());
+        let before = cluster.cpu_time();
         let mut step = |node: usize, verb: &str| {
-            let answer = cluster.ask(node, &format!("{verb} 0 {count}"));
-            assert_eq!(answer["failed"], 0.0, "{verb}");
-            answer["ms"] / 1e3
+            let response = cluster.request(node, &format!("{verb} 0 {count}"));
+            assert_eq!(response["failed"], 0.0, "{verb}");
+            response["ms"] / 1e3
         };
-        let (opened, lost, resumed) = (step(there, "open"), step(there, "lose"), step(here, "resume"));
-        let cpu = cluster.cpu().since(&before).over(count as f64);
+        let (opened, lost, resumed) = (step(leader, "open"), step(leader, "lose"), step(follower, "resume"));
+        let cpu = cluster.cpu_time().since(&before).format_per_call(count as f64);
         let note = format!("{opened:.2} + {lost:.2} + {resumed:.2} s; cpu of all nodes a session: {cpu}");
         let row = Row::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
-        self.say(row.bound(Below(count as f64 / 10_000.0)).note(note));
-        cluster.end();
+        self.print_row(row.bound(Below(count as f64 / 10_000.0)).note(note));
+        cluster.verify_and_stop();
     }
 
     /// Longest wait of a client on a third node during a leadership transfer.
-    fn transfers(&mut self) {
-        let gaps = self.gaps(9, |cluster, leader| {
-            cluster.ask(leader, "transfer");
+    fn measure_transfers(&mut self) {
+        let gaps = self.measure_write_gaps(9, |cluster, leader| {
+            cluster.request(leader, "transfer");
         });
         let row = Row::new("leader transfer: write gap, p50", gaps[gaps.len() / 2], "ms").bound(Below(50.0));
-        self.say(row.note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
+        self.print_row(row.note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
     }
 
-    fn kills(&mut self) {
-        let gaps = self.gaps(5, Cluster::kill);
+    fn measure_leader_kills(&mut self) {
+        let gaps = self.measure_write_gaps(5, Cluster::kill);
         let row = Row::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
         let note = format!("{} kills, p50 {:.0} ms", gaps.len(), gaps[gaps.len() / 2]);
-        self.say(row.bound(Below(1500.0)).note(note));
+        self.print_row(row.bound(Below(1500.0)).note(note));
     }
 
     /// Disrupts the leader once in each round. Returns a writer's longest wait of each round in milliseconds, sorted.
-    fn gaps(&mut self, rounds: usize, hurt: impl Fn(&mut Cluster, usize)) -> Vec<f64> {
+    fn measure_write_gaps(&mut self, rounds: usize, disrupt: impl Fn(&mut Cluster, usize)) -> Vec<f64> {
         let (mut cluster, mut gaps) = (Cluster::start(3), Vec::new());
         for _ in 0..self.rounds(rounds) {
             let (leader, client) = (cluster.leader(), cluster.follower());
-            let session = cluster.open(client, 1);
-            cluster.ask(client, &format!("write {session}"));
+            let session = cluster.open_sessions(client, 1);
+            cluster.request(client, &format!("write {session}"));
             sleep(Duration::from_millis(500));
-            hurt(&mut cluster, leader);
+            disrupt(&mut cluster, leader);
             sleep(Duration::from_millis(2500));
-            gaps.push(cluster.ask(client, "written")["gap"] / 1e3);
-            if !cluster.runs(leader) {
-                cluster.start_again(leader);
+            gaps.push(cluster.request(client, "written")["gap"] / 1e3);
+            if !cluster.is_running(leader) {
+                cluster.restart(leader);
             }
         }
-        cluster.end();
+        cluster.verify_and_stop();
         gaps.sort_unstable_by(f64::total_cmp);
         gaps
     }
 
-    fn etcd(&mut self) {
+    fn measure_etcd(&mut self) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the data");
         let Some(etcd) = Etcd::start(3, dir.path()) else {
             return eprintln!("etcd is not installed: its figures are left out");
         };
-        for clients in [1, PROPOSERS] {
-            let raw = self.sync();
-            let before = etcd.cpu();
-            let seen = etcd.put(clients, self.time());
-            let cpu = (etcd.cpu() - before) * 1e6 / (seen.rate * self.time().as_secs_f64());
+        for clients in [1, PROPOSER_COUNT] {
+            let raw = self.measure_raw_sync();
+            let before = etcd.cpu_seconds();
+            let stats = etcd.measure_puts(clients, self.duration());
+            let cpu = (etcd.cpu_seconds() - before) * 1e6 / (stats.rate * self.duration().as_secs_f64());
             let note =
-                format!("p50 {:.2} ms, p99 {:.1} ms; cpu of all nodes a put: {cpu:.0} us", seen.p50_ms, seen.p99_ms);
-            let row = Row::new(format!("etcd's leader, {clients} clients over JSON: puts"), seen.rate, "/s");
-            self.say(row.ratio(raw.rate, "raw fdatasyncs a second").note(note));
+                format!("p50 {:.2} ms, p99 {:.1} ms; cpu of all nodes a put: {cpu:.0} us", stats.p50_ms, stats.p99_ms);
+            let row = Row::new(format!("etcd's leader, {clients} clients over JSON: puts"), stats.rate, "/s");
+            self.print_row(row.ratio(raw.rate, "raw fdatasyncs a second").note(note));
         }
     }
 }

@@ -10,42 +10,42 @@ use std::{
 use moim_raft::{
     Config, Feeds, Play, Secret, Store,
     command::{Limits, NodeInfo},
-    limits::{ELECTION, HEARTBEAT},
+    limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use tokio::net::TcpListener;
 
-use crate::load::{self, Writer};
+use crate::load::{self, GapWriter};
 
 /// Environment variables of a child: its data folder, the address at which to listen, and the secret of the cluster.
-pub const DATA: &str = "MOIM_BENCH_DATA";
-pub const LISTEN: &str = "MOIM_BENCH_LISTEN";
-pub const SECRET: &str = "MOIM_BENCH_SECRET";
+pub const DATA_VARIABLE: &str = "MOIM_BENCH_DATA";
+pub const LISTEN_VARIABLE: &str = "MOIM_BENCH_LISTEN";
+pub const SECRET_VARIABLE: &str = "MOIM_BENCH_SECRET";
 
 /// Number of entries after which a snapshot is due. It is smaller than in the server, so that a run has some snapshots.
-const SNAPSHOT_EVERY: u64 = 20_000;
+const ENTRIES_PER_SNAPSHOT: u64 = 20_000;
 
 /// Runs until standard input ends.
 pub fn main(data: PathBuf) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let listen = std::env::var(LISTEN).expect("an address to listen at");
+    let listen = std::env::var(LISTEN_VARIABLE).expect("an address to listen at");
     let listener = runtime.block_on(TcpListener::bind(listen)).expect("the address is free");
-    say(&listener.local_addr().expect("it is bound").to_string());
+    write_line(&listener.local_addr().expect("it is bound").to_string());
     let mut lines = std::io::stdin().lock().lines();
     let mut line = move || lines.next().and_then(Result::ok);
-    let Some(places) = line() else { return };
-    let (peer, peers) = places.split_once(' ').expect("where it is for the others, and where they are");
+    let Some(addresses) = line() else { return };
+    let (peer, peers) = addresses.split_once(' ').expect("where it is for the others, and where they are");
     let config = config(data, peer.to_owned(), peers.split(',').map(str::to_owned).collect());
     let (store, feeds) = runtime.block_on(Store::open(config, listener)).expect("the store opens");
-    runtime.spawn(play(feeds));
+    runtime.spawn(run_player(feeds));
     let mut writer = None;
     while let Some(line) = line() {
-        let answer = runtime.block_on(obey(&store, &mut writer, &line));
-        say(&answer);
+        let response = runtime.block_on(handle_request(&store, &mut writer, &line));
+        write_line(&response);
     }
     _ = runtime.block_on(store.close());
 }
 
-fn say(line: &str) {
+fn write_line(line: &str) {
     let mut out = std::io::stdout().lock();
     // This fails when the parent is gone, and then the input ends as well.
     _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -57,32 +57,32 @@ fn config(data: PathBuf, peer: String, join: Vec<String>) -> Config {
         info: NodeInfo { name: peer.clone(), peer, ..NodeInfo::default() },
         expect: join.len(),
         join,
-        secret: Secret::new(std::env::var(SECRET).unwrap_or_default()),
+        secret: Secret::new(std::env::var(SECRET_VARIABLE).unwrap_or_default()),
         certificates: Default::default(),
         limits: Limits::default(),
         node_timeout: Duration::from_secs(5),
         session_ttl: Duration::from_secs(120),
         presence_grace: Duration::from_secs(60),
         replace_after: Duration::from_secs(600),
-        heartbeat: HEARTBEAT,
-        election: ELECTION,
-        snapshot_every: SNAPSHOT_EVERY,
+        heartbeat: HEARTBEAT_INTERVAL,
+        election: ELECTION_TIMEOUT,
+        snapshot_every: ENTRIES_PER_SNAPSHOT,
         disk: Default::default(),
     }
 }
 
 /// A minimal player: it completes all tickets.
-async fn play(mut feeds: Feeds) {
+async fn run_player(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {
             for (applied, ticket) in commands {
-                ticket.answer(Ok(&applied));
+                ticket.resolve(Ok(&applied));
             }
         }
     }
 }
 
-async fn obey(store: &Store, writer: &mut Option<Writer>, line: &str) -> String {
+async fn handle_request(store: &Store, writer: &mut Option<GapWriter>, line: &str) -> String {
     let mut words = line.split(' ');
     let verb = words.next().unwrap_or_default();
     let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
@@ -93,14 +93,14 @@ async fn obey(store: &Store, writer: &mut Option<Writer>, line: &str) -> String 
             format!("leads={leads} started={} applied={}", u64::from(status.started), status.applied)
         }
         ("hash", [index]) => format!("hash={}", store.hash_at(Some(*index)).map_or(0, |(_, hash)| hash as u64)),
-        ("open", [from, count]) => load::open(store, *from..from + count).await,
-        ("lose", [from, count]) => load::lose(store, *from..from + count).await,
-        ("resume", [from, count]) => load::resume(store, *from..from + count).await,
+        ("open", [from, count]) => load::open_sessions(store, *from..from + count).await,
+        ("lose", [from, count]) => load::lose_sessions(store, *from..from + count).await,
+        ("resume", [from, count]) => load::resume_sessions(store, *from..from + count).await,
         ("join", [from, count, proposers, ms]) => {
-            load::join(store, *from..from + count, *proposers, Duration::from_millis(*ms)).await.to_string()
+            load::measure_joins(store, *from..from + count, *proposers, Duration::from_millis(*ms)).await.to_string()
         }
         ("write", [session]) => {
-            *writer = Some(Writer::start(store.clone(), *session));
+            *writer = Some(GapWriter::start(store.clone(), *session));
             String::new()
         }
         ("written", []) => match writer.take() {
@@ -108,7 +108,7 @@ async fn obey(store: &Store, writer: &mut Option<Writer>, line: &str) -> String 
             None => String::new(),
         },
         ("transfer", []) => {
-            store.hand_over().await;
+            store.transfer_leadership().await;
             String::new()
         }
         _ => format!("not understood: {line}"),

@@ -2,7 +2,7 @@
 
 /// One figure.
 pub struct Row {
-    pub what: String,
+    pub label: String,
     pub figure: f64,
     pub unit: &'static str,
     pub bound: Option<Bound>,
@@ -20,7 +20,7 @@ pub enum Bound {
 
 impl Row {
     pub fn new(what: impl Into<String>, figure: f64, unit: &'static str) -> Self {
-        Self { what: what.into(), figure, unit, bound: None, ratio: None, note: String::new() }
+        Self { label: what.into(), figure, unit, bound: None, ratio: None, note: String::new() }
     }
 
     pub fn bound(mut self, bound: Bound) -> Self {
@@ -38,7 +38,7 @@ impl Row {
         self
     }
 
-    pub fn missed(&self) -> bool {
+    pub fn misses_bound(&self) -> bool {
         match self.bound {
             Some(Bound::AtLeast(least)) => self.figure < least,
             Some(Bound::Below(most)) => self.figure >= most,
@@ -46,34 +46,34 @@ impl Row {
         }
     }
 
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let bound = match self.bound {
-            Some(Bound::AtLeast(n)) => format!(">= {}", short(n)),
-            Some(Bound::Below(n)) => format!("< {}", short(n)),
+            Some(Bound::AtLeast(n)) => format!(">= {}", format_figure(n)),
+            Some(Bound::Below(n)) => format!("< {}", format_figure(n)),
             None => String::new(),
         };
-        let verdict = match (self.bound.is_some(), self.missed()) {
+        let verdict = match (self.bound.is_some(), self.misses_bound()) {
             (false, _) => "",
             (true, false) => "met",
             (true, true) => "MISSED",
         };
         let ratio = self.ratio.map_or(String::new(), |(ratio, of)| format!("{ratio:.2} x {of}"));
-        let (figure, unit) = (short(self.figure), self.unit);
-        format!("{:44} {figure:>9} {unit:8} {bound:>10} {verdict:6}  {ratio:34} {}", self.what, self.note)
+        let (figure, unit) = (format_figure(self.figure), self.unit);
+        format!("{:44} {figure:>9} {unit:8} {bound:>10} {verdict:6}  {ratio:34} {}", self.label, self.note)
     }
 
-    pub fn json(&self) -> String {
+    pub fn to_json(&self) -> String {
         let bound = match self.bound {
             Some(Bound::AtLeast(n)) => format!(r#","at_least":{n}"#),
             Some(Bound::Below(n)) => format!(r#","below":{n}"#),
             None => String::new(),
         };
         let ratio = self.ratio.map_or(String::new(), |(ratio, of)| format!(r#","ratio":{ratio:.4},"of":"{of}""#));
-        let head = format!(r#""what":"{}","figure":{:.3},"unit":"{}""#, self.what, self.figure, self.unit);
-        format!(r#"{{{head}{bound}{ratio},"missed":{},"note":"{}"}}"#, self.missed(), self.note)
+        let head = format!(r#""what":"{}","figure":{:.3},"unit":"{}""#, self.label, self.figure, self.unit);
+        format!(r#"{{{head}{bound}{ratio},"missed":{},"note":"{}"}}"#, self.misses_bound(), self.note)
     }
 }
 
-fn short(n: f64) -> String {
+fn format_figure(n: f64) -> String {
     if n >= 100.0 { format!("{n:.0}") } else { format!("{n:.3}") }
 }

@@ -18,12 +18,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::{Counts, Durable};
+use super::durable_rows::{BackupCounts, DurableRows};
 use crate::{
     codec::{self, Kind},
     command::{Position, Stamp},
     disk::{
-        checkpoint::Point,
+        checkpoint::AppliedPoint,
         identity::ClusterId,
         snapshot::{SnapshotReader, SnapshotWriter},
     },
@@ -33,16 +33,16 @@ use crate::{
 };
 
 /// Start of the first line, before the number of the format.
-const NAME: &str = "moim backup ";
-const FORMAT: u32 = 1;
+const MAGIC_PREFIX: &str = "moim backup ";
+const FORMAT_VERSION: u32 = 1;
 /// Bytes of the longest first line.
-const LINE_MAX: u64 = 32;
+const FIRST_LINE_BYTES_MAX: u64 = 32;
 /// Bytes of the longest [`BackupHeader`].
-const ABOUT_MAX: u32 = 4096;
+const HEADER_BYTES_MAX: u32 = 4096;
 
 /// Origin and contents of a backup. They are stored, so a change needs a new format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct BackupHeader {
     pub cluster: ClusterId,
     /// Program that wrote the file, followed by " (stale)" if the newest data may be missing.
     pub version: String,
@@ -53,43 +53,48 @@ pub struct About {
     /// Last position that the backup contains.
     pub position: Position,
     pub level: Option<Level>,
-    pub counts: Counts,
+    pub counts: BackupCounts,
 }
 
 /// Suffix of the version in a backup that one node has written without contacting the others.
-pub const STALE: &str = " (stale)";
+pub const STALE_SUFFIX: &str = " (stale)";
 
-impl About {
+impl BackupHeader {
     /// True if the newest data may be missing, because the backup was taken without a quorum.
     pub fn is_stale(&self) -> bool {
-        self.version.ends_with(STALE)
+        self.version.ends_with(STALE_SUFFIX)
     }
 }
 
 /// Writes a backup. `durable` must be the result of scanning the same snapshot.
-pub(super) fn write<W: Write>(mut out: W, about: &About, durable: &Durable, snapshot: SnapshotReader) -> Result<W> {
+pub(super) fn write_backup<W: Write>(
+    mut out: W,
+    about: &BackupHeader,
+    durable: &DurableRows,
+    snapshot: SnapshotReader,
+) -> Result<W> {
     let about = codec::encode(Kind::Backup, about)?;
     let length = (about.len() as u32).to_be_bytes();
-    let parts = [format!("{NAME}{FORMAT}\n").as_bytes(), &length, &about].concat();
+    let parts = [format!("{MAGIC_PREFIX}{FORMAT_VERSION}\n").as_bytes(), &length, &about].concat();
     out.write_all(&parts).map_err(|e| Error::unavailable(format!("the receiver of the backup has gone: {e}")))?;
-    let mut writer = SnapshotWriter::begin(out, &point(durable), Path::new("the backup"))?;
-    durable.copy(snapshot, &mut writer)?;
+    let mut writer = SnapshotWriter::begin(out, &rows_only_point(durable), Path::new("the backup"))?;
+    durable.copy_to(snapshot, &mut writer)?;
     writer.finish()
 }
 
 /// Point of a snapshot that has rows alone, because a backup contains no log and no nodes.
-fn point(durable: &Durable) -> Point {
+fn rows_only_point(durable: &DurableRows) -> AppliedPoint {
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
-    Point { applied: None, membership, hash: durable.sum().hash, pairs: durable.sum().pairs }
+    AppliedPoint { applied: None, membership, hash: durable.sum().hash, pairs: durable.sum().pairs }
 }
 
 /// A backup whose header was read.
 #[derive(Debug)]
 pub struct Backup {
     path: PathBuf,
-    pub about: About,
+    pub about: BackupHeader,
     /// Offset at which the snapshot begins.
-    rows_at: u64,
+    rows_offset: u64,
 }
 
 impl Backup {
@@ -100,25 +105,29 @@ impl Backup {
     pub fn open(path: &Path) -> Result<Self> {
         let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", path.display()));
         let mut input = BufReader::new(File::open(path).map_err(failed)?);
-        let line = first_line(&mut input).map_err(failed)?;
-        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(NAME)?.parse::<u32>().ok()) else {
+        let line = read_first_line(&mut input).map_err(failed)?;
+        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(MAGIC_PREFIX)?.parse::<u32>().ok()) else {
             return Err(Error::refused(format!(
                 "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
                 path.display()
             )));
         };
-        if format != FORMAT {
-            return Err(newer(path, &format!("its format is {format}, and this version reads {FORMAT}")));
+        if format != FORMAT_VERSION {
+            return Err(newer_version_error(
+                path,
+                &format!("its format is {format}, and this version reads {FORMAT_VERSION}"),
+            ));
         }
-        let about: About = read_about(&mut input).map_err(|why| unusable(&format!("{} {why}", path.display())))?;
+        let about: BackupHeader =
+            read_header(&mut input).map_err(|why| damaged_error(&format!("{} {why}", path.display())))?;
         if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
-            return Err(newer(
+            return Err(newer_version_error(
                 path,
                 &format!("its cluster was at level {level}, and this version knows {}", KNOWN.max),
             ));
         }
         let rows_at = input.stream_position().map_err(failed)?;
-        Ok(Self { path: path.to_owned(), about, rows_at })
+        Ok(Self { path: path.to_owned(), about, rows_offset: rows_at })
     }
 
     /// Reads the whole file.
@@ -126,39 +135,39 @@ impl Backup {
     /// # Errors
     /// `Refused` when it is damaged or cut short.
     pub fn check(&self) -> Result<()> {
-        self.survey().map(|_| ())
+        self.scan_rows().map(|_| ())
     }
 
     /// Reads the whole file, and returns a summary of its rows.
-    pub(super) fn survey(&self) -> Result<Durable> {
-        let found = self.rows().and_then(Durable::survey).map_err(|e| unusable(e.why()))?;
+    pub(super) fn scan_rows(&self) -> Result<DurableRows> {
+        let found = self.open_rows().and_then(DurableRows::scan).map_err(|e| damaged_error(e.why()))?;
         // The header has a checksum of its own, so this only fails if two backups were mixed.
         match found.position()? == self.about.position {
             true => Ok(found),
-            false => Err(unusable(&format!("{} has the header of another backup", self.path.display()))),
+            false => Err(damaged_error(&format!("{} has the header of another backup", self.path.display()))),
         }
     }
 
-    pub(super) fn rows(&self) -> Result<SnapshotReader> {
+    pub(super) fn open_rows(&self) -> Result<SnapshotReader> {
         let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", self.path.display()));
         let mut input = BufReader::new(File::open(&self.path).map_err(failed)?);
-        input.seek(SeekFrom::Start(self.rows_at)).map_err(failed)?;
+        input.seek(SeekFrom::Start(self.rows_offset)).map_err(failed)?;
         SnapshotReader::of(input, &self.path)
     }
 }
 
 /// Reads the first line without its line feed; `None` if there is no short one.
-fn first_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
+fn read_first_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
-    input.take(LINE_MAX).read_until(b'\n', &mut line)?;
+    input.take(FIRST_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     Ok(line.strip_suffix(b"\n").and_then(|line| std::str::from_utf8(line).ok()).map(str::to_owned))
 }
 
-fn read_about(input: &mut impl Read) -> Result<About, String> {
+fn read_header(input: &mut impl Read) -> Result<BackupHeader, String> {
     let mut length = [0; 4];
     input.read_exact(&mut length).map_err(|_| "is cut short")?;
     let length = u32::from_be_bytes(length);
-    if length > ABOUT_MAX {
+    if length > HEADER_BYTES_MAX {
         return Err("is damaged: its header is too long".to_owned());
     }
     let mut bytes = vec![0; length as usize];
@@ -166,11 +175,11 @@ fn read_about(input: &mut impl Read) -> Result<About, String> {
     codec::decode(Kind::Backup, &bytes).map_err(|e| format!("is damaged: {}", e.why()))
 }
 
-fn unusable(why: &str) -> Error {
+fn damaged_error(why: &str) -> Error {
     Error::refused(format!("{why}. Copy the backup again from where it was made, or take an earlier one"))
 }
 
-fn newer(path: &Path, why: &str) -> Error {
+fn newer_version_error(path: &Path, why: &str) -> Error {
     Error::refused(format!(
         "the backup {} was written by a newer version of moim: {why}. Restore it with that version, or a later one",
         path.display()

@@ -16,17 +16,17 @@
 //!
 //! [`Predecessor`]: crate::state::Predecessor
 
+mod durable_rows;
 mod file;
-mod found;
+mod new_cluster;
 mod online;
 mod recover;
 mod restore;
-mod rows;
 
 pub use self::{
-    file::{About, Backup},
+    durable_rows::BackupCounts,
+    file::{Backup, BackupHeader},
     online::TakenBackup,
-    recover::{Other, Recovered, Survivor},
-    restore::{Restored, restore},
-    rows::Counts,
+    recover::{OtherNode, RecoveredCluster, SurvivingNode},
+    restore::{RestoredBackup, restore},
 };

@@ -5,8 +5,8 @@ use std::{io::Write, path::Path};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
-    file::{About, STALE, write},
-    rows::Durable,
+    durable_rows::DurableRows,
+    file::{BackupHeader, STALE_SUFFIX, write_backup},
 };
 use crate::{
     cluster::clock::wall_clock,
@@ -17,20 +17,21 @@ use crate::{
 
 /// A backup that is ready to be written. It keeps the snapshot's file open, so the file may be deleted meanwhile.
 pub struct TakenBackup {
-    pub about: About,
-    durable: Durable,
+    pub about: BackupHeader,
+    durable: DurableRows,
     rows: SnapshotReader,
 }
 
 impl TakenBackup {
     /// Reads the snapshot once, which takes a while.
-    pub(crate) fn of(snapshot: &Path, cluster: ClusterId, version: String) -> Result<Self> {
+    pub(crate) fn from_snapshot(snapshot: &Path, cluster: ClusterId, version: String) -> Result<Self> {
         // Both are opened now, so that a newer snapshot cannot delete the file in between.
         let (first, rows) = (SnapshotReader::open(snapshot)?, SnapshotReader::open(snapshot)?);
         let made_at = wall_clock();
-        let durable = Durable::survey(first)?;
-        let (position, clock, level, counts) = (durable.position()?, durable.time()?, durable.level()?, durable.counts);
-        Ok(Self { about: About { cluster, version, made_at, clock, position, level, counts }, durable, rows })
+        let durable = DurableRows::scan(first)?;
+        let (position, clock, level, counts) =
+            (durable.position()?, durable.last_command_time()?, durable.level()?, durable.counts);
+        Ok(Self { about: BackupHeader { cluster, version, made_at, clock, position, level, counts }, durable, rows })
     }
 
     /// Writes the file, a part at a time, and reads the snapshot for the second time. Memory does not grow with it.
@@ -38,7 +39,7 @@ impl TakenBackup {
     /// # Errors
     /// `Unavailable` when the receiver has gone.
     pub fn write(self, out: impl Write) -> Result<()> {
-        write(out, &self.about, &self.durable, self.rows).map(|_| ())
+        write_backup(out, &self.about, &self.durable, self.rows).map(|_| ())
     }
 }
 
@@ -63,14 +64,14 @@ impl Store {
     /// # Errors
     /// `Unavailable` without free space for one more snapshot.
     pub fn stale_backup<'a>(&'a self, version: &'a str) -> BoxFuture<'a, Result<TakenBackup>> {
-        self.backup_of_this_node(format!("{version}{STALE}")).boxed()
+        self.backup_of_this_node(format!("{version}{STALE_SUFFIX}")).boxed()
     }
 
     fn backup_of_this_node(&self, version: String) -> BoxFuture<'_, Result<TakenBackup>> {
         async move {
             let cluster = self.cluster().ok_or_else(|| Error::unavailable("this node is in no cluster yet"))?;
             let snapshot = self.snapshot_for_backup().await?;
-            let taken = tokio::task::spawn_blocking(move || TakenBackup::of(&snapshot, cluster, version));
+            let taken = tokio::task::spawn_blocking(move || TakenBackup::from_snapshot(&snapshot, cluster, version));
             taken.await.map_err(Error::fatal)?
         }
         .boxed()

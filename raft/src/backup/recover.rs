@@ -24,8 +24,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    found::{check_room, found},
-    rows::{Counts, Durable},
+    durable_rows::{BackupCounts, DurableRows},
+    new_cluster::{check_space_for_node, create_cluster},
 };
 use crate::{
     cluster::clock::wall_clock,
@@ -33,31 +33,31 @@ use crate::{
     command::{Batch, Command, Stamp},
     disk::{
         checkpoint::Checkpoints,
-        identity::{self, Belongs, ClusterId},
+        identity::{self, ClusterBinding, ClusterId},
         kv::Kv,
         log::Log,
         snapshot::{SnapshotReader, Snapshots},
-        space::Bounds,
-        successor::Successor,
+        space::DiskThresholds,
+        successor_node::SuccessorNode,
     },
     error::{Error, Result},
     keys,
     level::KNOWN,
     machine::Machine,
-    net::connect::handshake::{Greeted, greet},
-    observe::Observed,
+    net::connect::handshake::{Occupant, identify_occupant},
+    observe::ObserverHandle,
     propose::Proposals,
     raft::{LogId, NodeId, Payload, Peer, StoredMembership},
-    state::{Predecessor, Shifts, read_value},
+    state::{Predecessor, Shifts, decode_value},
     store::files::NodeFiles,
 };
 
 /// A stopped node whose cluster may have lost its majority. Its folder is locked.
-pub struct Survivor {
+pub struct SurvivingNode {
     files: NodeFiles,
     pub cluster: ClusterId,
     /// The other nodes of the cluster, as this node knew them last.
-    pub others: Vec<Other>,
+    pub others: Vec<OtherNode>,
     /// Name and address of this node.
     pub me: Peer,
     /// Index of the last entry of its log, and the time of its last command.
@@ -66,7 +66,7 @@ pub struct Survivor {
 
 /// Another node of the old cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Other {
+pub struct OtherNode {
     pub id: NodeId,
     pub peer: Peer,
     pub voter: bool,
@@ -74,35 +74,35 @@ pub struct Other {
 
 /// A new cluster, begun with everything that its first node held.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredCluster {
     pub cluster: ClusterId,
-    pub counts: Counts,
+    pub counts: BackupCounts,
 }
 
-impl Survivor {
+impl SurvivingNode {
     /// Opens the folder as the node itself would.
     ///
     /// # Errors
     /// `Refused` when there is no node of a cluster in it, the node runs, or its files are damaged.
     pub fn open(data: &Path) -> BoxFuture<'_, Result<Self>> {
         async move {
-            if !data.join(identity::FILE).exists() {
+            if !data.join(identity::IDENTITY_FILE).exists() {
                 return Err(Error::refused(format!("there is no node in {}. Name its data folder", data.display())));
             }
-            let files = NodeFiles::open(data, Bounds::default(), &Observed::default()).await?;
-            let Belongs::Settled { cluster, .. } = files.identity.belongs().clone() else {
+            let files = NodeFiles::open(data, DiskThresholds::default(), &ObserverHandle::default()).await?;
+            let ClusterBinding::Settled { cluster, .. } = files.identity.binding().clone() else {
                 return Err(Error::refused(format!(
                     "the node in {} was in no cluster yet, and holds nothing",
                     data.display()
                 )));
             };
-            let applied = files.found.point.as_ref();
+            let applied = files.initial_state.point.as_ref();
             let mut members = match applied {
                 Some(point) => StoredMembership::try_from(point.membership.clone())?.membership().clone(),
                 None => Default::default(),
             };
-            let mut clock: Stamp = meta(&files.found.kv, "clock")?;
-            let mut shift = meta::<Shifts>(&files.found.kv, "shifts")?.last().ms;
+            let mut clock: Stamp = read_meta_row(&files.initial_state.kv, "clock")?;
+            let mut shift = read_meta_row::<Shifts>(&files.initial_state.kv, "shifts")?.last().ms;
             let mut index = applied.and_then(|point| point.index()).unwrap_or_default();
             let mut log = files.log.clone();
             let entries = log.entries_stream(index + u64::from(applied.is_some())..).await;
@@ -134,7 +134,7 @@ impl Survivor {
             }
             let nodes = members.nodes().filter(|(id, _)| **id != me);
             let others =
-                nodes.map(|(id, peer)| Other { id: *id, peer: peer.clone(), voter: voters.contains(id) }).collect();
+                nodes.map(|(id, peer)| OtherNode { id: *id, peer: peer.clone(), voter: voters.contains(id) }).collect();
             let known = members.get_node(&me).cloned().unwrap_or_default();
             let last = (index, clock.saturating_add_signed(shift));
             Ok(Self { files, cluster, others, me: known, last })
@@ -144,18 +144,18 @@ impl Survivor {
 
     /// Returns the other nodes that respond at their last known address, or accept connections there without
     /// responding.
-    pub fn answering(&self) -> LocalBoxFuture<'_, Vec<Other>> {
+    pub fn reachable_nodes(&self) -> LocalBoxFuture<'_, Vec<OtherNode>> {
         async move {
-            let answers = join_all(self.others.iter().map(|other| async move {
+            let probes = join_all(self.others.iter().map(|other| async move {
                 // Another node may run at that address by now.
-                let is_up = match greet(&other.peer.addr).await {
-                    Greeted::Node(there) => there.node == other.id,
-                    Greeted::Silent => true,
-                    Greeted::Nobody | Greeted::Unreachable => false,
+                let is_up = match identify_occupant(&other.peer.addr).await {
+                    Occupant::Node(there) => there.node == other.id,
+                    Occupant::Silent => true,
+                    Occupant::Nobody | Occupant::Unreachable => false,
                 };
                 is_up.then(|| other.clone())
             }));
-            answers.await.into_iter().flatten().collect()
+            probes.await.into_iter().flatten().collect()
         }
         .boxed_local()
     }
@@ -164,16 +164,16 @@ impl Survivor {
     ///
     /// # Errors
     /// `Refused` while another voter responds. The folder is unchanged after any error.
-    pub fn recover(self) -> LocalBoxFuture<'static, Result<Recovered>> {
+    pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
-            if let Some(up) = self.answering().await.into_iter().find(|other| other.voter) {
+            if let Some(up) = self.reachable_nodes().await.into_iter().find(|other| other.voter) {
                 return Err(Error::refused(format!("{} is up, and votes", up.peer)));
             }
-            let NodeFiles { identity, space: _, log, snapshots, mut checkpoints, found: before } = self.files;
+            let NodeFiles { identity, space: _, log, snapshots, mut checkpoints, initial_state: before } = self.files;
             let folder = identity.folder();
             let size =
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
-            check_room(&folder.path, size + log.bytes_in_all())?;
+            check_space_for_node(&folder.path, size + log.entry_bytes())?;
             // The checkpoint holds committed entries only, so a snapshot of it changes nothing for the old node.
             let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
             if before.point.as_ref().and_then(|point| point.index()) > newest {
@@ -181,31 +181,31 @@ impl Survivor {
             }
             drop(before);
             checkpoints.close();
-            let successor = Successor::prepare(folder)?;
+            let successor = SuccessorNode::prepare(folder)?;
             let scratch = successor.dir.join("replay");
-            std::fs::create_dir(&scratch).map_err(|e| crate::disk::failed("create", &scratch, &e))?;
-            let everything = apply_all(&log, snapshots, &scratch).await?;
+            std::fs::create_dir(&scratch).map_err(|e| crate::disk::io_error("create", &scratch, &e))?;
+            let open_state = apply_whole_log(&log, snapshots, &scratch).await?;
             log.close().await?;
-            let mut durable = Durable::survey(everything()?)?;
-            let (position, time) = (durable.position()?, durable.time()?);
-            durable.succeed(Predecessor::new(self.cluster, position, time, wall_clock(), true))?;
-            let rows = everything()?;
-            std::fs::remove_dir_all(&scratch).map_err(|e| crate::disk::failed("remove", &scratch, &e))?;
-            let cluster = found(successor, &durable, rows, self.me).await?;
-            Ok(Recovered { cluster, counts: durable.counts })
+            let mut durable = DurableRows::scan(open_state()?)?;
+            let (position, time) = (durable.position()?, durable.last_command_time()?);
+            durable.add_predecessor(Predecessor::new(self.cluster, position, time, wall_clock(), true))?;
+            let rows = open_state()?;
+            std::fs::remove_dir_all(&scratch).map_err(|e| crate::disk::io_error("remove", &scratch, &e))?;
+            let cluster = create_cluster(successor, &durable, rows, self.me).await?;
+            Ok(RecoveredCluster { cluster, counts: durable.counts })
         }
         .boxed_local()
     }
 }
 
 /// Reads a row of the table `meta`.
-fn meta<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T> {
-    Ok(kv.get(&keys::meta(name)).map(|row| read_value(&row)).transpose()?.unwrap_or_default())
+fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T> {
+    Ok(kv.get(&keys::meta(name)).map(|row| decode_value(&row)).transpose()?.unwrap_or_default())
 }
 
 /// Applies the whole log to the newest snapshot, in a separate folder. Returns a function that opens the resulting
 /// state; it can be called repeatedly while the file exists.
-async fn apply_all(
+async fn apply_whole_log(
     log: &Log,
     snapshots: Snapshots,
     scratch: &Path,

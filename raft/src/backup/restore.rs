@@ -8,22 +8,22 @@ use futures_util::{
 };
 
 use super::{
-    About, Backup,
-    found::{check_room, found},
+    Backup, BackupHeader,
+    new_cluster::{check_space_for_node, create_cluster},
 };
 use crate::{
     cluster::clock::wall_clock,
     disk::{
         identity::{
             ClusterId,
-            folder::{Folder, must_be_empty},
+            folder::{DataFolder, check_empty},
         },
-        successor::Successor,
+        successor_node::SuccessorNode,
     },
     error::{Error, Result},
     net::{
         Remote,
-        connect::handshake::{Greeted, greet},
+        connect::handshake::{Occupant, identify_occupant},
     },
     raft::Peer,
     state::Predecessor,
@@ -31,8 +31,8 @@ use crate::{
 
 /// A backup that was restored.
 #[derive(Debug)]
-pub struct Restored {
-    pub about: About,
+pub struct RestoredBackup {
+    pub about: BackupHeader,
     /// Id of the new cluster.
     pub cluster: ClusterId,
 }
@@ -44,43 +44,44 @@ pub struct Restored {
 /// `Refused`, before anything is written, when the file is damaged, truncated or from a newer version, when the folder
 /// is not empty, or when a node is at one of the addresses. `Unavailable` when the disk has too little free space. The
 /// folder is unchanged after any error.
-pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<Restored>> {
+pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
     async move {
-        must_be_empty(data)?;
+        check_empty(data)?;
         let backup = Backup::open(file)?;
-        must_be_gone(old).await?;
-        let mut durable = backup.survey()?;
-        check_room(data, fs::metadata(file).map_or(0, |file| file.len()))?;
-        let About { cluster, position, clock, .. } = backup.about.clone();
-        durable.succeed(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
-        let folder = Folder::hold(data)?;
+        check_old_nodes_down(old).await?;
+        let mut durable = backup.scan_rows()?;
+        check_space_for_node(data, fs::metadata(file).map_or(0, |file| file.len()))?;
+        let BackupHeader { cluster, position, clock, .. } = backup.about.clone();
+        durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
+        let folder = DataFolder::acquire(data)?;
         // Somebody may have started a node there meanwhile.
-        must_be_empty(&folder.path)?;
+        check_empty(&folder.path)?;
         // The node sets its own name and address when it starts.
-        let cluster = found(Successor::prepare(&folder)?, &durable, backup.rows()?, Peer::default()).await?;
-        Ok(Restored { about: backup.about, cluster })
+        let cluster =
+            create_cluster(SuccessorNode::prepare(&folder)?, &durable, backup.open_rows()?, Peer::default()).await?;
+        Ok(RestoredBackup { about: backup.about, cluster })
     }
     .boxed()
 }
 
 /// Refuses while a node of any cluster is at one of these addresses: there would be two chats. An address that accepts
 /// connections but does not respond counts too, because a node that hangs there may resume.
-async fn must_be_gone(addrs: &[String]) -> Result<()> {
-    for (addr, greeted) in join_all(addrs.iter().map(async |addr| (addr, greet(addr).await))).await {
+async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
+    for (addr, greeted) in join_all(addrs.iter().map(async |addr| (addr, identify_occupant(addr).await))).await {
         match greeted {
-            Greeted::Node(Remote { name, cluster: Some(cluster), .. }) => {
+            Occupant::Node(Remote { name, cluster: Some(cluster), .. }) => {
                 return Err(Error::refused(format!(
                     "{name} ({addr}) is up and belongs to cluster {cluster}: there would be two chats. Stop its nodes first, or \
                      let this one join them with an empty folder"
                 )));
             }
-            Greeted::Silent => {
+            Occupant::Silent => {
                 return Err(Error::refused(format!(
                     "{addr} takes connections and does not answer. If a node hangs there, it may resume later, and there would be \
                      two chats: stop it first"
                 )));
             }
-            Greeted::Node(_) | Greeted::Nobody | Greeted::Unreachable => {}
+            Occupant::Node(_) | Occupant::Nobody | Occupant::Unreachable => {}
         }
     }
     Ok(())

@@ -19,10 +19,10 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use timekeeper::{LASTS, LogTime, Timekeeper};
+use timekeeper::{LEAP_DEBOUNCE, LogTime, Timekeeper};
 use tokio::time::{Instant, sleep};
 
-use super::{consensus::Consensus, limits::CLOCKS_EVERY, majority};
+use super::{consensus::Consensus, limits::CLOCK_CHECK_INTERVAL, majority};
 use crate::{
     command::{Command, NodeId, Stamp},
     machine::Replica,
@@ -31,15 +31,15 @@ use crate::{
 };
 
 /// Largest skew of a right clock from the median of the voters, in milliseconds.
-pub const OFF_MAX_MS: i64 = 5000;
+pub const SKEW_MAX_MS: i64 = 5000;
 /// Interval between two comparisons until one has a result; later it is [`CLOCK_CHECK_INTERVAL`].
-const FIRST_LOOK_EVERY: Duration = Duration::from_millis(200);
+const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of one probe. A comparison can be wrong by half of it, so it must be small compared with [`SKEW_MAX_MS`].
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for which the time of day is extrapolated from a cached value. Each event of a client may need it, and the
 /// state that it is computed from is locked while commands are applied.
-const SHOWN_FOR: Duration = Duration::from_millis(100);
+const TIME_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Milliseconds since the Unix epoch. This crate reads the wall clock nowhere else.
 pub fn wall_clock() -> Stamp {
@@ -55,38 +55,38 @@ pub(crate) struct Clock {
     verdict: Mutex<Option<ClockVerdict>>,
     time: Mutex<Timekeeper>,
     /// The time of day as it was last computed, and when that was.
-    shown: Mutex<Option<(Stamp, Instant)>>,
+    cached_time: Mutex<Option<(Stamp, Instant)>>,
 }
 
 /// Result of the last comparison that had one.
 #[derive(Clone, Debug)]
 struct ClockVerdict {
     /// This node's clock minus the median.
-    off_ms: i64,
+    skew_ms: i64,
     /// Voters whose clocks are wrong.
-    wrong: BTreeSet<NodeId>,
+    wrong_voters: BTreeSet<NodeId>,
 }
 
 impl Clock {
     pub fn new(node: NodeId, consensus: Consensus, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
         let time = Mutex::new(Timekeeper::new(Instant::now()));
-        Self { node, consensus, peers, replica, verdict: Mutex::default(), time, shown: Mutex::default() }
+        Self { node, consensus, peers, replica, verdict: Mutex::default(), time, cached_time: Mutex::default() }
     }
 
     /// Difference between this node's clock and the median of the voters, positive if this clock is ahead. `None`
     /// before the first result.
-    pub fn off_ms(&self) -> Option<i64> {
-        self.verdict.lock().as_ref().map(|verdict| verdict.off_ms)
+    pub fn skew_ms(&self) -> Option<i64> {
+        self.verdict.lock().as_ref().map(|verdict| verdict.skew_ms)
     }
 
     /// True if the clock of that voter is wrong.
     pub fn is_wrong(&self, voter: NodeId) -> bool {
-        self.verdict.lock().as_ref().is_some_and(|verdict| verdict.wrong.contains(&voter))
+        self.verdict.lock().as_ref().is_some_and(|verdict| verdict.wrong_voters.contains(&voter))
     }
 
     /// Time stamp for a batch.
     pub fn stamp(&self) -> Stamp {
-        match self.keep(Timekeeper::clock) {
+        match self.with_timekeeper(Timekeeper::clock) {
             0 => wall_clock(),
             clock => clock,
         }
@@ -95,100 +95,103 @@ impl Clock {
     /// The time of day, on which all nodes agree. It follows a leap of the wall clocks only once that is accepted.
     pub fn time(&self) -> Stamp {
         let now = Instant::now();
-        let passed = |at: Instant| now.saturating_duration_since(at);
-        let shown = *self.shown.lock();
-        if let Some((time, at)) = shown.filter(|(_, at)| passed(*at) < SHOWN_FOR) {
-            return time + millis(passed(at));
+        let elapsed = |at: Instant| now.saturating_duration_since(at);
+        let cached = *self.cached_time.lock();
+        if let Some((time, at)) = cached.filter(|(_, at)| elapsed(*at) < TIME_CACHE_TTL) {
+            return time + millis(elapsed(at));
         }
-        let time = self.keep(Timekeeper::time).unwrap_or_else(wall_clock);
-        *self.shown.lock() = Some((time, now));
+        let time = self.with_timekeeper(Timekeeper::time).unwrap_or_else(wall_clock);
+        *self.cached_time.lock() = Some((time, now));
         time
     }
 
     /// The command that makes the cluster follow a leap of all wall clocks, if one is due.
-    pub fn shift(&self) -> Option<Command> {
-        self.keep(|time, log, now| Some(Command::Shift { seen: log.shift.since, ms: time.shift(log, now)? }))
+    pub fn shift_command(&self) -> Option<Command> {
+        self.with_timekeeper(|time, log, now| {
+            Some(Command::Shift { seen: log.shift.since, ms: time.due_shift(log, now)? })
+        })
     }
 
     /// True until the time of day is right after a stop of the whole cluster.
-    pub fn is_late(&self) -> bool {
-        self.keep(Timekeeper::is_late)
+    pub fn awaits_shift(&self) -> bool {
+        self.with_timekeeper(Timekeeper::awaits_shift)
     }
 
     /// Warning about a leap of all wall clocks that is not accepted yet.
-    pub fn leap(&self) -> Option<String> {
-        self.time.lock().leap_ms().map(leapt)
+    pub fn leap_warning(&self) -> Option<String> {
+        self.time.lock().leap_ms().map(describe_leap)
     }
 
-    fn log(&self) -> LogTime {
+    fn log_time(&self) -> LogTime {
         self.replica.read(LogTime::of)
     }
 
-    fn keep<T>(&self, ask: impl FnOnce(&mut Timekeeper, LogTime, Instant) -> T) -> T {
-        let log = self.log();
-        ask(&mut self.time.lock(), log, Instant::now())
+    fn with_timekeeper<T>(&self, f: impl FnOnce(&mut Timekeeper, LogTime, Instant) -> T) -> T {
+        let log = self.log_time();
+        f(&mut self.time.lock(), log, Instant::now())
     }
 
     /// Compares the clocks periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.look().await;
-            sleep(if self.off_ms().is_some() { CLOCKS_EVERY } else { FIRST_LOOK_EVERY }).await;
+            self.compare_clocks().await;
+            sleep(if self.skew_ms().is_some() { CLOCK_CHECK_INTERVAL } else { FIRST_CHECK_INTERVAL }).await;
         }
     }
 
     /// Compares the clocks once. The last result stays if no majority responds.
-    pub async fn look(&self) {
+    pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
-        let (at, own) = (Instant::now(), wall_clock());
-        let asked = voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.ask(*id, peer, at));
-        let mut clocks: Vec<(NodeId, i64)> = join_all(asked).await.into_iter().flatten().collect();
+        let (at, local_clock) = (Instant::now(), wall_clock());
+        let requests =
+            voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.fetch_clock(*id, peer, at));
+        let mut clocks: Vec<(NodeId, i64)> = join_all(requests).await.into_iter().flatten().collect();
         if voters.iter().any(|(id, _)| *id == self.node) {
-            clocks.push((self.node, signed(own)));
+            clocks.push((self.node, signed_stamp(local_clock)));
         }
         let Some(median) = median(voters.len(), clocks.iter().map(|(_, clock)| *clock).collect()) else { return };
-        let is_wrong = |clock: i64| clock.saturating_sub(median).abs() > OFF_MAX_MS;
+        let is_wrong = |clock: i64| clock.saturating_sub(median).abs() > SKEW_MAX_MS;
         let verdict = ClockVerdict {
-            off_ms: signed(own).saturating_sub(median),
-            wrong: clocks.iter().filter(|(_, clock)| is_wrong(*clock)).map(|(id, _)| *id).collect(),
+            skew_ms: signed_stamp(local_clock).saturating_sub(median),
+            wrong_voters: clocks.iter().filter(|(_, clock)| is_wrong(*clock)).map(|(id, _)| *id).collect(),
         };
-        self.say(&verdict);
+        self.log_verdict(&verdict);
         *self.verdict.lock() = Some(verdict);
-        let right = if is_wrong(signed(own)) { median.unsigned_abs() } else { own };
-        let log = self.log();
-        if let Some(leap_ms) = self.time.lock().compare(log, right, at) {
-            tracing::warn!("{}", leapt(leap_ms));
+        let right = if is_wrong(signed_stamp(local_clock)) { median.unsigned_abs() } else { local_clock };
+        let log = self.log_time();
+        if let Some(leap_ms) = self.time.lock().observe_wall_clock(log, right, at) {
+            tracing::warn!("{}", describe_leap(leap_ms));
         }
     }
 
     /// Clock of a voter as it was at `since`; `None` if it does not respond.
-    async fn ask(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
-        match self.peers.call(voter, &peer.addr, &CallRequest::Probe, ANSWER_MAX).await {
+    async fn fetch_clock(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
+        match self.peers.call(voter, &peer.addr, &CallRequest::Probe, PROBE_TIMEOUT).await {
             // The voter read its clock about half-way between request and response.
             Ok(CallResponse::Probe(probed)) => {
-                Some((voter, signed(probed.clock_ms.saturating_sub(millis(since.elapsed() / 2)))))
+                Some((voter, signed_stamp(probed.clock_ms.saturating_sub(millis(since.elapsed() / 2)))))
             }
             _ => None,
         }
     }
 
-    fn say(&self, new: &ClockVerdict) {
-        let before = self.off_ms().is_some_and(|off| off.abs() > OFF_MAX_MS);
-        match new.off_ms.abs() > OFF_MAX_MS {
-            true if !before => tracing::warn!(off_ms = new.off_ms, "this node's wall clock is wrong"),
-            false if before => tracing::info!(off_ms = new.off_ms, "this node's wall clock is right again"),
+    fn log_verdict(&self, new: &ClockVerdict) {
+        let before = self.skew_ms().is_some_and(|off| off.abs() > SKEW_MAX_MS);
+        match new.skew_ms.abs() > SKEW_MAX_MS {
+            true if !before => tracing::warn!(off_ms = new.skew_ms, "this node's wall clock is wrong"),
+            false if before => tracing::info!(off_ms = new.skew_ms, "this node's wall clock is right again"),
             _ => {}
         }
     }
 }
 
 /// Describes a leap of all wall clocks.
-fn leapt(ms: i64) -> String {
+fn describe_leap(ms: i64) -> String {
     let (seconds, side) = (ms.unsigned_abs() / 1000, if ms > 0 { "ahead" } else { "back" });
     format!(
         "the wall clocks of all nodes went {seconds} s {side} at once. Messages keep the old time until that has lasted for {} s, \
          and nothing is deleted because of it",
-        LASTS.as_secs()
+        LEAP_DEBOUNCE.as_secs()
     )
 }
 
@@ -201,14 +204,14 @@ fn median(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     clocks.sort_unstable();
     let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
     let apart = high.saturating_sub(low);
-    (apart <= OFF_MAX_MS).then_some(low + apart / 2)
+    (apart <= SKEW_MAX_MS).then_some(low + apart / 2)
 }
 
 fn millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-fn signed(stamp: Stamp) -> i64 {
+fn signed_stamp(stamp: Stamp) -> i64 {
     stamp.try_into().unwrap_or(i64::MAX)
 }
 
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_than_a_majority_says_nothing() {
+    fn median_needs_a_majority_of_the_voters() {
         assert_eq!(median(0, vec![]), None);
         assert_eq!(median(3, vec![7]), None);
         assert_eq!(median(4, vec![7, 7]), None);
@@ -236,16 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn two_halves_that_disagree_convict_nobody() {
+    fn two_halves_that_disagree_have_no_median() {
         assert_eq!(median(3, vec![0, HOUR]), None);
         assert_eq!(median(5, vec![0, 0, HOUR, HOUR]), None);
         assert_eq!(median(5, vec![0, 0, 10, HOUR]), Some(5));
         // Two right clocks can be this far apart: each is within the limit of the middle.
-        assert_eq!(median(2, vec![0, OFF_MAX_MS]), Some(OFF_MAX_MS / 2));
+        assert_eq!(median(2, vec![0, SKEW_MAX_MS]), Some(SKEW_MAX_MS / 2));
     }
 
     #[test]
-    fn clocks_at_the_ends_of_time_do_not_overflow() {
+    fn extreme_clocks_do_not_overflow() {
         assert_eq!(median(3, vec![0, i64::MAX]), None);
         assert_eq!(median(3, vec![i64::MAX, i64::MAX]), Some(i64::MAX));
     }

@@ -20,13 +20,13 @@ use openraft::{
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::limits::{QUIET_AFTER, TURN};
+use super::limits::{QUIET_LEADER_PERIOD, QUIET_LEADER_TIMEOUT};
 use crate::{
     command::NodeId,
-    disk::space::Space,
+    disk::space::SpaceMonitor,
     error::{Error, Result},
     machine::Machine,
-    net::Heard,
+    net::LeaderContact,
     raft::{LogId, Peer, TypeConfig},
 };
 
@@ -35,8 +35,8 @@ use crate::{
 pub(crate) struct Consensus {
     pub raft: Raft<TypeConfig, Machine>,
     /// Free space on the disk. Nothing is appended while the disk is full.
-    pub space: Space,
-    heard: Heard,
+    pub space: SpaceMonitor,
+    leader_contact: LeaderContact,
     node: NodeId,
     /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
     quiet: Arc<AtomicBool>,
@@ -45,8 +45,13 @@ pub(crate) struct Consensus {
 type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
 impl Consensus {
-    pub fn new(raft: Raft<TypeConfig, Machine>, heard: Heard, node: NodeId, space: Space) -> Self {
-        Self { raft, space, heard, node, quiet: Arc::default() }
+    pub fn new(
+        raft: Raft<TypeConfig, Machine>,
+        leader_contact: LeaderContact,
+        node: NodeId,
+        space: SpaceMonitor,
+    ) -> Self {
+        Self { raft, space, leader_contact, node, quiet: Arc::default() }
     }
 
     /// The id of this node.
@@ -66,8 +71,8 @@ impl Consensus {
     }
 
     /// Watches which node leads, as far as this node knows.
-    pub fn leaders(&self) -> Leaders {
-        Leaders(self.raft.server_metrics())
+    pub fn watch_leader(&self) -> LeaderWatch {
+        LeaderWatch(self.raft.server_metrics())
     }
 
     pub fn peer(&self, id: NodeId) -> Option<Peer> {
@@ -76,7 +81,7 @@ impl Consensus {
 
     /// True if `id` is not in the *committed* configuration. The newest one does not count: committing it may still
     /// need the vote of `id`.
-    pub fn does_without(&self, id: NodeId) -> bool {
+    pub fn is_committed_out(&self, id: NodeId) -> bool {
         let metrics = self.metrics();
         let mut members = metrics.committed_membership_config.membership().nodes().peekable();
         members.peek().is_some() && members.all(|(member, _)| *member != id)
@@ -107,14 +112,14 @@ impl Consensus {
             ServerState::Leader if metrics.membership_config.membership().voter_ids().eq([self.node]) => {
                 Some(Instant::now())
             }
-            ServerState::Leader => metrics.last_quorum_acked.map(|at| to_tokio(*at)),
-            _ => self.heard.last(),
+            ServerState::Leader => metrics.last_quorum_acked.map(|at| to_tokio_instant(*at)),
+            _ => self.leader_contact.last(),
         }
     }
 
     /// Time at which a node last responded to this leader.
-    pub fn heard_of(&self, node: NodeId) -> Option<Instant> {
-        self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio(*at))
+    pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
+        self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio_instant(*at))
     }
 
     /// Number of entries that each other member lacks, as far as this leader knows them.
@@ -126,7 +131,7 @@ impl Consensus {
     }
 
     /// Sets of voters in force, and the log entry that set them. A joint configuration has two sets.
-    pub fn configs(&self) -> (Vec<BTreeSet<NodeId>>, Option<LogId>) {
+    pub fn voter_sets(&self) -> (Vec<BTreeSet<NodeId>>, Option<LogId>) {
         let membership = self.metrics().membership_config;
         (membership.membership().get_joint_config().clone(), *membership.log_id())
     }
@@ -145,17 +150,17 @@ impl Consensus {
     /// Sends heartbeats at this interval while this node leads. Returns when Raft has stopped. A leader to which no
     /// quorum responds alternately pauses and resumes them, so that nodes which receive its heartbeats but cannot reach
     /// it can elect another leader.
-    pub async fn send_heartbeats(self, every: Duration) {
-        let mut pace = interval(every);
-        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut answered = Instant::now();
+    pub async fn send_heartbeats(self, period: Duration) {
+        let mut ticker = interval(period);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_ack = Instant::now();
         loop {
-            pace.tick().await;
-            answered = match self.leading_term() {
-                Some(_) => self.last_contact().map_or(answered, |at| at.max(answered)),
+            ticker.tick().await;
+            last_ack = match self.leading_term() {
+                Some(_) => self.last_contact().map_or(last_ack, |at| at.max(last_ack)),
                 None => Instant::now(),
             };
-            let quiet = is_quiet(answered.elapsed());
+            let quiet = is_quiet(last_ack.elapsed());
             self.quiet.store(quiet, Ordering::Relaxed);
             // Does nothing on a node that does not lead.
             if !quiet && self.raft.trigger().heartbeat().await.is_err() {
@@ -165,18 +170,18 @@ impl Consensus {
     }
 
     /// Waits until Raft has stopped by itself, and returns the reason.
-    pub async fn stopped(&self) -> String {
+    pub async fn wait_until_stopped(&self) -> String {
         // openraft drops the senders of its metrics when it stops, so an error here means that it has stopped. The full
         // metrics, which have the reason, change with every log entry; waiting on them would wake this task each time.
-        let mut seldom = self.raft.server_metrics();
-        while seldom.changed().await.is_ok() {}
+        let mut server_metrics = self.raft.server_metrics();
+        while server_metrics.changed().await.is_ok() {}
         self.metrics().running_state.err().map_or_else(|| "Raft has ended".to_owned(), |e| e.to_string())
     }
 }
 
 /// Translates openraft's error for a write that did not happen. The text may reach an operator, and openraft's own text
 /// speaks of requests that have to be forwarded.
-pub(crate) fn unwritten(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
+pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
     match error {
         RaftError::Fatal(e) => Error::fatal(e),
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Error::unavailable("not the leader"),
@@ -192,26 +197,28 @@ pub(crate) fn unwritten(error: RaftError<TypeConfig, ClientWriteError<TypeConfig
 }
 
 /// True if a leader pauses its heartbeats after this time without a response from a quorum.
-fn is_quiet(unanswered: Duration) -> bool {
-    unanswered.checked_sub(QUIET_AFTER).is_some_and(|time| (time.as_millis() / TURN.as_millis()).is_multiple_of(2))
+fn is_quiet(since_ack: Duration) -> bool {
+    since_ack
+        .checked_sub(QUIET_LEADER_TIMEOUT)
+        .is_some_and(|time| (time.as_millis() / QUIET_LEADER_PERIOD.as_millis()).is_multiple_of(2))
 }
 
-fn to_tokio(at: InstantOf<TypeConfig>) -> Instant {
+fn to_tokio_instant(at: InstantOf<TypeConfig>) -> Instant {
     Instant::now() - at.elapsed()
 }
 
 /// Watch on the current leader. It uses the part of Raft's metrics that does not change with every entry.
-pub(crate) struct Leaders(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub(crate) struct LeaderWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
-impl Leaders {
-    pub fn now(&self) -> Option<NodeId> {
+impl LeaderWatch {
+    pub fn current(&self) -> Option<NodeId> {
         self.0.borrow_watched().current_leader
     }
 
     /// Waits until `wanted` is true of the leader. Never returns once Raft has ended.
     pub async fn wait_for(&mut self, wanted: impl Fn(&Option<NodeId>) -> bool) {
         loop {
-            if wanted(&self.now()) {
+            if wanted(&self.current()) {
                 return;
             }
             if self.0.changed().await.is_err() {
@@ -223,7 +230,7 @@ impl Leaders {
 
 /// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`]. Snapshots
 /// and purges are left to [`crate::cluster::retention`], because openraft can only count entries.
-pub fn settings(election: Duration) -> Result<openraft::Config> {
+pub fn raft_config(election: Duration) -> Result<openraft::Config> {
     let election = election.as_millis() as u64;
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
@@ -255,15 +262,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_is_quiet_in_turns_once_nobody_answers_it() {
+    fn a_leader_without_a_quorum_pauses_its_heartbeats_periodically() {
         let quiet = [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| is_quiet(Duration::from_secs(seconds)));
         assert_eq!(quiet, [false, false, true, true, false, false, true, true, false]);
     }
 
     #[test]
-    fn nobody_is_told_to_forward_anything() {
+    fn write_errors_do_not_mention_forwarding() {
         for write in [ClientWriteError::ForwardToLeader, ClientWriteError::LogEntryDiscarded] {
-            let error = unwritten(RaftError::APIError(write(ForwardToLeader::empty())));
+            let error = map_write_error(RaftError::APIError(write(ForwardToLeader::empty())));
             assert!(matches!(&error, Error::Unavailable(why) if !why.contains("forward")), "{error}");
         }
     }

@@ -25,19 +25,19 @@ use crate::{
 };
 
 /// Interval between two comparisons. The second constant applies while no comparison is possible.
-const COMPARE_EVERY: Duration = Duration::from_secs(5);
-const FIRST_COMPARE_EVERY: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+const FIRST_COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one request for hashes. A node that takes longer is left out of the comparison.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const HASHES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Advice for a node that the majority contradicts. The majority may be the wrong side, if it was restored from an old
 /// copy.
-pub const KEEP: &str = "stop it and keep its data folder: move it aside, do not delete it, because it may hold what was \
+pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data folder: move it aside, do not delete it, because it may hold what was \
      acknowledged and the others lack. When it is clear that they lack nothing, start the node with an empty folder, so that \
      it joins as a new one";
 
 /// State hashes by applied index, oldest first.
-pub(crate) type Hashes = Vec<(u64, u128)>;
+pub(crate) type StateHashes = Vec<(u64, u128)>;
 
 /// Nodes that should have the same state and do not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,74 +50,74 @@ pub struct Divergence {
 }
 
 /// Compares this node's state with those of the others.
-pub(crate) struct Comparison {
+pub(crate) struct DivergenceChecker {
     node: NodeId,
     consensus: Consensus,
     peers: Arc<Peers>,
     replica: Arc<Replica>,
-    found: watch::Sender<Option<Divergence>>,
+    current: watch::Sender<Option<Divergence>>,
 }
 
-impl Comparison {
+impl DivergenceChecker {
     pub fn new(node: NodeId, consensus: Consensus, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
-        Self { node, consensus, peers, replica, found: watch::Sender::new(None) }
+        Self { node, consensus, peers, replica, current: watch::Sender::new(None) }
     }
 
     /// Result of the last comparison; `None` if all states were equal.
-    pub fn found(&self) -> Option<Divergence> {
-        self.found.borrow().clone()
+    pub fn current(&self) -> Option<Divergence> {
+        self.current.borrow().clone()
     }
 
     /// True if the majority contradicts the state of that node.
     pub fn is_wrong(&self, node: NodeId) -> bool {
-        self.found.borrow().as_ref().is_some_and(|found| found.wrong.contains(&node))
+        self.current.borrow().as_ref().is_some_and(|found| found.wrong.contains(&node))
     }
 
     /// Compares the states periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
-            let compared = self.look().await;
-            sleep(if compared { COMPARE_EVERY } else { FIRST_COMPARE_EVERY }).await;
+            let compared = self.compare_states().await;
+            sleep(if compared { COMPARE_INTERVAL } else { FIRST_COMPARE_INTERVAL }).await;
         }
     }
 
     /// Compares once. False if there was nothing to compare with; the last result stays then.
-    async fn look(&self) -> bool {
+    async fn compare_states(&self) -> bool {
         let members = self.consensus.members();
-        let asked = members.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| async move {
-            match self.peers.call(*id, &peer.addr, &CallRequest::Hashes, ANSWER_MAX).await {
+        let requests = members.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| async move {
+            match self.peers.call(*id, &peer.addr, &CallRequest::Hashes, HASHES_TIMEOUT).await {
                 Ok(CallResponse::Hashes(hashes)) => Some((*id, hashes)),
                 _ => None,
             }
         });
-        let mut known: BTreeMap<NodeId, Hashes> = join_all(asked).await.into_iter().flatten().collect();
+        let mut known: BTreeMap<NodeId, StateHashes> = join_all(requests).await.into_iter().flatten().collect();
         // Read last, because this node may have applied meanwhile what the others have just applied.
         known.insert(self.node, self.replica.hashes());
-        let Some((index, hashes)) = common(&known) else { return false };
-        let verdict = compare(index, hashes, self.found().as_ref());
-        self.note(verdict);
+        let Some((index, hashes)) = common_index(&known) else { return false };
+        let verdict = compare_hashes(index, hashes, self.current().as_ref());
+        self.set_divergence(verdict);
         true
     }
 
-    fn note(&self, now: Option<Divergence>) {
-        let before = self.found.send_replace(now.clone());
+    fn set_divergence(&self, now: Option<Divergence>) {
+        let before = self.current.send_replace(now.clone());
         match (before, now) {
             (before, Some(now)) if before.as_ref().is_none_or(|before| before.wrong != now.wrong) => {
-                tracing::error!(index = now.index, "{}", say(&now, |id| self.name(id)));
+                tracing::error!(index = now.index, "{}", describe_divergence(&now, |id| self.node_name(id)));
             }
             (Some(_), None) => tracing::warn!("the nodes have the same state again"),
             _ => {}
         }
     }
 
-    fn name(&self, id: NodeId) -> String {
+    fn node_name(&self, id: NodeId) -> String {
         self.consensus.peer(id).map_or_else(|| format!("{id:016x}"), |peer| peer.name)
     }
 }
 
 /// The index at which to compare, with the hashes there: known by as many nodes as possible, and the highest of those.
 /// `None` if no two nodes know the same index.
-fn common(known: &BTreeMap<NodeId, Hashes>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
+fn common_index(known: &BTreeMap<NodeId, StateHashes>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
     let mut at: BTreeMap<u64, BTreeMap<NodeId, u128>> = BTreeMap::new();
     for (node, hashes) in known {
         for (index, hash) in hashes {
@@ -128,7 +128,7 @@ fn common(known: &BTreeMap<NodeId, Hashes>) -> Option<(u64, BTreeMap<NodeId, u12
 }
 
 /// Compares the hashes of one index. If none has a majority, a node that was wrong before stays wrong.
-fn compare(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Divergence>) -> Option<Divergence> {
+fn compare_hashes(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Divergence>) -> Option<Divergence> {
     let mut votes: BTreeMap<u128, usize> = BTreeMap::new();
     hashes.values().for_each(|hash| *votes.entry(*hash).or_default() += 1);
     if votes.len() == 1 {
@@ -143,7 +143,7 @@ fn compare(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Divergenc
     Some(Divergence { index, hashes, wrong })
 }
 
-fn say(found: &Divergence, name: impl Fn(NodeId) -> String) -> String {
+fn describe_divergence(found: &Divergence, name: impl Fn(NodeId) -> String) -> String {
     let names = |ids: Vec<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(", ");
     match found.wrong.is_empty() {
         true => format!(
@@ -152,7 +152,7 @@ fn say(found: &Divergence, name: impl Fn(NodeId) -> String) -> String {
             names(found.hashes.keys().copied().collect())
         ),
         false => format!(
-            "the state of {} differs from that of the majority: {KEEP}",
+            "the state of {} differs from that of the majority: {DIVERGENCE_ADVICE}",
             names(found.wrong.iter().copied().collect())
         ),
     }
@@ -164,33 +164,36 @@ mod tests {
 
     fn verdict(known: &[(NodeId, &[(u64, u128)])], before: Option<&Divergence>) -> Option<Option<Divergence>> {
         let known = known.iter().map(|(id, hashes)| (*id, hashes.to_vec())).collect();
-        common(&known).map(|(index, hashes)| compare(index, hashes, before))
+        common_index(&known).map(|(index, hashes)| compare_hashes(index, hashes, before))
     }
 
-    fn wrong(known: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
+    fn wrong_nodes(known: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
         let found = verdict(known, None).expect("comparable").expect("they differ");
         found.wrong.into_iter().collect()
     }
 
     #[test]
-    fn the_odd_one_of_three_is_wrong_wherever_it_is() {
-        assert_eq!(wrong(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])]), [3]);
-        assert_eq!(wrong(&[(1, &[(7, 99)]), (2, &[(7, 10)]), (3, &[(7, 10)])]), [1]);
-        assert_eq!(wrong(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 1)]), (4, &[(7, 2)]), (5, &[(7, 3)])]), [4, 5]);
+    fn nodes_that_differ_from_the_majority_are_wrong() {
+        assert_eq!(wrong_nodes(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])]), [3]);
+        assert_eq!(wrong_nodes(&[(1, &[(7, 99)]), (2, &[(7, 10)]), (3, &[(7, 10)])]), [1]);
+        assert_eq!(
+            wrong_nodes(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 1)]), (4, &[(7, 2)]), (5, &[(7, 3)])]),
+            [4, 5]
+        );
     }
 
     #[test]
-    fn who_is_wrong_is_told_to_keep_the_folder_first() {
+    fn the_advice_for_a_wrong_node_begins_with_keeping_its_folder() {
         let found = verdict(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
-        let text = say(&found, |id| format!("n{id}"));
+        let text = describe_divergence(&found, |id| format!("n{id}"));
         assert!(text.starts_with("the state of n3 differs from that of the majority: stop it and keep"), "{text}");
         assert!(text.find("do not delete").unwrap() < text.find("empty folder").unwrap(), "{text}");
     }
 
     #[test]
-    fn without_a_majority_the_alarm_is_raised_and_nobody_convicted() {
-        assert!(wrong(&[(1, &[(7, 10)]), (2, &[(7, 99)])]).is_empty());
-        assert!(wrong(&[(1, &[(7, 1)]), (2, &[(7, 2)]), (3, &[(7, 3)])]).is_empty());
+    fn divergence_without_a_majority_marks_no_further_node_as_wrong() {
+        assert!(wrong_nodes(&[(1, &[(7, 10)]), (2, &[(7, 99)])]).is_empty());
+        assert!(wrong_nodes(&[(1, &[(7, 1)]), (2, &[(7, 2)]), (3, &[(7, 3)])]).is_empty());
         // A node that was wrong stays so while one of the majority is away.
         let before = verdict(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 2)])], None).unwrap();
         let later = verdict(&[(1, &[(8, 1)]), (3, &[(8, 2)])], before.as_ref()).unwrap().unwrap();
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_states_and_those_that_cannot_be_compared_are_no_alarm() {
+    fn equal_or_incomparable_states_are_no_divergence() {
         assert_eq!(verdict(&[(1, &[(7, 10)]), (2, &[(7, 10)])], None), Some(None));
         assert_eq!(verdict(&[(1, &[(7, 10)]), (2, &[(8, 11)])], None), None);
         assert_eq!(verdict(&[(1, &[(7, 10)])], None), None);

@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
     consensus::Consensus,
-    leadership::{Leadership, succession},
-    limits::CANDIDATES_APART,
+    leadership::{Leadership, succession_order},
+    limits::CANDIDATE_STAGGER,
     majority,
 };
 use crate::{
@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
-const ASK_AGAIN: Duration = Duration::from_millis(10);
+const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout of a new connection to the leader. Another voter gets twice as long for its response.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -51,7 +51,7 @@ pub(crate) struct Failover {
 }
 
 /// A leader whose connection to this node has ended, and which has sent nothing since.
-struct Suspect {
+struct SuspectedLeader {
     id: NodeId,
     peer: Peer,
     vote: Vote,
@@ -59,7 +59,7 @@ struct Suspect {
 
 /// Result of a new connection to a [`SuspectedLeader`].
 #[derive(PartialEq, Eq)]
-enum Dialed {
+enum DialOutcome {
     Alive,
     Lost,
     Unknown,
@@ -69,9 +69,9 @@ impl Failover {
     /// Replaces each leader whose process has ended. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.local.connection_ended().await;
-            let Some(leader) = self.suspect() else { continue };
-            let mut leaders = self.consensus.leaders();
+            self.local.wait_for_disconnect().await;
+            let Some(leader) = self.suspected_leader() else { continue };
+            let mut leaders = self.consensus.watch_leader();
             tokio::select! {
                 () = self.stand_with_a_majority(&leader) => {}
                 () = self.stand_after_the_lease(&leader) => {}
@@ -81,41 +81,45 @@ impl Failover {
     }
 
     /// Handles [`CallRequest::HasLost`]. Returns this node's last log index, if it has lost the leader of that term.
-    pub async fn has_lost(&self, term: u64) -> Option<u64> {
-        let leader = self.suspect().filter(|leader| leader.vote.leader_id().term == term)?;
-        (self.dial(&leader).await == Dialed::Lost).then(|| self.last_index())
+    pub async fn confirm_leader_loss(&self, term: u64) -> Option<u64> {
+        let leader = self.suspected_leader().filter(|leader| leader.vote.leader_id().term == term)?;
+        (self.dial(&leader).await == DialOutcome::Lost).then(|| self.last_index())
     }
 
-    fn suspect(&self) -> Option<Suspect> {
+    fn suspected_leader(&self) -> Option<SuspectedLeader> {
         let vote = self.consensus.metrics().vote;
         let (id, peer) = self.consensus.leader()?;
         let is_voter = self.consensus.voters().iter().any(|(voter, _)| *voter == self.local.node());
-        (is_voter && id != self.local.node() && self.local.signs(id).is_gone()).then_some(Suspect { id, peer, vote })
+        (is_voter && id != self.local.node() && self.local.liveness(id).is_gone()).then_some(SuspectedLeader {
+            id,
+            peer,
+            vote,
+        })
     }
 
-    async fn dial(&self, leader: &Suspect) -> Dialed {
+    async fn dial(&self, leader: &SuspectedLeader) -> DialOutcome {
         match timeout(DIAL_TIMEOUT, dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
-            Ok(Ok(_)) => Dialed::Alive,
-            Ok(Err(Error::Unavailable(_))) => Dialed::Lost,
-            Ok(Err(_)) | Err(_) => Dialed::Unknown,
+            Ok(Ok(_)) => DialOutcome::Alive,
+            Ok(Err(Error::Unavailable(_))) => DialOutcome::Lost,
+            Ok(Err(_)) | Err(_) => DialOutcome::Unknown,
         }
     }
 
     /// Stands for election once a majority has lost the leader. Returns early if the leader is alive.
-    async fn stand_with_a_majority(&self, leader: &Suspect) {
-        let turn = loop {
+    async fn stand_with_a_majority(&self, leader: &SuspectedLeader) {
+        let rank = loop {
             match self.dial(leader).await {
-                Dialed::Alive => return,
-                Dialed::Unknown => {}
-                Dialed::Lost => {
-                    if let Some(turn) = self.ask_voters(leader).await {
-                        break turn;
+                DialOutcome::Alive => return,
+                DialOutcome::Unknown => {}
+                DialOutcome::Lost => {
+                    if let Some(rank) = self.poll_voters(leader).await {
+                        break rank;
                     }
                 }
             }
-            sleep(ASK_AGAIN).await;
+            sleep(VOTER_POLL_INTERVAL).await;
         };
-        sleep(CANDIDATES_APART * turn).await;
+        sleep(CANDIDATE_STAGGER * rank).await;
         if self.may_stand(leader) {
             tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
             // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
@@ -127,39 +131,40 @@ impl Failover {
 
     /// Returns this node's rank as a candidate if a majority of the voters has lost the leader. Nodes of earlier
     /// versions do not know the request, and count as not having lost it.
-    async fn ask_voters(&self, leader: &Suspect) -> Option<u32> {
+    async fn poll_voters(&self, leader: &SuspectedLeader) -> Option<u32> {
         let (me, voters) = (self.local.node(), self.consensus.voters());
         let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
-        let ask = async |(id, peer): &(NodeId, Peer)| {
-            let answer = self.peers.call(*id, &peer.addr, &request, DIAL_TIMEOUT * 2).await;
-            let Ok(CallResponse::Lost(last)) = answer else { return None };
+        let poll = async |(id, peer): &(NodeId, Peer)| {
+            let response = self.peers.call(*id, &peer.addr, &request, DIAL_TIMEOUT * 2).await;
+            let Ok(CallResponse::Lost(last)) = response else { return None };
             Some((*id, last?))
         };
-        let answers = join_all(voters.iter().filter(|(id, _)| ![me, leader.id].contains(id)).map(ask)).await;
-        let others: Vec<(NodeId, u64)> = answers.into_iter().flatten().collect();
+        let responses = join_all(voters.iter().filter(|(id, _)| ![me, leader.id].contains(id)).map(poll)).await;
+        let others: Vec<(NodeId, u64)> = responses.into_iter().flatten().collect();
         let agree = |id: &&NodeId| **id == me || others.iter().any(|(other, _)| other == *id);
         // A joint configuration has two sets of voters.
         let is_majority =
-            self.consensus.configs().0.iter().all(|set| set.iter().filter(agree).count() >= majority(set.len()));
-        is_majority.then(|| turn(leader.id, (me, self.last_index()), &others))
+            self.consensus.voter_sets().0.iter().all(|set| set.iter().filter(agree).count() >= majority(set.len()));
+        is_majority.then(|| candidate_rank(leader.id, (me, self.last_index()), &others))
     }
 
     /// Stands for election when the lease has ended. This never disturbs a leader that is alive: it begins with a
     /// pre-vote, which each voter refuses while its own lease lasts.
-    async fn stand_after_the_lease(&self, leader: &Suspect) {
+    async fn stand_after_the_lease(&self, leader: &SuspectedLeader) {
         let lease = Duration::from_millis(self.consensus.raft.config().election_timeout_max);
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
-        let turn = turn(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
+        let rank =
+            candidate_rank(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
         let heard = self.consensus.last_contact().unwrap_or_else(Instant::now);
         // Half a stagger more, because the others may have had their last contact with the leader a moment later.
-        sleep_until(heard + lease + CANDIDATES_APART / 2 + CANDIDATES_APART * turn).await;
+        sleep_until(heard + lease + CANDIDATE_STAGGER / 2 + CANDIDATE_STAGGER * rank).await;
         if self.may_stand(leader) {
             _ = self.consensus.raft.trigger().elect(true).await;
         }
     }
 
-    fn may_stand(&self, leader: &Suspect) -> bool {
-        self.consensus.metrics().vote == leader.vote && self.leadership.unfit(self.local.node()).is_none()
+    fn may_stand(&self, leader: &SuspectedLeader) -> bool {
+        self.consensus.metrics().vote == leader.vote && self.leadership.unfit_reason(self.local.node()).is_none()
     }
 
     fn last_index(&self) -> u64 {
@@ -168,9 +173,9 @@ impl Failover {
 }
 
 /// Number of voters before `me` in the [`succession_order`]. Each is given by its id and the index of its last entry.
-fn turn(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
+fn candidate_rank(leader: NodeId, me: (NodeId, u64), voters: &[(NodeId, u64)]) -> u32 {
     // The leader's last entry is not known, so the lag is counted from the highest index there is.
-    let order = |(id, last): (NodeId, u64)| succession(leader, id, u64::MAX - last);
+    let order = |(id, last): (NodeId, u64)| succession_order(leader, id, u64::MAX - last);
     voters.iter().filter(|voter| order(**voter) < order(me)).count() as u32
 }
 
@@ -179,9 +184,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_log_stands_first_and_no_two_voters_have_the_same_turn() {
-        let turns = |voters: [(NodeId, u64); 4]| voters.map(|me| turn(5, me, &voters));
-        assert_eq!(turns([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
-        assert_eq!(turns([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);
+    fn the_longest_log_stands_first_and_no_two_voters_have_the_same_rank() {
+        let ranks = |voters: [(NodeId, u64); 4]| voters.map(|me| candidate_rank(5, me, &voters));
+        assert_eq!(ranks([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
+        assert_eq!(ranks([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);
     }
 }

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     clock::Clock,
     consensus::Consensus,
-    divergence::Comparison,
-    limits::{LEADERLESS, UP_WITHIN},
+    divergence::DivergenceChecker,
+    limits::{LEADERLESS_TIMEOUT, NODE_UP_TIMEOUT},
 };
 use crate::{
     command::NodeId,
@@ -35,25 +35,25 @@ use crate::{
 };
 
 /// Interval between two checks of whether this node may lead.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const FITNESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
-const UNFIT_PAUSE: Duration = Duration::from_secs(2);
+const UNFIT_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The same delay for a leader whose disk is full. It is long, because all others may be as full.
-const FULL_PAUSE: Duration = Duration::from_secs(30);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Timeout for a new leader to find a voter that can take over.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for another node to take over in a leadership transfer.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a node must not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unfit {
+pub(crate) enum UnfitReason {
     Removed,
-    OtherState,
+    Diverged,
     WrongClock,
 }
 
-impl Unfit {
+impl UnfitReason {
     /// True if the node may stand for election all the same. `leaderless` is true if the cluster had no leader for a
     /// while.
     fn may_stand(self, leaderless: bool) -> bool {
@@ -61,11 +61,11 @@ impl Unfit {
     }
 }
 
-impl fmt::Display for Unfit {
+impl fmt::Display for UnfitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Removed => "it was removed from the cluster",
-            Self::OtherState => "its state differs from that of the majority",
+            Self::Diverged => "its state differs from that of the majority",
             Self::WrongClock => "its wall clock is wrong",
         })
     }
@@ -76,20 +76,20 @@ pub(crate) struct Leadership {
     pub local: Arc<Local>,
     pub consensus: Consensus,
     pub clock: Arc<Clock>,
-    pub comparison: Arc<Comparison>,
+    pub divergence: Arc<DivergenceChecker>,
     pub replica: Arc<Replica>,
 }
 
 impl Leadership {
     /// Reason why that node must not lead, as far as this node knows; `None` when it may.
-    pub fn unfit(&self, node: NodeId) -> Option<Unfit> {
+    pub fn unfit_reason(&self, node: NodeId) -> Option<UnfitReason> {
         if self.is_removed(node) {
-            return Some(Unfit::Removed);
+            return Some(UnfitReason::Removed);
         }
-        if self.comparison.is_wrong(node) {
-            return Some(Unfit::OtherState);
+        if self.divergence.is_wrong(node) {
+            return Some(UnfitReason::Diverged);
         }
-        self.clock.is_wrong(node).then_some(Unfit::WrongClock)
+        self.clock.is_wrong(node).then_some(UnfitReason::WrongClock)
     }
 
     /// True if that node was permanently removed from the cluster, as far as this node knows.
@@ -102,42 +102,42 @@ impl Leadership {
     /// returns.
     pub async fn run(self: Arc<Self>) {
         let began = Instant::now();
-        let mut given_away: Option<Instant> = None;
+        let mut last_transfer: Option<Instant> = None;
         loop {
-            let unfit = self.unfit(self.local.node());
-            let leaderless = self.consensus.last_contact().unwrap_or(began).elapsed() >= LEADERLESS;
+            let unfit = self.unfit_reason(self.local.node());
+            let leaderless = self.consensus.last_contact().unwrap_or(began).elapsed() >= LEADERLESS_TIMEOUT;
             self.consensus.raft.runtime_config().elect(unfit.is_none_or(|why| why.may_stand(leaderless)));
             let (why, pause) = match unfit {
-                Some(why) => (Some(why.to_string()), UNFIT_PAUSE),
-                None => (self.consensus.space.full(), FULL_PAUSE),
+                Some(why) => (Some(why.to_string()), UNFIT_RETRY_DELAY),
+                None => (self.consensus.space.full_reason(), DISK_FULL_RETRY_DELAY),
             };
             if let Some(why) = why
                 && self.consensus.leading_term().is_some()
-                && given_away.is_none_or(|at| at.elapsed() >= pause)
+                && last_transfer.is_none_or(|at| at.elapsed() >= pause)
             {
-                given_away = Some(Instant::now());
+                last_transfer = Some(Instant::now());
                 tracing::warn!("this node is the leader but should not be: {why}. It transfers leadership");
-                self.hand_over().await;
+                self.transfer_leadership().await;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(FITNESS_CHECK_INTERVAL).await;
         }
     }
 
     /// Transfers leadership to the fit voter that has most of the log, if this node leads. If there is no such voter,
     /// this node stays the leader.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         if self.consensus.voters().len() <= 1 {
             return;
         }
-        let patience = Instant::now() + SUCCESSOR_TIMEOUT;
+        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
         let to = loop {
             match self.successor() {
                 Some(to) => break to,
-                None if self.consensus.leading_term().is_none() || Instant::now() >= patience => return,
+                None if self.consensus.leading_term().is_none() || Instant::now() >= deadline => return,
                 None => sleep(Duration::from_millis(20)).await,
             }
         };
-        self.transfer(to).await;
+        self.transfer_unchecked(to).await;
     }
 
     /// Transfers leadership to that voter, if this node leads, and waits until another node leads, for at most three
@@ -145,34 +145,34 @@ impl Leadership {
     ///
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
-    pub async fn hand_over_to(&self, to: NodeId) -> Result<()> {
-        self.may_lead(to)?;
-        self.transfer(to).await;
+    pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<()> {
+        self.check_may_lead(to)?;
+        self.transfer_unchecked(to).await;
         Ok(())
     }
 
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
-    pub fn may_lead(&self, node: NodeId) -> Result<()> {
+    pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
         let name = || self.consensus.peer(node).map_or_else(|| format!("node {node:016x}"), |peer| peer.name);
-        self.unfit(node).map_or(Ok(()), |why| Err(Error::refused(format!("{} must not lead: {why}", name()))))
+        self.unfit_reason(node).map_or(Ok(()), |why| Err(Error::refused(format!("{} must not lead: {why}", name()))))
     }
 
     /// Message for an operator whose change needed another leader, while no other node could take over.
     pub fn why_no_successor(&self) -> String {
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
-        let unfit = others.filter_map(|(id, _)| self.may_lead(id).err());
+        let unfit = others.filter_map(|(id, _)| self.check_may_lead(id).err());
         let why: String = unfit.map(|e| format!("; {}", e.why())).collect();
         format!("it leads, and no other voter could take over{why}")
     }
 
-    async fn transfer(&self, to: NodeId) {
+    async fn transfer_unchecked(&self, to: NodeId) {
         if let Err(e) = self.consensus.raft.trigger().transfer_leader(to).await {
             return tracing::warn!("leadership was not transferred: {e}");
         }
-        let (me, mut leaders) = (self.local.node(), self.consensus.leaders());
+        let (me, mut leaders) = (self.local.node(), self.consensus.watch_leader());
         let moved = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
-        if timeout(HAND_OVER_TIMEOUT, moved).await.is_err() {
+        if timeout(TRANSFER_TIMEOUT, moved).await.is_err() {
             tracing::warn!("the leadership transfer timed out: no other node took over");
         }
     }
@@ -180,21 +180,21 @@ impl Leadership {
     /// The fit voter that can best take over. If several are equally good, it is the one with the next higher id.
     fn successor(&self) -> Option<NodeId> {
         let (me, lags) = (self.local.node(), self.consensus.lags());
-        let heard = |id| self.consensus.heard_of(id).is_some_and(|at| at.elapsed() < UP_WITHIN);
+        let heard = |id| self.consensus.last_response_of(id).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT);
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        let able = voters.filter(|id| *id != me && heard(*id) && self.unfit(*id).is_none());
+        let able = voters.filter(|id| *id != me && heard(*id) && self.unfit_reason(*id).is_none());
         next_leader(me, able.map(|id| (id, lags.get(&id).copied())))
     }
 }
 
 /// The first voter in the [`succession_order`].
 fn next_leader(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
-    voters.min_by_key(|(id, lag)| succession(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
+    voters.min_by_key(|(id, lag)| succession_order(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
 }
 
 /// Sort key of a voter that lacks `lag` entries among the successors of `leader`: the least lag first. Among equals,
 /// leadership rotates by id, so that each is tried if those before it fail.
-pub(super) fn succession(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
+pub(super) fn succession_order(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
     (lag, voter.wrapping_sub(leader))
 }
 
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leadership_goes_to_who_has_most_of_the_log_and_round_among_equals() {
+    fn the_successor_has_the_least_lag_and_then_the_next_id() {
         let next = |leader, voters: &[(NodeId, Option<u64>)]| {
             next_leader(leader, voters.iter().copied().filter(|(id, _)| *id != leader))
         };
@@ -214,9 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_wrong_clock_lets_a_node_stand_for_election_and_only_without_a_leader() {
-        let stands = |why: Unfit| [false, true].map(|leaderless| why.may_stand(leaderless));
-        assert_eq!(stands(Unfit::WrongClock), [false, true]);
-        assert_eq!([Unfit::Removed, Unfit::OtherState].map(stands), [[false; 2]; 2]);
+    fn an_unfit_node_stands_only_if_its_clock_is_the_reason_and_nobody_leads() {
+        let stands = |why: UnfitReason| [false, true].map(|leaderless| why.may_stand(leaderless));
+        assert_eq!(stands(UnfitReason::WrongClock), [false, true]);
+        assert_eq!([UnfitReason::Removed, UnfitReason::Diverged].map(stands), [[false; 2]; 2]);
     }
 }

@@ -26,56 +26,59 @@
 use std::time::Duration;
 
 /// Interval between two heartbeats of a leader.
-pub const HEARTBEAT: Duration = Duration::from_millis(100);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Base timeout of elections. A leader's lease lasts twice this time. A node then waits between once and twice this
 /// time before it stands.
-pub const ELECTION: Duration = Duration::from_millis(300);
+pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Delay between two candidates in a failover. An election needs a round trip and two syncs.
-pub const CANDIDATES_APART: Duration = Duration::from_millis(100);
+pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(100);
 /// A node is up for this long after its last response.
-pub const UP_WITHIN: Duration = Duration::from_secs(1);
+pub const NODE_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node may be ready for this long after its last contact with a leader that has a quorum.
-pub const READY_WITHIN: Duration = Duration::from_millis(1500);
+pub const READINESS_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time without a leader that has a quorum, after which proposals are refused at once.
-pub const REFUSE_AFTER: Duration = Duration::from_secs(3);
+pub const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without contact after which a node that still counts as live is considered dead.
-pub const DEAD_AFTER: Duration = Duration::from_secs(3);
+pub const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without a response from a quorum after which a leader pauses its heartbeats for one [`QUIET_LEADER_PERIOD`],
 /// resumes them for the next, and so on. A disk that stalls for a moment also delays responses, and is no reason for an
 /// election.
-pub const QUIET_AFTER: Duration = Duration::from_secs(3);
+pub const QUIET_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Length of one such period: long enough for the others to time out and to elect another leader.
-pub const TURN: Duration = Duration::from_secs(2);
+pub const QUIET_LEADER_PERIOD: Duration = Duration::from_secs(2);
 /// Time without a leader after which a node with a wrong clock stands for election too. The others had several tries by
 /// then.
-pub const LEADERLESS: Duration = Duration::from_secs(4);
+pub const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The log is kept for a node that lacks entries and has responded within this time.
-pub const HELD_WITHIN: Duration = Duration::from_secs(5);
+pub const LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster that an operator has recovered as another one counts as lost after this time without a quorum.
-pub const LOST_AFTER: Duration = Duration::from_secs(10);
+pub const LOST_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two comparisons of the clocks. It is the longest time between two requests of one node to another.
-pub const CLOCKS_EVERY: Duration = Duration::from_secs(2);
+pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node that lacks fewer entries than this is near the end of the log: a heartbeat or two of a busy cluster. Commits
 /// would have to wait for the vote of one that lacks more.
 pub const LAG_MAX: u64 = 1000;
 /// A learner has to stay near the end of the log for this long before it is promoted: catching up briefly between two
 /// bursts is not enough.
-pub const NEAR_FOR: Duration = Duration::from_secs(3);
+pub const PROMOTION_DELAY: Duration = Duration::from_secs(3);
 
 /// Longest time from the last message of a leader to the first vote for another.
-const ELECTION_MAX: Duration = ELECTION.saturating_mul(4);
+const ELECTION_DELAY_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(4);
 
 const _: () = {
-    assert!(less(HEARTBEAT.saturating_mul(2), ELECTION), "one lost heartbeat is no reason for an election");
-    assert!(less(ELECTION_MAX, READY_WITHIN), "a node stays ready through an election");
-    assert!(less(READY_WITHIN, REFUSE_AFTER), "a node that refuses proposals gets no clients");
-    assert!(less(ELECTION_MAX, TURN), "a quiet leader can be replaced");
-    assert!(less(CLOCKS_EVERY, DEAD_AFTER), "a node is probed before it is considered dead");
-    assert!(less(ELECTION_MAX.saturating_mul(3), LEADERLESS), "nodes with right clocks come first");
-    assert!(less(UP_WITHIN, HELD_WITHIN), "the log is kept for every node that is up");
+    assert!(
+        is_shorter(HEARTBEAT_INTERVAL.saturating_mul(2), ELECTION_TIMEOUT),
+        "one lost heartbeat is no reason for an election"
+    );
+    assert!(is_shorter(ELECTION_DELAY_MAX, READINESS_TIMEOUT), "a node stays ready through an election");
+    assert!(is_shorter(READINESS_TIMEOUT, NO_QUORUM_TIMEOUT), "a node that refuses proposals gets no clients");
+    assert!(is_shorter(ELECTION_DELAY_MAX, QUIET_LEADER_PERIOD), "a quiet leader can be replaced");
+    assert!(is_shorter(CLOCK_CHECK_INTERVAL, DEAD_NODE_TIMEOUT), "a node is probed before it is considered dead");
+    assert!(is_shorter(ELECTION_DELAY_MAX.saturating_mul(3), LEADERLESS_TIMEOUT), "nodes with right clocks come first");
+    assert!(is_shorter(NODE_UP_TIMEOUT, LOG_HOLD_TIMEOUT), "the log is kept for every node that is up");
 };
 
-const fn less(a: Duration, b: Duration) -> bool {
+const fn is_shorter(a: Duration, b: Duration) -> bool {
     a.as_nanos() < b.as_nanos()
 }

@@ -12,7 +12,7 @@
 //!
 //! [`Command::Removed`]: crate::command::Command::Removed
 
-mod decide;
+mod next_step;
 #[cfg(test)]
 mod tests;
 
@@ -25,92 +25,95 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
-use self::decide::{Seen, Step, View, is_free, judge, next, note, went_back};
+use self::next_step::{
+    MemberStatus, MembershipStep, MembershipView, check_name_free, log_reverted_note, member_note, next_step,
+    plan_change,
+};
 use super::{
-    consensus::{Consensus, unwritten},
-    lasting::{Lasting, silence},
-    leader::LeaderClient,
+    condition_timer::{ConditionTimer, silence_duration},
+    consensus::{Consensus, map_write_error},
+    leader_client::LeaderClient,
     leadership::Leadership,
-    limits::{LAG_MAX, NEAR_FOR, UP_WITHIN},
+    limits::{LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
 };
 use crate::{
     command::{Command, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{Acked, CallRequest, CallResponse, Change, FromLeader, Member, REMOVED},
+    net::{CallRequest, CallResponse, Change, FollowerAcks, FromLeader, Member, REMOVED_MESSAGE},
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
 };
 
 /// Interval at which a leader checks the nodes.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which a learner polls the leader for the reason why it has no vote yet.
-const ASK_EVERY: Duration = Duration::from_secs(2);
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const NOTE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one step: two log entries, each committed by a quorum.
-const STEP_MAX: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for an operator's change to wait for another one that is being made.
-const LOCK_MAX: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed step is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Changes the cluster's nodes if this node leads; otherwise sends the request to the leader.
-pub(crate) struct Members {
+pub(crate) struct MembershipManager {
     pub node: NodeId,
     pub consensus: Consensus,
     pub leadership: Arc<Leadership>,
     pub replica: Arc<Replica>,
     pub proposals: Arc<Proposals>,
     pub leader: LeaderClient,
-    pub acked: Arc<Acked>,
+    pub acked: Arc<FollowerAcks>,
     pub replace_after: Duration,
     /// Number of voters that this node is configured to expect. `None` if it only joins.
     pub expect: Option<u64>,
-    pub state: Progress,
+    pub state: ChangeState,
 }
 
 /// State that all changes on this node share.
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct ChangeState {
     /// Held while a change is made.
     pub lock: tokio::sync::Mutex<()>,
-    leading: Mutex<Option<Leading>>,
+    leading: Mutex<Option<LeaderState>>,
     /// Reason why this node is still a learner; empty for a voter.
-    pub note: watch::Sender<String>,
+    pub learner_note: watch::Sender<String>,
 }
 
 /// State of a leader. It is dropped when the node stops leading.
-struct Leading {
+struct LeaderState {
     term: u64,
     since: Instant,
     /// Nodes that are near the end of the log.
-    near: Lasting<NodeId>,
+    near_log_end: ConditionTimer<NodeId>,
 }
 
-impl Members {
+impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut asked, mut failed) = (None::<Instant>, None::<(Instant, String)>);
+        let (mut polled, mut failed) = (None::<Instant>, None::<(Instant, String)>);
         loop {
             let now = tick.tick().await;
-            self.look(now);
+            self.track_lag(now);
             let leads = self.consensus.leading_term().is_some();
-            if asked.is_none_or(|at| now.duration_since(at) >= ASK_EVERY) {
-                self.raise_expected();
+            if polled.is_none_or(|at| now.duration_since(at) >= NOTE_POLL_INTERVAL) {
+                self.raise_expected_voters();
                 if !leads {
-                    self.ask_about_self().await;
+                    self.fetch_learner_note().await;
                 }
-                asked = Some(Instant::now());
+                polled = Some(Instant::now());
             }
             if !leads {
                 continue;
             }
-            self.note("");
-            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < RETRY) {
+            self.set_learner_note("");
+            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < RETRY_DELAY) {
                 continue;
             }
-            if let Err(e) = self.step().await {
+            if let Err(e) = self.run_next_step().await {
                 let text = e.to_string();
                 if failed.as_ref().is_none_or(|(_, before)| *before != text) {
                     tracing::warn!("a change of the cluster's nodes is retried: {text}");
@@ -123,11 +126,11 @@ impl Members {
     }
 
     /// Executes the next automatic step, if there is one and no other change is being made.
-    async fn step(&self) -> Result<()> {
-        let Ok(_one) = self.state.lock.try_lock() else { return Ok(()) };
+    async fn run_next_step(&self) -> Result<()> {
+        let Ok(_guard) = self.state.lock.try_lock() else { return Ok(()) };
         let Some((view, config_id)) = self.view() else { return Ok(()) };
-        match next(&view) {
-            Some(step) => self.carry_out(&view, config_id, step).await,
+        match next_step(&view) {
+            Some(step) => self.execute_step(&view, config_id, step).await,
             None => Ok(()),
         }
     }
@@ -137,95 +140,95 @@ impl Members {
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
     pub async fn change(&self, change: &Change) -> Result<FromLeader<std::result::Result<(), String>>> {
-        let Ok(_one) = timeout(LOCK_MAX, self.state.lock.lock()).await else {
+        let Ok(_guard) = timeout(LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
-        self.look(Instant::now());
-        let Some(since) = self.leading_since() else { return Ok(FromLeader::nobody()) };
+        self.track_lag(Instant::now());
+        let Some(since) = self.leading_since() else { return Ok(FromLeader::not_leader()) };
         // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
         let gives_a_vote = !matches!(change, Change::Remove { .. });
-        let knows_after = if gives_a_vote { NEAR_FOR + UP_WITHIN } else { UP_WITHIN };
+        let knows_after = if gives_a_vote { PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
         tokio::time::sleep_until(since + knows_after).await;
-        self.look(Instant::now());
-        let Some((view, config_id)) = self.view() else { return Ok(FromLeader::nobody()) };
-        if view.expected.is_none() {
+        self.track_lag(Instant::now());
+        let Some((view, config_id)) = self.view() else { return Ok(FromLeader::not_leader()) };
+        if view.expected_voters.is_none() {
             // The expected number must be stored before the first change, which could alter it.
-            self.carry_out(&view, config_id, Step::SetExpected(view.voters().len() as u64)).await?;
+            self.execute_step(&view, config_id, MembershipStep::SetExpected(view.voters().len() as u64)).await?;
         }
-        let step = match judge(&view, change) {
+        let step = match plan_change(&view, change) {
             Ok(Some(step)) => step,
             Ok(None) => return Ok(FromLeader::Leader(Ok(()))),
             Err(why) => return Ok(FromLeader::Leader(Err(why))),
         };
         tracing::info!(?step, "an operator changes the cluster's nodes");
-        self.carry_out(&view, config_id, step.clone()).await?;
+        self.execute_step(&view, config_id, step.clone()).await?;
         match step {
-            Step::HandOver if self.consensus.leading_term().is_some() => {
+            MembershipStep::TransferLeadership if self.consensus.leading_term().is_some() => {
                 Ok(FromLeader::Leader(Err(self.leadership.why_no_successor())))
             }
-            Step::HandOver => Ok(FromLeader::nobody()),
+            MembershipStep::TransferLeadership => Ok(FromLeader::not_leader()),
             _ => Ok(FromLeader::Leader(Ok(()))),
         }
     }
 
     /// Adds an empty node as a learner if this node leads. A node that is a member already keeps its role, and gets the
     /// name and address that it now has.
-    pub async fn take_in(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+    pub async fn admit(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         if self.consensus.leading_term().is_none() {
-            return FromLeader::nobody();
+            return FromLeader::not_leader();
         }
         if self.replica.read(|state| state.is_removed(id)) {
-            return FromLeader::Leader(Err(REMOVED.to_owned()));
+            return FromLeader::Leader(Err(REMOVED_MESSAGE.to_owned()));
         }
-        let Ok(_one) = timeout(LOCK_MAX, self.state.lock.lock()).await else {
+        let Ok(_guard) = timeout(LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return FromLeader::Leader(Err("another change is under way".to_owned()));
         };
-        self.look(Instant::now());
+        self.track_lag(Instant::now());
         let Some((view, config_id)) = self.view() else {
-            return FromLeader::nobody();
+            return FromLeader::not_leader();
         };
         let known = self.consensus.peer(id);
         if known.as_ref() == Some(&peer) {
             return FromLeader::Leader(Ok(()));
         }
         if known.as_ref().is_none_or(|known| known.name != peer.name)
-            && let Err(why) = is_free(&view, id, &peer.name)
+            && let Err(why) = check_name_free(&view, id, &peer.name)
         {
             return FromLeader::Leader(Err(why));
         }
-        let taken = match known {
-            Some(_) => self.carry_out(&view, config_id, Step::Move(id, peer.clone())).await,
-            None => self.consensus.raft.add_learner(id, peer.clone(), false).await.map(|_| ()).map_err(unwritten),
+        let admitted = match known {
+            Some(_) => self.execute_step(&view, config_id, MembershipStep::UpdatePeer(id, peer.clone())).await,
+            None => self.consensus.raft.add_learner(id, peer.clone(), false).await.map(|_| ()).map_err(map_write_error),
         };
-        if taken.is_ok() {
+        if admitted.is_ok() {
             tracing::info!(node = %peer, id, "is a node of this cluster");
         }
-        FromLeader::Leader(taken.map_err(|e| e.why().to_owned()))
+        FromLeader::Leader(admitted.map_err(|e| e.why().to_owned()))
     }
 
     /// Like [`Members::change`], whichever node leads.
-    pub async fn ask_to_change(&self, change: &Change, within: Duration) -> Result<std::result::Result<(), String>> {
+    pub async fn request_change(&self, change: &Change, within: Duration) -> Result<std::result::Result<(), String>> {
         let read = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
             _ => None,
         };
-        self.leader.ask(within, self.change(change), || Ok(CallRequest::Change(change.clone())), read).await
+        self.leader.request(within, self.change(change), || Ok(CallRequest::Change(change.clone())), read).await
     }
 
     /// Like [`Members::list`], whichever node leads.
-    pub async fn ask_for_list(&self, within: Duration) -> Result<Vec<Member>> {
+    pub async fn request_list(&self, within: Duration) -> Result<Vec<Member>> {
         let read = |response| match response {
             CallResponse::Members(members) => Some(members),
             _ => None,
         };
-        self.leader.ask(within, async { Ok(self.list()) }, || Ok(CallRequest::Members), read).await
+        self.leader.request(within, async { Ok(self.list()) }, || Ok(CallRequest::Members), read).await
     }
 
     /// Lists all members. Only the leader can do that.
     pub fn list(&self) -> FromLeader<Vec<Member>> {
-        self.look(Instant::now());
+        self.track_lag(Instant::now());
         let Some((view, _)) = self.view() else {
-            return FromLeader::nobody();
+            return FromLeader::not_leader();
         };
         let member = |(node, peer): (NodeId, Peer)| {
             let seen = view.members.get(&node)?;
@@ -234,24 +237,25 @@ impl Members {
                 peer,
                 voter: view.is_voter(node),
                 lag: seen.lag,
-                silent_ms: seen.silent.as_millis().try_into().unwrap_or(u64::MAX),
-                note: self.acked.denies(node).map(went_back).or_else(|| note(&view, node)),
+                silent_ms: seen.silent_for.as_millis().try_into().unwrap_or(u64::MAX),
+                note: self.acked.lost_index(node).map(log_reverted_note).or_else(|| member_note(&view, node)),
             })
         };
         FromLeader::Leader(self.consensus.members().into_iter().filter_map(member).collect())
     }
 
     /// Updates which nodes are near the end of the log, if this node leads.
-    fn look(&self, now: Instant) {
+    fn track_lag(&self, now: Instant) {
         let mut leading = self.state.leading.lock();
         let Some(term) = self.consensus.leading_term() else {
             *leading = None;
             return;
         };
         let before = leading.take().filter(|leading| leading.term == term);
-        let now_leading = leading.insert(before.unwrap_or(Leading { term, since: now, near: Lasting::default() }));
+        let now_leading =
+            leading.insert(before.unwrap_or(LeaderState { term, since: now, near_log_end: ConditionTimer::default() }));
         let near = self.consensus.lags().into_iter().filter(|(_, lag)| *lag < LAG_MAX);
-        now_leading.near.note(near.map(|(id, _)| id), now);
+        now_leading.near_log_end.observe(near.map(|(id, _)| id), now);
     }
 
     fn leading_since(&self) -> Option<Instant> {
@@ -259,101 +263,112 @@ impl Members {
     }
 
     /// Input for a decision, and the id of the configuration that it describes. `None` if this node does not lead.
-    fn view(&self) -> Option<(View, Option<LogId>)> {
+    fn view(&self) -> Option<(MembershipView, Option<LogId>)> {
         let leading = self.state.leading.lock();
         let (leading, now) = (leading.as_ref()?, Instant::now());
-        let (configs, config_id) = self.consensus.configs();
+        let (configs, config_id) = self.consensus.voter_sets();
         let (live, removed, expected, draining) = self.replica.read(|state| {
             let live: BTreeSet<NodeId> = state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect();
-            (live, state.removed_nodes(), state.expected_voters(), state.drain().map(|held| held.node))
+            (live, state.removed_nodes(), state.expected_voters(), state.drain_token().map(|held| held.node))
         });
         let lags = self.consensus.lags();
         let seen = |(id, peer): (NodeId, Peer)| {
             let me = id == self.node;
-            let heard = self.consensus.heard_of(id);
-            let seen = Seen {
+            let heard = self.consensus.last_response_of(id);
+            let seen = MemberStatus {
                 name: peer.name,
                 lag: if me { Some(0) } else { lags.get(&id).copied() },
-                caught_up: me || leading.near.has_lasted(&id, NEAR_FOR, now),
+                caught_up: me || leading.near_log_end.has_lasted(&id, PROMOTION_DELAY, now),
                 // A node that has not responded to this leader yet may have been dead for long.
-                up: me || heard.is_some_and(|at| now.saturating_duration_since(at) < UP_WITHIN),
-                silent: if me { Duration::ZERO } else { silence(heard, leading.since, now) },
+                up: me || heard.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT),
+                silent_for: if me { Duration::ZERO } else { silence_duration(heard, leading.since, now) },
                 started: live.contains(&id),
             };
             (id, seen)
         };
         let members = self.consensus.members().into_iter().map(seen).collect();
         let replace_after = self.replace_after;
-        Some((View { me: self.node, configs, members, removed, expected, draining, replace_after }, config_id))
+        Some((
+            MembershipView {
+                me: self.node,
+                voter_sets: configs,
+                members,
+                removed,
+                expected_voters: expected,
+                draining,
+                replace_after,
+            },
+            config_id,
+        ))
     }
 
-    async fn carry_out(&self, view: &View, config_id: Option<LogId>, step: Step) -> Result<()> {
+    async fn execute_step(&self, view: &MembershipView, config_id: Option<LogId>, step: MembershipStep) -> Result<()> {
         let one = |id| BTreeSet::from([id]);
         let change = match step {
-            Step::SetExpected(voters) => return self.command(Command::SetExpected { voters }).await,
-            Step::HandOver => {
-                self.leadership.hand_over().await;
+            MembershipStep::SetExpected(voters) => return self.propose_and_wait(Command::SetExpected { voters }).await,
+            MembershipStep::TransferLeadership => {
+                self.leadership.transfer_leadership().await;
                 return Ok(());
             }
             // Adding no voter makes openraft leave the joint configuration.
-            Step::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
+            MembershipStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
             // A wrong address does no harm: every connection proves which node it has reached.
-            Step::Move(id, ref peer) => ChangeMembers::SetNodes([(id, peer.clone())].into()),
-            Step::Promote(id) => ChangeMembers::AddVoterIds(one(id)),
-            Step::Remove(id) if view.is_voter(id) => ChangeMembers::RemoveVoters(one(id)),
-            Step::Remove(id) => ChangeMembers::RemoveNodes(one(id)),
-            Step::Replace { old, new } => {
+            MembershipStep::UpdatePeer(id, ref peer) => ChangeMembers::SetNodes([(id, peer.clone())].into()),
+            MembershipStep::Promote(id) => ChangeMembers::AddVoterIds(one(id)),
+            MembershipStep::Remove(id) if view.is_voter(id) => ChangeMembers::RemoveVoters(one(id)),
+            MembershipStep::Remove(id) => ChangeMembers::RemoveNodes(one(id)),
+            MembershipStep::Replace { old, new } => {
                 ChangeMembers::Batch(vec![ChangeMembers::RemoveVoters(one(old)), ChangeMembers::AddVoterIds(one(new))])
             }
         };
-        if let Step::Remove(id) | Step::Replace { old: id, .. } = step
+        if let MembershipStep::Remove(id) | MembershipStep::Replace { old: id, .. } = step
             && !view.removed.contains(&id)
         {
-            self.command(Command::Removed { node: id }).await?;
+            self.propose_and_wait(Command::Removed { node: id }).await?;
         }
         tracing::info!(?step, "changing the cluster's nodes");
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
         // `false`: a voter that is removed also leaves the cluster. Learners are not affected.
         let changed = self.consensus.raft.change_membership_if(change, false, [unchanged]);
-        match timeout(STEP_MAX, changed).await {
+        match timeout(STEP_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(e)) => Err(unwritten(e)),
+            Ok(Err(e)) => Err(map_write_error(e)),
             Err(_) => Err(Error::unavailable("no quorum committed the change in time; it may still")),
         }
     }
 
-    async fn command(&self, command: Command) -> Result<()> {
-        let (tell, told) = oneshot::channel();
-        self.proposals.push(command, Ticket::new(move |outcome| _ = tell.send(outcome.map(|_| ()))));
-        told.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
+    async fn propose_and_wait(&self, command: Command) -> Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.proposals.push(command, Ticket::new(move |outcome| _ = sender.send(outcome.map(|_| ()))));
+        receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
     /// Raises the cluster's expected number of voters if this node expects more, so that an operator can grow the
     /// cluster. The number is never lowered, because that would take away votes. It is proposed again until the state
     /// has it.
-    fn raise_expected(&self) {
+    fn raise_expected_voters(&self) {
         let known = self.replica.read(|state| state.expected_voters());
         if let (Some(known), Some(voters)) = (known, self.expect)
             && voters > known
         {
             tracing::info!(known, voters, "this node expects more voters than the cluster does; raising the number");
-            self.proposals.push(Command::SetExpected { voters }, Ticket::nobody());
+            self.proposals.push(Command::SetExpected { voters }, Ticket::detached());
         }
     }
 
     /// Fetches from the leader the reason why this node has no vote yet.
-    async fn ask_about_self(&self) {
+    async fn fetch_learner_note(&self) {
         if self.consensus.voters().iter().any(|(id, _)| *id == self.node) {
-            return self.note("");
+            return self.set_learner_note("");
         }
-        if let Ok(members) = self.ask_for_list(ANSWER_MAX).await {
+        if let Ok(members) = self.request_list(LIST_TIMEOUT).await {
             let me = members.into_iter().find(|member| member.node == self.node);
-            self.note(&me.and_then(|me| me.note).unwrap_or_default());
+            self.set_learner_note(&me.and_then(|me| me.note).unwrap_or_default());
         }
     }
 
-    fn note(&self, text: &str) {
-        self.state.note.send_if_modified(|now| {
+    fn set_learner_note(&self, text: &str) {
+        self.state.learner_note.send_if_modified(|now| {
             let new = now != text;
             if new {
                 *now = text.to_owned();

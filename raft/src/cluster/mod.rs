@@ -17,20 +17,20 @@
 //! | `responder` | the handler for requests of other nodes |
 //! | `retention` | when a snapshot is written, and how much of the log is kept behind it |
 
+pub(crate) mod batch_sender;
 pub mod clock;
+pub(crate) mod condition_timer;
 pub(crate) mod consensus;
 pub mod divergence;
-pub(crate) mod drive;
-pub(crate) mod duties;
 pub(crate) mod failover;
-pub mod form;
-pub(crate) mod lasting;
-pub(crate) mod leader;
+pub mod formation;
+pub(crate) mod leader_client;
 pub(crate) mod leadership;
 pub mod limits;
 pub(crate) mod members;
 pub(crate) mod responder;
 pub(crate) mod retention;
+pub(crate) mod timers;
 
 /// Smallest number that is more than half of `nodes`.
 pub const fn majority(nodes: usize) -> usize {

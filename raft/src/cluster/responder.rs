@@ -10,78 +10,81 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{net::TcpStream, sync::mpsc};
 
-use super::{clock::Clock, consensus::Consensus, drive::append, failover::Failover, form::Formation, members::Members};
+use super::{
+    batch_sender::append_batch, clock::Clock, consensus::Consensus, failover::Failover, formation::Formation,
+    members::MembershipManager,
+};
 use crate::{
     codec::{self, Kind},
     command::{Batch, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{App, Ask, CallRequest, CallResponse, Forwarded, FromLeader, Local, Remote},
+    net::{App, CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, Local, Remote},
     raft::Peer,
 };
 
 /// Timeout for forwarding a join to the leader. It is shorter than the timeout of the joining node.
-const ASK_LEADER_MAX: Duration = Duration::from_millis(500);
+const FORWARD_JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Responds to the requests of other nodes.
 pub(crate) struct Responder {
     pub local: Arc<Local>,
     pub consensus: Consensus,
     pub clock: Arc<Clock>,
-    pub former: Arc<Formation>,
+    pub formation: Arc<Formation>,
     pub replica: Arc<Replica>,
-    pub members: Arc<Members>,
+    pub members: Arc<MembershipManager>,
     pub failover: Arc<Failover>,
     pub bus: mpsc::Sender<Bytes>,
     pub tunnels: mpsc::Sender<TcpStream>,
     /// Handles requests to the layers above, once they have set it.
-    pub ask: Arc<OnceLock<Ask>>,
+    pub request_handler: Arc<OnceLock<CallHandler>>,
 }
 
 impl Responder {
-    async fn answer(&self, from: Remote, request: CallRequest) -> Result<CallResponse> {
+    async fn respond(&self, from: Remote, request: CallRequest) -> Result<CallResponse> {
         Ok(match request {
             CallRequest::Forward { batch } => {
                 let batch: Batch = codec::decode(Kind::Batch, &batch)?;
                 if batch.node != from.node {
                     return Err(Error::refused("a batch of another node"));
                 }
-                self.must_be_member(&from)?;
-                let appended = append(&self.consensus, &self.clock, batch).await;
+                self.check_member(&from)?;
+                let appended = append_batch(&self.consensus, &self.clock, batch).await;
                 CallResponse::Forwarded(match appended {
-                    Ok(index) => Forwarded::Accepted { index },
-                    Err(Error::Unavailable(_)) => Forwarded::NotLeader { leader: None },
+                    Ok(index) => ForwardResult::Accepted { index },
+                    Err(Error::Unavailable(_)) => ForwardResult::NotLeader { leader: None },
                     Err(e) => return Err(e),
                 })
             }
             CallRequest::ReadIndex => CallResponse::ReadIndex(match self.consensus.read_index().await {
                 Ok(index) => FromLeader::Leader(index),
-                Err(_) => FromLeader::nobody(),
+                Err(_) => FromLeader::not_leader(),
             }),
-            CallRequest::Ask(question) => match self.ask.get() {
-                Some(ask) => CallResponse::Ask(ask(question).await),
+            CallRequest::Ask(payload) => match self.request_handler.get() {
+                Some(handler) => CallResponse::Ask(handler(payload).await),
                 None => return Err(Error::unavailable("this node is still starting")),
             },
             CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
             CallRequest::Join { id, peer } if id == from.node => CallResponse::Join(self.join(id, peer).await),
             CallRequest::Join { id, peer } => {
-                self.must_be_member(&from)?;
-                CallResponse::Join(self.members.take_in(id, peer).await)
+                self.check_member(&from)?;
+                CallResponse::Join(self.members.admit(id, peer).await)
             }
             CallRequest::Change(change) => {
-                self.must_be_member(&from)?;
+                self.check_member(&from)?;
                 CallResponse::Changed(self.members.change(&change).await?)
             }
             CallRequest::Members => CallResponse::Members(self.members.list()),
-            CallRequest::HasLost { term } => CallResponse::Lost(self.failover.has_lost(term).await),
+            CallRequest::HasLost { term } => CallResponse::Lost(self.failover.confirm_leader_loss(term).await),
             CallRequest::ParkTunnels(ids) => {
-                self.must_be_member(&from)?;
-                self.local.tunnels.wait_for(from.node, &ids);
+                self.check_member(&from)?;
+                self.local.tunnels.park_for_upgrade(from.node, &ids);
                 CallResponse::Parking
             }
             CallRequest::Probe | CallRequest::Form { .. } => {
-                let answer = self.former.answer(&from, &request).await;
-                answer.ok_or_else(|| Error::refused("a request that this version does not know"))?
+                let result = self.formation.respond(&from, &request).await;
+                result.ok_or_else(|| Error::refused("a request that this version does not know"))?
             }
         })
     }
@@ -93,23 +96,24 @@ impl Responder {
     async fn join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
         if id != self.members.node && self.consensus.peer(id).is_some_and(|known| known.addr != peer.addr) {
-            self.members.leader.peers.has_moved(id, &peer.addr);
+            self.members.leader.peers.set_address_hint(id, &peer.addr);
         }
-        let taken = self.members.take_in(id, peer.clone()).await;
+        let admitted = self.members.admit(id, peer.clone()).await;
         let other_leads = self.consensus.leader().is_some_and(|(leader, _)| ![id, self.members.node].contains(&leader));
-        if !other_leads || matches!(taken, FromLeader::Leader(_)) {
-            return taken;
+        if !other_leads || matches!(admitted, FromLeader::Leader(_)) {
+            return admitted;
         }
         let request = || Ok(CallRequest::Join { id, peer });
         let read = |response| match response {
-            CallResponse::Join(answer) => Some(answer),
+            CallResponse::Join(result) => Some(result),
             _ => None,
         };
-        let asked = self.members.leader.ask(ASK_LEADER_MAX, future::ready(Ok(taken)), request, read).await;
-        asked.map_or_else(|_| FromLeader::nobody(), FromLeader::Leader)
+        let forwarded =
+            self.members.leader.request(FORWARD_JOIN_TIMEOUT, future::ready(Ok(admitted)), request, read).await;
+        forwarded.map_or_else(|_| FromLeader::not_leader(), FromLeader::Leader)
     }
 
-    fn must_be_member(&self, from: &Remote) -> Result<()> {
+    fn check_member(&self, from: &Remote) -> Result<()> {
         let known = self.consensus.peer(from.node).map(|_| ());
         known.ok_or_else(|| Error::refused("only a node of this cluster may make this request"))
     }
@@ -117,7 +121,7 @@ impl Responder {
 
 impl App for Responder {
     fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
-        self.answer(from, request).boxed()
+        self.respond(from, request).boxed()
     }
 
     fn bus(&self, _from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()> {

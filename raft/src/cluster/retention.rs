@@ -20,7 +20,7 @@
 //! * A snapshot is not begun without enough free space: it would fail, and use the space that the log needs. The log
 //!   grows until there is space again or the disk counts as full (see `space`).
 
-mod rule;
+mod policy;
 
 use std::{future, sync::Arc, time::Duration};
 
@@ -29,36 +29,36 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-use self::rule::{HOLD_BYTES, KEEP_BYTES, Look, Rule};
-use super::{consensus::Consensus, limits::HELD_WITHIN};
+use self::policy::{HELD_BYTES_MAX, LogStats, RetentionPolicy, TRAILING_BYTES};
+use super::{consensus::Consensus, limits::LOG_HOLD_TIMEOUT};
 use crate::{
     command::NodeId,
     disk::{
-        check_room,
-        checkpoint::Point,
+        check_free_space,
+        checkpoint::AppliedPoint,
         log::Log,
         snapshot::{self, Snapshots},
     },
     error::{Error, Result},
-    net::Transfers,
+    net::OutgoingSnapshots,
 };
 
 /// The log is not held for a snapshot transfer that takes longer than this.
-const HOLD_TIME: Duration = Duration::from_secs(15 * 60);
-const TICK: Duration = Duration::from_millis(200);
+const TRANSFER_HOLD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a snapshot is requested again if the first request had no result.
-const ASK_AGAIN: Duration = Duration::from_secs(60);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Interval before the same snapshot file is verified again. The node that did not accept it may be at fault.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between two warnings about a lack of free space.
-const SAY_AGAIN: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Retention {
     pub node: NodeId,
     pub consensus: Consensus,
     pub log: Log,
     pub snapshots: Snapshots,
-    pub transfers: Arc<Transfers>,
+    pub transfers: Arc<OutgoingSnapshots>,
     /// Number of entries after which a snapshot is due, however few bytes they have. The log keeps no more entries than
     /// that behind the newest snapshot, except for those that another node needs.
     pub snapshot_every: u64,
@@ -76,33 +76,33 @@ struct SnapshotFiles {
 
 /// Earlier actions and findings, each with its time.
 #[derive(Default)]
-struct Past {
+struct RetentionState {
     files: Option<SnapshotFiles>,
     /// Applied index at which a snapshot was last requested.
-    asked: Option<(u64, Instant)>,
+    last_request: Option<(u64, Instant)>,
     /// Last index of the snapshot whose file was last checked.
-    looked: Option<(u64, Instant)>,
+    last_verified: Option<(u64, Instant)>,
     /// Time of the last warning about a lack of free space.
-    said: Option<Instant>,
+    last_warning: Option<Instant>,
 }
 
 impl Retention {
     pub async fn run(self) {
-        let rule = Rule { snapshot_every: self.snapshot_every };
-        let mut tick = interval(TICK);
+        let policy = RetentionPolicy { snapshot_every: self.snapshot_every };
+        let mut tick = interval(CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut past = Past::default();
+        let mut state = RetentionState::default();
         loop {
             tick.tick().await;
-            if let Some(index) = self.transfers.take_doubted() {
-                self.doubt(index, &mut past).await;
+            if let Some(index) = self.transfers.take_suspect() {
+                self.verify_snapshot(index, &mut state).await;
             }
-            let look = self.look(&mut past.files);
-            if rule.is_due(&look) {
-                self.write(&look, &mut past).await;
+            let stats = self.log_stats(&mut state.files);
+            if policy.is_snapshot_due(&stats) {
+                self.request_snapshot(&stats, &mut state).await;
             }
-            if let Some(upto) = rule.purge_upto(&look) {
-                tracing::debug!(upto, look = ?look, "the log is purged");
+            if let Some(upto) = policy.purge_upto(&stats) {
+                tracing::debug!(upto, look = ?stats, "the log is purged");
                 // An error means that Raft has stopped, which is reported elsewhere.
                 _ = self.consensus.raft.trigger().purge_log(upto).await;
             }
@@ -110,18 +110,20 @@ impl Retention {
     }
 
     /// Requests a snapshot, unless one is being written or free space is lacking.
-    async fn write(&self, look: &Look, past: &mut Past) {
-        let waiting = past.asked.is_some_and(|(at, when)| look.snapshot < Some(at) && when.elapsed() < ASK_AGAIN);
+    async fn request_snapshot(&self, stats: &LogStats, state: &mut RetentionState) {
+        let waiting = state
+            .last_request
+            .is_some_and(|(at, when)| stats.snapshot < Some(at) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
         if waiting {
             return;
         }
-        match check_room(self.snapshots.dir(), look.snapshot_bytes + look.bytes_since_snapshot) {
+        match check_free_space(self.snapshots.dir(), stats.snapshot_bytes + stats.bytes_since_snapshot) {
             Ok(()) => {
-                past.asked = Some((look.applied, Instant::now()));
+                state.last_request = Some((stats.applied, Instant::now()));
                 _ = self.consensus.raft.trigger().snapshot().await;
             }
-            Err(why) if past.said.is_none_or(|when| when.elapsed() >= SAY_AGAIN) => {
-                past.said = Some(Instant::now());
+            Err(why) if state.last_warning.is_none_or(|when| when.elapsed() >= WARNING_INTERVAL) => {
+                state.last_warning = Some(Instant::now());
                 tracing::warn!("a snapshot is due but cannot be written, so the log grows: {}", why.why());
             }
             Err(_) => {}
@@ -129,43 +131,47 @@ impl Retention {
     }
 
     /// Checks the snapshot with this last index, because another node did not accept it.
-    async fn doubt(&self, index: u64, past: &mut Past) {
-        if past.looked.is_some_and(|(at, when)| at == index && when.elapsed() < LOOK_AGAIN) {
+    async fn verify_snapshot(&self, index: u64, state: &mut RetentionState) {
+        if state.last_verified.is_some_and(|(at, when)| at == index && when.elapsed() < VERIFY_INTERVAL) {
             return;
         }
-        past.looked = Some((index, Instant::now()));
-        if let Err(e) = self.mend(index).await {
+        state.last_verified = Some((index, Instant::now()));
+        if let Err(e) = self.repair_snapshot(index).await {
             tracing::warn!("the damaged snapshot is not replaced: {}", e.why());
         }
     }
 
     /// Writes another snapshot if the newest one, which has this last index, is damaged.
-    async fn mend(&self, index: u64) -> Result<()> {
+    async fn repair_snapshot(&self, index: u64) -> Result<()> {
         let newest = self.snapshots.newest_header().filter(|(_, point)| point.index() == Some(index));
-        let Some((path, Point { applied, .. })) = newest else { return Ok(()) };
+        let Some((path, AppliedPoint { applied, .. })) = newest else { return Ok(()) };
         let file = path.clone();
-        let checked = spawn_blocking(move || snapshot::check(&file, applied)).await.map_err(Error::fatal)?;
+        let checked = spawn_blocking(move || snapshot::verify_snapshot(&file, applied)).await.map_err(Error::fatal)?;
         let Err(why) = checked else { return Ok(()) };
         tracing::error!("the newest snapshot is damaged. A new one is written: {}", why.why());
         let bytes = path.metadata().map_or(0, |found| found.len()) + self.log.bytes_after(index);
-        check_room(self.snapshots.dir(), bytes)?;
+        check_free_space(self.snapshots.dir(), bytes)?;
         let written = self.consensus.raft.with_state_machine(|machine| Box::pin(future::ready(machine.snapshot())));
-        let (mended, _) = written.await.map_err(Error::unavailable)?.await?;
+        let (repaired, _) = written.await.map_err(Error::unavailable)?.await?;
         // Moved away only now, because openraft ends a node that has no snapshot to send.
-        if mended != path { self.snapshots.set_aside(&path) } else { Ok(()) }
+        if repaired != path { self.snapshots.quarantine(&path) } else { Ok(()) }
     }
 
-    fn look(&self, files: &mut Option<SnapshotFiles>) -> Look {
+    fn log_stats(&self, files: &mut Option<SnapshotFiles>) -> LogStats {
         let metrics = self.consensus.metrics();
         let known = metrics.snapshot.map(|id| id.index);
         if let Some(newest) = known.filter(|index| files.is_none_or(|files| files.newest != *index)) {
-            *files = self.files().filter(|files| files.newest >= newest).map(|files| SnapshotFiles { newest, ..files });
+            *files = self
+                .snapshot_files()
+                .filter(|files| files.newest >= newest)
+                .map(|files| SnapshotFiles { newest, ..files });
         }
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
-        let sending = self.transfers.oldest(HOLD_TIME);
+        let sending = self.transfers.oldest_index(TRANSFER_HOLD_TIMEOUT);
         let behind = metrics.replication.iter().flatten().filter(|(node, _)| {
-            **node != self.node && self.consensus.heard_of(**node).is_some_and(|at| at.elapsed() < HELD_WITHIN)
+            **node != self.node
+                && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < LOG_HOLD_TIMEOUT)
         });
         // Nodes that need purged entries are waiting for a snapshot, which `sending` covers.
         let matched = behind.filter_map(|(_, matched)| matched.map(|id| id.index)).filter(|at| Some(*at) >= purged);
@@ -173,21 +179,21 @@ impl Retention {
         let spare = files.map(|files| files.older.map_or(0, |index| index + 1));
         let held = sending.into_iter().chain(matched).map(|index| index + 1).chain(spare);
         let members = self.consensus.members();
-        let turn = members.iter().filter(|(node, _)| *node < self.node).count();
-        Look {
+        let rank = members.iter().filter(|(node, _)| *node < self.node).count();
+        LogStats {
             applied: metrics.last_applied.map_or(0, |id| id.index),
             snapshot,
             snapshot_bytes: files.map_or(0, |files| files.bytes),
             purged,
-            bytes_since_snapshot: snapshot.map_or_else(|| self.log.bytes_in_all(), |index| self.log.bytes_after(index)),
-            keep_from: snapshot.map_or(0, |index| self.log.reach_back(index, KEEP_BYTES)),
-            held_from: held.filter(|first| self.log.bytes_after(first.saturating_sub(1)) < HOLD_BYTES).min(),
+            bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
+            keep_from: snapshot.map_or(0, |index| self.log.first_index_within(index, TRAILING_BYTES)),
+            held_from: held.filter(|first| self.log.bytes_after(first.saturating_sub(1)) < HELD_BYTES_MAX).min(),
             is_sending: sending.is_some(),
-            turn: (turn as u64, members.len() as u64),
+            node_rank: (rank as u64, members.len() as u64),
         }
     }
 
-    fn files(&self) -> Option<SnapshotFiles> {
+    fn snapshot_files(&self) -> Option<SnapshotFiles> {
         let mut headers = self.snapshots.headers();
         let (path, point) = headers.next()?;
         let older = headers.next().and_then(|(_, point)| point.index());

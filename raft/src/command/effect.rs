@@ -3,13 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Broadcast, Holder, Incarnation, Mark, MessageChange, Namespace, NodeId, Position, Room, RoomEntry, Sid, Stamp, User,
+    Broadcast, Incarnation, MessageChange, Namespace, NodeId, Position, ReadMark, Room, RoomEntry, SessionEpoch, Sid,
+    Stamp, User,
 };
 
 /// A session that was attached, with its rooms at that position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attached {
-    pub holder: Holder,
+pub struct AttachedSession {
+    pub holder: SessionEpoch,
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub ns: Namespace,
@@ -32,9 +33,9 @@ pub struct Attached {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// A session was opened, resumed or inherited, and needs a seat.
-    Seated(Attached),
+    Seated(AttachedSession),
     /// This generation of the session is no longer attached.
-    Unseated { holder: Holder, ns: Namespace, user: User, why: Unseated },
+    Unseated { holder: SessionEpoch, ns: Namespace, user: User, why: UnseatReason },
     /// A user became a member or is no longer one. This concerns all of its sessions in the namespace.
     Member { ns: Namespace, user: User, room: Room, joined: bool },
     /// A single session entered or exited a room.
@@ -71,12 +72,12 @@ pub enum Effect {
     /// A message was changed. Every receiver of the room is notified.
     Changed { ns: Namespace, room: Room, position: Position, change: Box<MessageChange> },
     /// A read mark has moved. The sessions of its user are notified.
-    Marked { position: Position, mark: Mark },
+    Marked { position: Position, mark: ReadMark },
 }
 
 /// Reason why a generation lost its seat. It is stored in the record of an ended session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unseated {
+pub enum UnseatReason {
     Lost,
     Resumed,
     Closed,

@@ -4,23 +4,23 @@
 //! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
 //! are stored in the log, so variants may only be added at their end.
 
-mod change;
 mod effect;
-mod entry;
 mod limits;
+mod message_change;
 mod names;
 mod reply;
+mod room_entry;
 mod socket;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    change::{EMOJI_BYTES_MAX, Mark, MessageChange, Reaction, Reactions},
-    effect::{Attached, Effect, Unseated},
-    entry::{DirectMessage, EntryHead, RoomEntry, Said, What},
+    effect::{AttachedSession, Effect, UnseatReason},
     limits::Limits,
-    names::{MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, url_safe, usual},
+    message_change::{EMOJI_BYTES_MAX, MessageChange, Reaction, Reactions, ReadMark},
+    names::{MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, normalize_name, url_safe_text},
     reply::{Refusal, Reply},
+    room_entry::{DirectMessage, EntryBody, EntryHead, MessageContent, RoomEntry},
     socket::{Broadcast, SocketChange},
 };
 use crate::level::{self, Level, Levels};
@@ -42,7 +42,7 @@ pub type PidHash = [u8; 32];
 /// One generation of a session, used as a fencing token: a command that carries it does nothing if the session has been
 /// resumed since.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Holder {
+pub struct SessionEpoch {
     pub sid: Sid,
     pub generation: Generation,
 }
@@ -50,7 +50,7 @@ pub struct Holder {
 /// A user that the leader saw online although none of its sessions has a transport. A command that carries this does
 /// nothing if one of the user's sessions has been attached since.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Away {
+pub struct AwayUser {
     pub ns: Namespace,
     pub user: User,
     /// Position at which one of its sessions was last attached.
@@ -81,25 +81,25 @@ pub enum Command {
     Open { sid: Sid, ns: Namespace, user: User, guest: bool, pid: PidHash },
     /// Resumes a session on the proposing node, because its client has reconnected. `read` is the epoch that the
     /// proposer read from its state, and `user` is the user that the client has authenticated as.
-    Resume { read: Holder, ns: Namespace, user: User, pid: PidHash },
+    Resume { read: SessionEpoch, ns: Namespace, user: User, pid: PidHash },
     /// Records that these sessions have lost their transport. They expire unless they are resumed.
-    Lost(Vec<Holder>),
+    Lost(Vec<SessionEpoch>),
     /// Ends a session, because its client called `disconnect()`, or nobody took the new session.
-    Close(Holder),
+    Close(SessionEpoch),
     /// Ends lost sessions that the leader found to have outlived `session.ttl`.
-    Expire(Vec<Holder>),
+    Expire(Vec<SessionEpoch>),
     /// Makes the session's user a member of the room.
-    Join { by: Holder, room: Room },
+    Join { by: SessionEpoch, room: Room },
     /// Ends the membership of the session's user in the room.
-    Leave { by: Holder, room: Room },
+    Leave { by: SessionEpoch, room: Room },
     /// Subscribes only this session to the room, until the session ends. Since level 3, this also undoes an `Exit` from
     /// a room of the session's user.
-    Enter { by: Holder, room: Room },
+    Enter { by: SessionEpoch, room: Room },
     /// Unsubscribes only this session from the room. Since level 3, this also works if its user is a member: the room
     /// is silenced for the session, and the user stays a member.
-    Exit { by: Holder, room: Room },
+    Exit { by: SessionEpoch, room: Room },
     /// Sends a message to a room. `text` is the JSON text as the client sent it.
-    Publish { by: Holder, room: Room, text: String, mid: Option<String> },
+    Publish { by: SessionEpoch, room: Room, text: String, mid: Option<String> },
     /// Replaces the limits that `apply` enforces.
     SetLimits(Limits),
     /// Acquires the cluster's single drain token for the proposing node. `force` takes it from another node.
@@ -111,7 +111,7 @@ pub enum Command {
     /// from Raft's configuration.
     Removed { node: NodeId },
     /// Sets users offline that the leader found to have had no transport for `presence.grace`.
-    Offline(Vec<Away>),
+    Offline(Vec<AwayUser>),
     /// Raises the cluster's level, because the leader found that every member supports it.
     SetLevel(Level),
     /// Stores the number of voters that the cluster was formed with. The leader promotes learners automatically up to
@@ -125,7 +125,7 @@ pub enum Command {
     Undrain { node: NodeId, incarnation: Incarnation },
     /// Sends a message that has further fields besides its text. Otherwise the same as [`Command::Publish`].
     PublishObject {
-        by: Holder,
+        by: SessionEpoch,
         room: Room,
         text: String,
         /// JSON members without the braces around them, such as `"replyTo":"42","type":"note"`.
@@ -134,7 +134,7 @@ pub enum Command {
     },
     /// Stores the server's note on a session: opaque bytes, which replace the previous note and are deleted with the
     /// session.
-    Note { by: Holder, note: Vec<u8> },
+    Note { by: SessionEpoch, note: Vec<u8> },
     /// Ends all sessions of a user, for an operator. None of them can be resumed.
     Disconnect { user: User },
     /// Bans a user: ends its sessions like [`Command::Disconnect`], and refuses new ones until the ban ends. A new ban
@@ -171,40 +171,40 @@ pub enum Command {
     /// [`Command::DeleteEntries`].
     DeleteUser { user: User },
     /// Marks a session so that, when it ends, a record of its end is stored until a node has handled it.
-    AwaitEnd(Holder),
+    AwaitEnd(SessionEpoch),
     /// Claims the records of these ended sessions for the proposing node, which is going to handle them.
     TakeEnds(Vec<Sid>),
     /// Deletes the records of these ended sessions, because they have been handled.
     ForgetEnds(Vec<Sid>),
     /// Moves a session to its node's successor process, which has inherited the open connection in an upgrade in place.
     /// The client has lost nothing.
-    Keep(Holder),
+    Keep(SessionEpoch),
     /// Sets the time of day to `ms` milliseconds ahead of the state's clock, because the leader believes that the wall
     /// clocks have jumped. `seen` is the time of the last shift that the leader knew, and fences a late command.
     Shift { seen: Stamp, ms: i64 },
     /// Stores a change that an application handler has made to the rooms or the data of this session's socket.
-    ChangeSocket { by: Holder, change: SocketChange },
+    ChangeSocket { by: SessionEpoch, change: SocketChange },
     /// Emits an event of an application handler, and stores it for `keep_ms`.
     Broadcast { ns: Namespace, broadcast: Box<Broadcast>, keep_ms: u64 },
     /// Replaces the text and the fields of a message, for its author.
-    Edit { by: Holder, room: Room, message: Position, text: String, fields: String },
+    Edit { by: SessionEpoch, room: Room, message: Position, text: String, fields: String },
     /// Deletes a message, for its author.
-    Delete { by: Holder, room: Room, message: Position },
+    Delete { by: SessionEpoch, room: Room, message: Position },
     /// Adds or removes a reaction of the session's user to a message.
-    React { by: Holder, room: Room, message: Position, emoji: String, remove: bool },
+    React { by: SessionEpoch, room: Room, message: Position, emoji: String, remove: bool },
     /// Deletes all reactions of a user to these messages, for an operator.
     DeleteReactions { ns: Namespace, room: Room, messages: Vec<Position>, user: User },
     /// Sets the read marks that a node has batched. They name no session, because a late mark does no harm.
-    Read(Vec<Mark>),
+    Read(Vec<ReadMark>),
     /// Sends a direct message to another user.
-    Direct { by: Holder, message: Box<DirectMessage> },
+    Direct { by: SessionEpoch, message: Box<DirectMessage> },
     /// Blocks direct messages between the session's user and `user`, or unblocks them if `remove` is set.
-    Block { by: Holder, user: User, remove: bool },
+    Block { by: SessionEpoch, user: User, remove: bool },
     /// Sets the profile of the session's user: the JSON that other users see. `None` deletes the profile.
-    Describe { by: Holder, info: Option<String> },
+    Describe { by: SessionEpoch, info: Option<String> },
     /// Joins like [`Command::Join`], for a session whose own rights do not cover the room. The session needs a grant, a
     /// rejoin right, or a user who belongs to the conversation.
-    Rejoin { by: Holder, room: Room },
+    Rejoin { by: SessionEpoch, room: Room },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -218,7 +218,7 @@ pub enum QueueLane {
 }
 
 /// Approximate size of a command in a batch, without its payload.
-pub(crate) const COMMAND_BYTES: usize = 96;
+pub(crate) const COMMAND_BASE_BYTES: usize = 96;
 
 struct Declaration {
     level: Level,
@@ -240,7 +240,7 @@ impl Command {
 
     /// Size of this command in a batch, roughly.
     pub fn size(&self) -> usize {
-        COMMAND_BYTES + self.declaration().payload_bytes
+        COMMAND_BASE_BYTES + self.declaration().payload_bytes
     }
 
     /// The table of commands. It has no wildcard, so a command without a row does not compile.
@@ -256,9 +256,13 @@ impl Command {
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
             Self::Shift { .. } => priority(CLOCK_SHIFTS, 0),
-            Self::Sweep(rooms) => priority(BASE, total(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len())),
-            Self::ForgetMids(users) => priority(MID_EXPIRY, total(users, |user| user.as_str().len())),
-            Self::Offline(away) => priority(BASE, total(away, |it| it.ns.as_str().len() + it.user.as_str().len() + 16)),
+            Self::Sweep(rooms) => {
+                priority(BASE, total_bytes(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len()))
+            }
+            Self::ForgetMids(users) => priority(MID_EXPIRY, total_bytes(users, |user| user.as_str().len())),
+            Self::Offline(away) => {
+                priority(BASE, total_bytes(away, |it| it.ns.as_str().len() + it.user.as_str().len() + 16))
+            }
 
             // Sessions. A client's own `disconnect()` stays behind its messages.
             Self::Open { .. } | Self::Resume { .. } => priority(BASE, 0),
@@ -280,7 +284,7 @@ impl Command {
             Self::Edit { text, fields, .. } => normal(EDITS, text.len() + fields.len()),
             Self::Delete { .. } => normal(DELETIONS, 0),
             Self::React { .. } => normal(REACTIONS, 0),
-            Self::Read(marks) => normal(READ_MARKS, total(marks, Mark::bytes)),
+            Self::Read(marks) => normal(READ_MARKS, total_bytes(marks, ReadMark::bytes)),
 
             // Application handlers.
             Self::ChangeSocket { change, .. } => normal(SOCKET_STATE, change.bytes()),
@@ -298,7 +302,7 @@ impl Command {
     }
 }
 
-fn total<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
+fn total_bytes<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
     items.iter().map(bytes).sum()
 }
 

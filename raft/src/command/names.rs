@@ -40,7 +40,7 @@ impl FromStr for Position {
 }
 
 /// Declares a validated name type. It has no other constructor, so bad input cannot reach `apply`.
-macro_rules! name {
+macro_rules! name_type {
     ($(#[$doc:meta])* $type:ident) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -60,8 +60,8 @@ macro_rules! name {
 
             /// The normalized form of this name, see [`State::resolve_room`](crate::state::State::resolve_room). `None`
             /// if the name is already normalized.
-            pub fn usual(&self) -> Option<Self> {
-                usual(&self.0).and_then(Self::new)
+            pub fn normalized(&self) -> Option<Self> {
+                normalize_name(&self.0).and_then(Self::new)
             }
         }
 
@@ -75,13 +75,13 @@ macro_rules! name {
 
 /// Normalizes a name, or a pattern for names: Unicode NFC, without whitespace at the ends. `None` if the text is
 /// already normalized.
-pub fn usual(text: &str) -> Option<String> {
+pub fn normalize_name(text: &str) -> Option<String> {
     let trimmed = text.trim();
-    let usual = match trimmed.is_ascii() {
+    let normalized = match trimmed.is_ascii() {
         true => trimmed.into(),
         false => ComposingNormalizerBorrowed::new_nfc().normalize(trimmed),
     };
-    (usual != text).then(|| usual.into_owned())
+    (normalized != text).then(|| normalized.into_owned())
 }
 
 /// Longest name of a room, user or namespace, in bytes.
@@ -89,15 +89,15 @@ pub const NAME_BYTES_MAX: usize = 128;
 /// Longest `mid`, in characters.
 pub const MID_CHARS_MAX: usize = 64;
 
-name!(
+name_type!(
     /// A room of a namespace.
     Room
 );
-name!(
+name_type!(
     /// A user. Memberships of rooms belong to users.
     User
 );
-name!(
+name_type!(
     /// A Socket.IO namespace, `/` included.
     Namespace
 );
@@ -119,7 +119,7 @@ pub struct Sid(SmolStr);
 impl Sid {
     /// Makes a sid from the low 6 bits of each byte. It is as long as a socket's id in Socket.IO libraries.
     pub fn from_random(bytes: [u8; 16]) -> Self {
-        Self(url_safe(&bytes).into())
+        Self(url_safe_text(&bytes).into())
     }
 
     /// Reads a sid that a client or operator wrote; `None` if it cannot be one.
@@ -141,7 +141,7 @@ impl fmt::Display for Sid {
 }
 
 /// Makes one URL-safe character of each byte, from its low 6 bits.
-pub fn url_safe(bytes: &[u8]) -> String {
+pub fn url_safe_text(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     bytes.iter().map(|b| char::from(ALPHABET[usize::from(b & 63)])).collect()
 }
@@ -160,25 +160,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_position_does_not_parse() {
+    fn malformed_position_does_not_parse() {
         for text in ["", "1", "0000000000A", "+0000000001", "0000000000\u{e9}", "000000000001", "0000000 001"] {
             assert_eq!(text.parse::<Position>(), Err(()), "{text:?}");
         }
     }
 
     #[test]
-    fn the_usual_form_of_a_name_is_composed_and_has_no_blanks_around_it() {
-        let usual = |text: &str| Room::new(text).unwrap().usual().map(|room| room.as_str().to_owned());
+    fn normalized_name_is_nfc_and_trimmed() {
+        let normalized = |text: &str| Room::new(text).unwrap().normalized().map(|room| room.as_str().to_owned());
         for same in ["lobby", "모임 café", "a  b", " ", "👩‍👩‍👧"] {
-            assert_eq!(usual(same), None, "{same:?}");
+            assert_eq!(normalized(same), None, "{same:?}");
         }
-        assert_eq!(usual("모임 cafe\u{301}").as_deref(), Some("모임 café"));
-        assert_eq!(usual("\u{1106}\u{1169}").as_deref(), Some("모"));
-        assert_eq!(usual(" lobby\u{a0}").as_deref(), Some("lobby"));
+        assert_eq!(normalized("모임 cafe\u{301}").as_deref(), Some("모임 café"));
+        assert_eq!(normalized("\u{1106}\u{1169}").as_deref(), Some("모"));
+        assert_eq!(normalized(" lobby\u{a0}").as_deref(), Some("lobby"));
     }
 
     #[test]
-    fn names_have_a_length_and_no_control_characters() {
+    fn names_have_a_bounded_length_and_no_control_characters() {
         assert!(Room::new("모임 1").is_some());
         assert!(Room::new("x".repeat(128)).is_some());
         for bad in ["", "a\nb", "\u{7f}", &"x".repeat(129)] {

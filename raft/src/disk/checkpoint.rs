@@ -19,12 +19,12 @@
 //! - An installed snapshot goes to a new directory, which takes effect as soon as `CURRENT` names it. The old one is
 //!   deleted when it has no readers any more.
 
+mod bulk_load;
 mod cpu_wait;
 mod directory;
-mod fill;
 mod reader;
-mod verify;
-mod watch;
+mod verifier;
+mod watchdog;
 mod writer;
 
 use std::{
@@ -41,11 +41,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch as latest};
 
 pub use directory::LEAF_PAIRS;
-pub use reader::{Reader, Stored};
-pub use watch::SledPatience;
+pub use reader::{CheckpointReader, SledBytes};
+pub use watchdog::SledTimeouts;
 
 use super::{
-    kv::{Kv, Overlay, Sum},
+    kv::{Kv, KvChecksum, Overlay},
     snapshot::Snapshots,
 };
 use crate::{
@@ -54,23 +54,23 @@ use crate::{
     wire::{WireLogId, WireStoredMembership},
 };
 use cpu_wait::CpuWait;
-use directory::Directory;
-use watch::Pulse;
+use directory::SledDirectory;
+use watchdog::CallHeartbeat;
 use writer::{CheckpointJob, CheckpointWriter};
 
 /// A point of the log at which a checkpoint or snapshot was taken, and the checksum of its pairs. The value is stored,
 /// so fields may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Point {
+pub struct AppliedPoint {
     pub applied: Option<WireLogId>,
     pub membership: WireStoredMembership,
     pub hash: u128,
     pub pairs: u64,
 }
 
-impl Point {
-    pub fn sum(&self) -> Sum {
-        Sum { pairs: self.pairs, hash: self.hash }
+impl AppliedPoint {
+    pub fn sum(&self) -> KvChecksum {
+        KvChecksum { pairs: self.pairs, hash: self.hash }
     }
 
     pub fn index(&self) -> Option<u64> {
@@ -83,7 +83,7 @@ impl Point {
 struct CheckpointProgress {
     written: u64,
     /// The first failure, which is fatal for the node.
-    failed: Option<String>,
+    failure: Option<String>,
     /// True once all pairs were read back and match the checksum, whether they were found at the start or built since.
     verified: bool,
 }
@@ -92,8 +92,8 @@ struct CheckpointProgress {
 #[derive(Clone, Debug)]
 pub struct SledHealth {
     progress: Arc<latest::Sender<CheckpointProgress>>,
-    reading: Pulse,
-    writing: Pulse,
+    read_heartbeat: CallHeartbeat,
+    write_heartbeat: CallHeartbeat,
     /// Time that the writing thread has waited for a processor.
     cpu_wait: CpuWait,
 }
@@ -101,20 +101,25 @@ pub struct SledHealth {
 impl SledHealth {
     fn new() -> Self {
         let progress = Arc::new(latest::channel(CheckpointProgress::default()).0);
-        Self { progress, reading: Pulse::default(), writing: Pulse::default(), cpu_wait: CpuWait::default() }
+        Self {
+            progress,
+            read_heartbeat: CallHeartbeat::default(),
+            write_heartbeat: CallHeartbeat::default(),
+            cpu_wait: CpuWait::default(),
+        }
     }
 
     /// Waits for the first failure, which is fatal for the node. If sled hangs, the watchdog exits the process and this
     /// does not return.
     pub async fn failure(&self) -> String {
         let mut progress = self.progress.subscribe();
-        let failed = progress.wait_for(|progress| progress.failed.is_some()).await;
-        failed.ok().and_then(|progress| progress.failed.clone()).unwrap_or_default()
+        let failed = progress.wait_for(|progress| progress.failure.is_some()).await;
+        failed.ok().and_then(|progress| progress.failure.clone()).unwrap_or_default()
     }
 
     /// The first failure, if there was one.
     pub fn failed(&self) -> Option<String> {
-        self.progress.borrow().failed.clone()
+        self.progress.borrow().failure.clone()
     }
 
     /// True if all pairs that were found at the start were read back and match the checksum.
@@ -124,17 +129,17 @@ impl SledHealth {
 
     pub(crate) fn fail(&self, why: &str) {
         self.progress.send_if_modified(|progress| {
-            let first = progress.failed.is_none();
+            let first = progress.failure.is_none();
             if first {
                 tracing::error!("{why}");
-                progress.failed = Some(why.to_owned());
+                progress.failure = Some(why.to_owned());
             }
             first
         });
     }
 
     /// Reports damage. The directory is never used again.
-    fn damaged(&self, path: &Path, what: &str) {
+    fn report_damage(&self, path: &Path, what: &str) {
         directory::mark_unusable(path);
         self.fail(&format!(
             "the checkpoint in {} is damaged: {what}; the next start of this node rebuilds it by itself",
@@ -147,17 +152,17 @@ impl SledHealth {
 pub struct Checkpoints {
     jobs: Option<Sender<CheckpointJob>>,
     thread: Option<JoinHandle<()>>,
-    watch: Option<(Sender<()>, JoinHandle<()>)>,
+    watchdog: Option<(Sender<()>, JoinHandle<()>)>,
     health: SledHealth,
-    asked: u64,
+    requested: u64,
     stopping: Arc<AtomicBool>,
 }
 
 /// State from which a start continues.
-pub struct Found {
+pub struct LoadedState {
     pub kv: Kv,
     /// `None` before the first checkpoint.
-    pub point: Option<Point>,
+    pub point: Option<AppliedPoint>,
 }
 
 impl Checkpoints {
@@ -166,17 +171,21 @@ impl Checkpoints {
     ///
     /// # Errors
     /// `Fatal` when the disk fails.
-    pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<(Self, Found)> {
-        Self::open_watched(dir, snapshots, SledPatience::default())
+    pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<(Self, LoadedState)> {
+        Self::open_with_timeouts(dir, snapshots, SledTimeouts::default())
     }
 
     /// Like [`Checkpoints::open`], with these timeouts for sled.
-    pub fn open_watched(dir: &Path, snapshots: &Snapshots, patience: SledPatience) -> Result<(Self, Found)> {
+    pub fn open_with_timeouts(
+        dir: &Path,
+        snapshots: &Snapshots,
+        timeouts: SledTimeouts,
+    ) -> Result<(Self, LoadedState)> {
         let health = SledHealth::new();
         let found = directory::open(dir, snapshots)?;
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
-        let kv = Kv::on(reader, found.point.as_ref().map(Point::sum).unwrap_or_default());
+        let kv = Kv::on_checkpoint(reader, found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
         let point = found.point.clone();
         let (jobs, receiver) = channel();
         let writer = CheckpointWriter::new(found, snapshots.clone(), health.clone(), stopping.clone());
@@ -184,10 +193,10 @@ impl Checkpoints {
             .name("checkpoint".to_owned())
             .spawn(move || writer.run(&receiver))
             .map_err(|e| Error::fatal(format!("cannot start the checkpoint thread: {e}")))?;
-        let watch = watch(dir, &health, patience)?;
+        let watchdog = spawn_watchdog(dir, &health, timeouts)?;
         let checkpoints =
-            Self { jobs: Some(jobs), thread: Some(thread), watch: Some(watch), health, asked: 0, stopping };
-        Ok((checkpoints, Found { kv, point }))
+            Self { jobs: Some(jobs), thread: Some(thread), watchdog: Some(watchdog), health, requested: 0, stopping };
+        Ok((checkpoints, LoadedState { kv, point }))
     }
 
     /// Number of checkpoints that were written since the start.
@@ -197,12 +206,12 @@ impl Checkpoints {
 
     /// True while a checkpoint is waiting or being written. Changes that are made meanwhile go into the next one.
     pub fn is_busy(&self) -> bool {
-        self.asked > self.written()
+        self.requested > self.written()
     }
 
     /// Queues a checkpoint of these changes.
-    pub fn checkpoint(&mut self, changes: Arc<Overlay>, point: Point) {
-        self.asked += 1;
+    pub fn checkpoint(&mut self, changes: Arc<Overlay>, point: AppliedPoint) {
+        self.requested += 1;
         self.send(CheckpointJob::Checkpoint(changes, point));
     }
 
@@ -212,15 +221,15 @@ impl Checkpoints {
     }
 
     /// Writes a snapshot of the checkpoint that was requested last. The next checkpoint waits until it is complete.
-    pub fn snapshot(&self) -> oneshot::Receiver<Result<(PathBuf, Point)>> {
-        self.ask(CheckpointJob::Snapshot)
+    pub fn snapshot(&self) -> oneshot::Receiver<Result<(PathBuf, AppliedPoint)>> {
+        self.request(CheckpointJob::Snapshot)
     }
 
     /// Replaces the state by a received snapshot, which becomes one of the node's own. `Refused` when the file is
     /// damaged or of another point than `expected`; nothing has changed then.
-    pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<Found>> {
+    pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<LoadedState>> {
         let (file, expected) = (file.to_path_buf(), expected.as_ref().map(WireLogId::from));
-        self.ask(|tell| CheckpointJob::Install { file, expected, tell })
+        self.request(|respond| CheckpointJob::Install { file, expected, respond })
     }
 
     /// Drops the view that an installation has replaced, and deletes its directory. The old pairs can be read until
@@ -229,10 +238,13 @@ impl Checkpoints {
         self.send(CheckpointJob::Retire(Box::new(before)));
     }
 
-    fn ask<T>(&self, job: impl FnOnce(oneshot::Sender<Result<T>>) -> CheckpointJob) -> oneshot::Receiver<Result<T>> {
-        let (tell, told) = oneshot::channel();
-        self.send(job(tell));
-        told
+    fn request<T>(
+        &self,
+        job: impl FnOnce(oneshot::Sender<Result<T>>) -> CheckpointJob,
+    ) -> oneshot::Receiver<Result<T>> {
+        let (respond, response) = oneshot::channel();
+        self.send(job(respond));
+        response
     }
 
     fn send(&self, job: CheckpointJob) {
@@ -243,11 +255,11 @@ impl Checkpoints {
     }
 
     /// Waits until no checkpoint is waiting or being written.
-    pub async fn idle(&self) -> Result<()> {
-        let asked = self.asked;
+    pub async fn wait_idle(&self) -> Result<()> {
+        let requested = self.requested;
         let mut progress = self.health.progress.subscribe();
-        let done = progress.wait_for(|progress| progress.written >= asked || progress.failed.is_some()).await;
-        match done.map(|progress| progress.failed.clone()) {
+        let done = progress.wait_for(|progress| progress.written >= requested || progress.failure.is_some()).await;
+        match done.map(|progress| progress.failure.clone()) {
             Ok(None) => Ok(()),
             Ok(Some(why)) => Err(Error::fatal(why)),
             Err(_) => Err(Error::fatal("the checkpoint thread is gone")),
@@ -265,19 +277,19 @@ impl Checkpoints {
         if let Some(thread) = self.thread.take() {
             _ = thread.join();
         }
-        if let Some((open, thread)) = self.watch.take() {
+        if let Some((open, thread)) = self.watchdog.take() {
             drop(open);
             _ = thread.join();
         }
     }
 }
 
-fn watch(dir: &Path, health: &SledHealth, patience: SledPatience) -> Result<(Sender<()>, JoinHandle<()>)> {
+fn spawn_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts) -> Result<(Sender<()>, JoinHandle<()>)> {
     let (open, closed) = channel();
     let (dir, health) = (dir.to_path_buf(), health.clone());
     let thread = std::thread::Builder::new()
         .name("checkpoint watch".to_owned())
-        .spawn(move || watch::run(&dir, &health, patience, &closed))
+        .spawn(move || watchdog::run(&dir, &health, timeouts, &closed))
         .map_err(|e| Error::fatal(format!("cannot start the thread that watches checkpoints: {e}")))?;
     Ok((open, thread))
 }

@@ -12,52 +12,54 @@ use std::{
 use crate::error::{Error, Result};
 
 /// Free space that a large file must leave for the log and the checkpoints written meanwhile. An estimate.
-const BESIDE_BYTES: u64 = 64 << 20;
+const HEADROOM_BYTES: u64 = 64 << 20;
 /// Delay between two attempts to get a lock.
-const LOOK: Duration = Duration::from_millis(5);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Replaces the contents of `path` atomically: the file is old or new, never a mix, even after a power cut. Only this
 /// user can read the file. It is written under a temporary name, synced and renamed, and then the folder is synced.
-pub fn replace(path: &Path, bytes: &[u8]) -> Result<()> {
-    let mut aside = path.as_os_str().to_owned();
-    aside.push(".tmp");
+pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".tmp");
     let write = || {
-        let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&aside)?;
+        let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&temp_path)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&aside, path)
+        fs::rename(&temp_path, path)
     };
-    write().map_err(|e| failed("write", path, &e))?;
+    write().map_err(|e| io_error("write", path, &e))?;
     sync_parent(path)
 }
 
 /// Makes a creation, renaming or removal in the folder of `path` survive a power cut.
 pub fn sync_parent(path: &Path) -> Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|folder| folder.sync_all()).map_err(|e| failed("sync", parent, &e))
+    File::open(parent).and_then(|folder| folder.sync_all()).map_err(|e| io_error("sync", parent, &e))
 }
 
 /// Retries `open` while another process holds the file's lock. That may happen briefly: a process that is being started
 /// holds its parent's files until it runs its own program, and a killed one holds its own until it is gone. Returns
 /// `WouldBlock` if the file is still locked after `timeout`. Blocks.
-pub fn unlocked<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+pub fn retry_while_locked<T>(timeout: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let began = Instant::now();
     loop {
         match open() {
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock && began.elapsed() < within => thread::sleep(LOOK),
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock && began.elapsed() < timeout => {
+                thread::sleep(LOCK_RETRY_DELAY)
+            }
             opened => return opened,
         }
     }
 }
 
 /// Converts an I/O error into a fatal error of the node that names the path.
-pub fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
+pub fn io_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} {}: {error}", path.display()))
 }
 
 /// Capacity of a file system, and the part of it that this process may still use.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Capacity {
+pub struct DiskCapacity {
     pub bytes: u64,
     pub free_bytes: u64,
     /// Number of files (inodes). 0 if there is no limit.
@@ -65,7 +67,7 @@ pub struct Capacity {
     pub free_files: u64,
 }
 
-impl Capacity {
+impl DiskCapacity {
     /// Capacity of the file system that a folder is on. `None` if the system does not report it.
     pub fn of(dir: &Path) -> Option<Self> {
         let found = rustix::fs::statvfs(dir).ok()?;
@@ -83,9 +85,9 @@ impl Capacity {
 /// # Errors
 /// `Unavailable` when they do not. If the file system cannot be queried, the check passes: the write will reveal a full
 /// disk.
-pub fn check_room(dir: &Path, bytes: u64) -> Result<()> {
-    let left = Capacity::of(dir).map_or(u64::MAX, |capacity| capacity.free_bytes);
-    if left >= bytes.saturating_add(BESIDE_BYTES) {
+pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
+    let left = DiskCapacity::of(dir).map_or(u64::MAX, |capacity| capacity.free_bytes);
+    if left >= bytes.saturating_add(HEADROOM_BYTES) {
         return Ok(());
     }
     Err(Error::unavailable(format!(

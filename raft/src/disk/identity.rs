@@ -21,8 +21,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::folder::{Folder, discard_unfinished};
-use super::marker::{self, Marker};
+use self::folder::{DataFolder, discard_unfinished_successor};
+use super::marker::{self, FolderMarker};
 use crate::{
     codec::{self, Kind},
     disk,
@@ -31,47 +31,47 @@ use crate::{
 };
 
 /// Name of the file in the data folder.
-pub const FILE: &str = "identity";
+pub const IDENTITY_FILE: &str = "identity";
 
 /// Name of an empty file in the data folder: see [`Identity::has_served`]. Versions before 0.2 ignore it.
-const SERVED: &str = "identity.served";
+const SERVED_FILE: &str = "identity.served";
 
 /// Id of a cluster: 16 random lower-case base-32 characters.
 pub type ClusterId = String;
 
 /// Voters of a cluster that is being formed, by ascending id.
-pub type Members = Vec<(NodeId, Peer)>;
+pub type FoundingMembers = Vec<(NodeId, Peer)>;
 
 /// Binding of a folder to a cluster. The value is stored, so variants may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Belongs {
+pub enum ClusterBinding {
     /// The folder belongs to no cluster yet.
     Nowhere,
     /// `founder`, which may be this node, has proposed to form this cluster. It is not known yet whether the cluster
     /// exists.
-    Proposed { cluster: ClusterId, founder: NodeId, members: Members },
+    Proposed { cluster: ClusterId, founder: NodeId, members: FoundingMembers },
     /// The folder belongs to this cluster permanently. `founding` holds the members with which the founder initialises
     /// Raft, again after a crash; it is empty on all other nodes.
-    Settled { cluster: ClusterId, founding: Members },
+    Settled { cluster: ClusterId, founding: FoundingMembers },
 }
 
 /// Contents of the identity file. A changed layout is a new struct under a new codec format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredIdentity {
     pub node: NodeId,
     pub incarnation: u64,
-    pub belongs: Belongs,
+    pub belongs: ClusterBinding,
 }
 
 /// Token for one opening of a data folder: 16 random bytes, which also distinguish a folder from its copy.
-pub type Process = [u8; 16];
+pub type ProcessToken = [u8; 16];
 
 /// The identity of an opened, locked data folder.
 #[derive(Debug)]
 pub struct Identity {
-    folder: Folder,
-    stored: Stored,
-    process: Process,
+    folder: DataFolder,
+    stored: StoredIdentity,
+    process: ProcessToken,
     /// The cluster that the marker names, if the folder itself was found empty.
     lost: Option<ClusterId>,
 }
@@ -89,24 +89,25 @@ impl Identity {
     /// `Refused` when another process uses the folder, the folder belongs to something else or is an older copy, its
     /// identity file is damaged, or no marker can be created beside it. `Fatal` when the disk fails.
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self> {
-        let folder = Folder::hold(dir)?;
+        let folder = DataFolder::acquire(dir)?;
         let (dir, marker) = (&folder.path, &folder.marker);
-        let found = read(&dir.join(FILE)).map_err(|e| failed(dir, "read the identity in", &e))?;
+        let found =
+            read_if_exists(&dir.join(IDENTITY_FILE)).map_err(|e| folder_error(dir, "read the identity in", &e))?;
         let new = found.is_none();
-        discard_unfinished(dir, !new)?;
-        let stored: Stored = match found {
-            Some(bytes) => codec::decode(Kind::Identity, &bytes).map_err(|e| damaged(dir, &e))?,
-            None => Stored { node: random_id()?, incarnation: 0, belongs: Belongs::Nowhere },
+        discard_unfinished_successor(dir, !new)?;
+        let stored: StoredIdentity = match found {
+            Some(bytes) => codec::decode(Kind::Identity, &bytes).map_err(|e| damaged_error(dir, &e))?,
+            None => StoredIdentity { node: random_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
         // Decided by the contents and not by whether the folder is new, so that the second start still knows that the
         // folder was lost.
-        let lost = marker.cluster().filter(|_| stored.belongs == Belongs::Nowhere);
+        let lost = marker.cluster().filter(|_| stored.belongs == ClusterBinding::Nowhere);
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
-        let mut process = Process::default();
+        let mut process = ProcessToken::default();
         getrandom::fill(&mut process).map_err(Error::fatal)?;
         let mut identity = Self { folder, stored: stored.clone(), process, lost };
         match &stored.belongs {
-            Belongs::Settled { cluster, .. } => identity.folder.marker.settle(cluster)?,
+            ClusterBinding::Settled { cluster, .. } => identity.folder.marker.set_cluster(cluster)?,
             _ if new => identity.store(stored)?,
             _ => {}
         }
@@ -118,11 +119,11 @@ impl Identity {
     }
 
     /// The unique token of this opening of the folder.
-    pub fn process(&self) -> Process {
+    pub fn process(&self) -> ProcessToken {
         self.process
     }
 
-    pub(crate) fn folder(&self) -> &Folder {
+    pub(crate) fn folder(&self) -> &DataFolder {
         &self.folder
     }
 
@@ -131,39 +132,39 @@ impl Identity {
         &self.folder.path
     }
 
-    pub fn belongs(&self) -> &Belongs {
+    pub fn binding(&self) -> &ClusterBinding {
         &self.stored.belongs
     }
 
     /// Cluster that this node is in, or has agreed to join.
     pub fn cluster(&self) -> Option<&ClusterId> {
         match &self.stored.belongs {
-            Belongs::Nowhere => None,
-            Belongs::Proposed { cluster, .. } | Belongs::Settled { cluster, .. } => Some(cluster),
+            ClusterBinding::Nowhere => None,
+            ClusterBinding::Proposed { cluster, .. } | ClusterBinding::Settled { cluster, .. } => Some(cluster),
         }
     }
 
     /// True if this node has served clients while `--join` named other nodes and none of them refused it.
     pub(crate) fn has_served(&self) -> bool {
-        self.dir().join(SERVED).exists()
+        self.dir().join(SERVED_FILE).exists()
     }
 
     /// Records for later starts that this node has served: see [`Identity::has_served`].
     pub(crate) fn set_served(&self) -> Result<()> {
-        disk::replace(&self.dir().join(SERVED), b"")
+        disk::write_atomically(&self.dir().join(SERVED_FILE), b"")
     }
 
     pub fn is_settled(&self) -> bool {
-        matches!(self.stored.belongs, Belongs::Settled { .. })
+        matches!(self.stored.belongs, ClusterBinding::Settled { .. })
     }
 
     /// True if a node has run in this folder before. Then there must be a log of its votes and acknowledgements.
     pub fn is_used(&self) -> bool {
-        self.stored.incarnation > 0 || self.stored.belongs != Belongs::Nowhere
+        self.stored.incarnation > 0 || self.stored.belongs != ClusterBinding::Nowhere
     }
 
     /// Refuses to form a new cluster if the folder was lost. It may still join one.
-    pub fn may_form(&self) -> Result<()> {
+    pub fn check_may_form(&self) -> Result<()> {
         self.lost().map_or(Ok(()), |why| {
             Err(Error::refused(format!(
                 "{why}, or join that cluster as a new node (--join), or delete the marker file to really start anew"
@@ -191,15 +192,15 @@ impl Identity {
         let incarnation = next.incarnation;
         self.store(next)?;
         if self.is_settled()
-            && let Err(e) = self.folder.marker.started(self.stored.node, incarnation)
+            && let Err(e) = self.folder.marker.record_start(self.stored.node, incarnation)
         {
-            marker::warn_not_noted(&e);
+            marker::warn_update_failed(&e);
         }
         Ok(incarnation)
     }
 
     /// The marker beside the folder.
-    pub fn marker(&self) -> Arc<Marker> {
+    pub fn marker(&self) -> Arc<FolderMarker> {
         Arc::clone(&self.folder.marker)
     }
 
@@ -208,18 +209,18 @@ impl Identity {
     ///
     /// # Errors
     /// `Refused` when the folder has settled in another cluster: that never changes.
-    pub fn set_belongs(&mut self, belongs: Belongs) -> Result<()> {
-        if let (Belongs::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
-            && !matches!(new, Belongs::Settled { cluster, .. } if cluster == old)
+    pub fn set_binding(&mut self, belongs: ClusterBinding) -> Result<()> {
+        if let (ClusterBinding::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
+            && !matches!(new, ClusterBinding::Settled { cluster, .. } if cluster == old)
         {
             return Err(Error::refused(format!("the data folder belongs to cluster {old} permanently")));
         }
-        if let Belongs::Settled { cluster, .. } = &belongs {
+        if let ClusterBinding::Settled { cluster, .. } = &belongs {
             // The marker is written first. A needless marker causes a refusal with a reason, but a missing one would
             // allow a second cluster.
-            self.folder.marker.settle(cluster)?;
+            self.folder.marker.set_cluster(cluster)?;
         }
-        self.store(Stored { belongs, ..self.stored.clone() })?;
+        self.store(StoredIdentity { belongs, ..self.stored.clone() })?;
         self.lost = None;
         Ok(())
     }
@@ -228,23 +229,27 @@ impl Identity {
     /// cluster, but not form one.
     pub(crate) fn forget_cluster(&mut self) -> Result<()> {
         let lost = self.cluster().cloned();
-        self.store(Stored { belongs: Belongs::Nowhere, ..self.stored.clone() })?;
+        self.store(StoredIdentity { belongs: ClusterBinding::Nowhere, ..self.stored.clone() })?;
         self.lost = lost;
         Ok(())
     }
 
-    fn store(&mut self, stored: Stored) -> Result<()> {
+    fn store(&mut self, stored: StoredIdentity) -> Result<()> {
         let bytes = codec::encode(Kind::Identity, &stored)?;
-        disk::replace(&self.folder.path.join(FILE), &bytes)?;
+        disk::write_atomically(&self.folder.path.join(IDENTITY_FILE), &bytes)?;
         self.stored = stored;
         Ok(())
     }
 }
 
-impl Stored {
+impl StoredIdentity {
     /// The identity of a new node that is in this cluster from the beginning.
-    pub fn first_of(cluster: ClusterId) -> Result<Self> {
-        Ok(Self { node: random_id()?, incarnation: 0, belongs: Belongs::Settled { cluster, founding: Vec::new() } })
+    pub fn new_in_cluster(cluster: ClusterId) -> Result<Self> {
+        Ok(Self {
+            node: random_id()?,
+            incarnation: 0,
+            belongs: ClusterBinding::Settled { cluster, founding: Vec::new() },
+        })
     }
 }
 
@@ -260,7 +265,7 @@ fn random_id() -> Result<NodeId> {
     getrandom::u64().map_err(Error::fatal)
 }
 
-fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -268,13 +273,13 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-fn failed(dir: &Path, what: &str, error: &io::Error) -> Error {
+fn folder_error(dir: &Path, what: &str, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} the data folder {}: {error}", dir.display()))
 }
 
-fn damaged(dir: &Path, error: &Error) -> Error {
+fn damaged_error(dir: &Path, error: &Error) -> Error {
     Error::refused(format!(
         "{} cannot be used ({error}). Move the folder aside, keep it, and join the cluster as a new node",
-        dir.join(FILE).display()
+        dir.join(IDENTITY_FILE).display()
     ))
 }

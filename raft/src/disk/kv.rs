@@ -26,13 +26,13 @@ use std::{
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use cache::Cache;
+use cache::RowCache;
 pub use scan::{KeyRange, Scan};
 
-use super::checkpoint::{Reader, Stored};
+use super::checkpoint::{CheckpointReader, SledBytes};
 
 /// Approximate memory overhead of one change, in addition to its bytes.
-const CHANGE_BYTES: usize = 128;
+const CHANGE_OVERHEAD_BYTES: usize = 128;
 
 /// A key. Most keys are short enough to be stored inline. The cost of a search is mostly memory access, and comparing
 /// an inline key needs none beyond the map's own.
@@ -43,12 +43,12 @@ pub type ValueBytes = Box<[u8]>;
 
 /// Bytes of a key or a value, in memory or in the checkpoint.
 #[derive(Debug)]
-pub enum Slice<'a> {
+pub enum KvBytes<'a> {
     Memory(&'a [u8]),
-    Checkpoint(Stored),
+    Checkpoint(SledBytes),
 }
 
-impl Deref for Slice<'_> {
+impl Deref for KvBytes<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -72,13 +72,13 @@ impl Overlay {
         let (key_length, now) = (key.len(), length(&value));
         match self.map.insert(key, value) {
             Some(old) => self.bytes = self.bytes + now - length(&old),
-            None => self.bytes += key_length + now + CHANGE_BYTES,
+            None => self.bytes += key_length + now + CHANGE_OVERHEAD_BYTES,
         }
     }
 
-    fn forget(&mut self, key: &[u8]) {
+    fn remove(&mut self, key: &[u8]) {
         if let Some(old) = self.map.remove(key) {
-            self.bytes -= key.len() + old.map_or(0, |value| value.len()) + CHANGE_BYTES;
+            self.bytes -= key.len() + old.map_or(0, |value| value.len()) + CHANGE_OVERHEAD_BYTES;
         }
     }
 
@@ -86,9 +86,9 @@ impl Overlay {
         self.map.iter().map(|(key, value)| (&**key, value.as_deref()))
     }
 
-    fn rows<'a>(&'a self, range: KeyRange<'_>, back: bool) -> Box<dyn Iterator<Item = scan::Known<'a>> + 'a> {
+    fn rows<'a>(&'a self, range: KeyRange<'_>, back: bool) -> Box<dyn Iterator<Item = scan::LayerRow<'a>> + 'a> {
         let rows = self.map.range::<[u8], _>(range);
-        let rows = rows.map(|(key, value)| (Slice::Memory(key), value.as_deref().map(Slice::Memory)));
+        let rows = rows.map(|(key, value)| (KvBytes::Memory(key), value.as_deref().map(KvBytes::Memory)));
         if back { Box::new(rows.rev()) } else { Box::new(rows) }
     }
 }
@@ -99,10 +99,10 @@ pub struct Kv {
     overlay: Overlay,
     /// Changes that checkpoints are writing, oldest first.
     frozen: VecDeque<Arc<Overlay>>,
-    checkpoint: Option<Reader>,
+    checkpoint: Option<CheckpointReader>,
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
-    cache: RefCell<Cache>,
-    sum: Sum,
+    cache: RefCell<RowCache>,
+    sum: KvChecksum,
 }
 
 /// A value that changed since the last checkpoint began. See [`Kv::changed_value`].
@@ -110,7 +110,7 @@ pub struct ChangedValue<'a> {
     key: &'a [u8],
     value: &'a mut ValueBytes,
     bytes: &'a mut usize,
-    sum: &'a mut Sum,
+    sum: &'a mut KvChecksum,
 }
 
 impl ChangedValue<'_> {
@@ -131,12 +131,12 @@ impl ChangedValue<'_> {
 
 /// Checksum of a set of pairs: their number, and the sum of their hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum {
+pub struct KvChecksum {
     pub pairs: u64,
     pub hash: u128,
 }
 
-impl Sum {
+impl KvChecksum {
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.pairs += 1;
         self.hash = self.hash.wrapping_add(pair_hash(key, value));
@@ -151,25 +151,25 @@ impl Sum {
 
 impl Kv {
     /// A view of a checkpoint whose pairs have this sum.
-    pub fn on(checkpoint: Reader, sum: Sum) -> Self {
+    pub fn on_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
         Self { checkpoint: Some(checkpoint), sum, ..Self::default() }
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<Slice<'_>> {
+    pub fn get(&self, key: &[u8]) -> Option<KvBytes<'_>> {
         for layer in self.layers() {
             if let Some(known) = layer.map.get(key) {
-                return known.as_deref().map(Slice::Memory);
+                return known.as_deref().map(KvBytes::Memory);
             }
         }
         let checkpoint = self.checkpoint.as_ref()?;
-        self.cache.borrow_mut().get(key, || checkpoint.get(key)).map(Slice::Checkpoint)
+        self.cache.borrow_mut().get(key, || checkpoint.get(key)).map(KvBytes::Checkpoint)
     }
 
     /// Runs `read` without adding to the cache, so that rows that will not be needed again soon do not evict others.
-    pub fn in_passing<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.cache.borrow_mut().is_closed = true;
+    pub fn without_caching<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.cache.borrow_mut().is_read_only = true;
         let found = read();
-        self.cache.borrow_mut().is_closed = false;
+        self.cache.borrow_mut().is_read_only = false;
         found
     }
 
@@ -179,7 +179,7 @@ impl Kv {
 
     pub fn put(&mut self, key: KeyBytes, value: ValueBytes) {
         // This one search is enough for pairs that change often.
-        if let Some(row) = self.changed(&key) {
+        if let Some(row) = self.changed_value(&key) {
             return row.replace(&value);
         }
         let mut sum = self.sum;
@@ -188,7 +188,7 @@ impl Kv {
             sum.remove(&key, &old);
         }
         self.sum = sum;
-        self.change(key, Some(value));
+        self.record_change(key, Some(value));
     }
 
     /// Like [`Kv::put`], for a key that is known not to exist. It saves the search, which is expensive in the
@@ -199,13 +199,13 @@ impl Kv {
         self.overlay.set(key, Some(value));
     }
 
-    fn change(&mut self, key: KeyBytes, value: Option<ValueBytes>) {
-        self.cache.get_mut().forget(&key);
+    fn record_change(&mut self, key: KeyBytes, value: Option<ValueBytes>) {
+        self.cache.get_mut().invalidate(&key);
         self.overlay.set(key, value);
     }
 
     /// The value of a key that changed since the last checkpoint began. One search is enough to read and replace it.
-    pub fn changed<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
+    pub fn changed_value<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
         Some(ChangedValue { key, value, bytes, sum: &mut self.sum })
@@ -219,8 +219,8 @@ impl Kv {
         drop(old);
         self.sum = sum;
         match self.checkpoint.is_none() && self.frozen.is_empty() {
-            true => self.overlay.forget(key),
-            false => self.change(key.into(), None),
+            true => self.overlay.remove(key),
+            false => self.record_change(key.into(), None),
         }
         true
     }
@@ -232,20 +232,20 @@ impl Kv {
 
     /// Like [`Kv::scan`], beginning at `from`, which must not lie before the prefix.
     pub fn scan_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
-        let end = scan::after(prefix);
-        self.sources((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
+        let end = scan::prefix_end(prefix);
+        self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
     /// Like [`Kv::scan`] in descending key order, beginning below `before`.
     pub fn scan_back(&self, prefix: &[u8], before: &[u8]) -> Scan<'_> {
-        self.sources((Bound::Included(prefix), Bound::Excluded(before)), true)
+        self.scan_layers((Bound::Included(prefix), Bound::Excluded(before)), true)
     }
 
     pub fn iter(&self) -> Scan<'_> {
         self.scan(&[])
     }
 
-    pub fn sum(&self) -> Sum {
+    pub fn sum(&self) -> KvChecksum {
         self.sum
     }
 
@@ -268,7 +268,7 @@ impl Kv {
 
     /// Removes the oldest frozen changes, because the checkpoint has them now. They are returned so that the caller can
     /// drop them off the critical path.
-    pub fn thaw(&mut self) -> Option<Arc<Overlay>> {
+    pub fn pop_frozen(&mut self) -> Option<Arc<Overlay>> {
         self.frozen.pop_front()
     }
 
@@ -286,13 +286,13 @@ impl Kv {
         std::iter::once(&self.overlay).chain(self.frozen.iter().rev().map(Arc::as_ref))
     }
 
-    fn sources(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
+    fn scan_layers(&self, range: KeyRange<'_>, back: bool) -> Scan<'_> {
         let mut scan = Scan::new(back);
-        if !scan::is_empty(range) {
-            self.layers().for_each(|layer| scan.add(layer.rows(range, back)));
+        if !scan::is_empty_range(range) {
+            self.layers().for_each(|layer| scan.add_layer(layer.rows(range, back)));
             if let Some(checkpoint) = &self.checkpoint {
                 let rows = checkpoint.rows(range, back);
-                scan.add(rows.map(|(key, value)| (Slice::Checkpoint(key), Some(Slice::Checkpoint(value)))));
+                scan.add_layer(rows.map(|(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)))));
             }
         }
         scan
@@ -333,7 +333,7 @@ mod tests {
         let b = Kv::load([(b"y".to_vec(), b"2".to_vec()), (b"x".to_vec(), b"3".to_vec())]);
         assert_eq!(a.sum(), b.sum());
         assert_ne!(a.sum(), Kv::load([(b"x".to_vec(), b"2".to_vec()), (b"y".to_vec(), b"3".to_vec())]).sum());
-        assert_eq!(Kv::default().sum(), Sum::default());
+        assert_eq!(Kv::default().sum(), KvChecksum::default());
     }
 
     #[test]
@@ -367,33 +367,33 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_lately_is_replaced_in_its_place() {
+    fn value_in_the_overlay_is_replaced_in_place() {
         let mut kv = Kv::load([(b"a".to_vec(), b"old".to_vec()), (b"b".to_vec(), b"gone".to_vec())]);
         kv.freeze();
-        assert!(kv.changed(b"a").is_none(), "a checkpoint may be writing it");
+        assert!(kv.changed_value(b"a").is_none(), "a checkpoint may be writing it");
         put(&mut kv, "a", "new");
-        assert!(kv.delete(b"b") && kv.changed(b"b").is_none() && kv.changed(b"c").is_none());
+        assert!(kv.delete(b"b") && kv.changed_value(b"b").is_none() && kv.changed_value(b"c").is_none());
         for value in ["own", "longer", ""] {
-            let row = kv.changed(b"a").expect("it changed lately");
+            let row = kv.changed_value(b"a").expect("it changed lately");
             row.replace(value.as_bytes());
             assert_eq!(pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
             assert_eq!(kv.sum(), Kv::load([(b"a".to_vec(), value.as_bytes().to_vec())]).sum());
         }
-        assert_eq!(kv.overlay.bytes, 2 * (1 + CHANGE_BYTES));
+        assert_eq!(kv.overlay.bytes, 2 * (1 + CHANGE_OVERHEAD_BYTES));
     }
 
     #[test]
-    fn what_is_frozen_is_counted_until_it_thaws() {
+    fn frozen_changes_are_counted_until_they_are_popped() {
         let mut kv = Kv::default();
         put(&mut kv, "key", "value");
         let bytes = kv.changed_bytes();
-        assert_eq!((bytes, kv.changed_keys()), (3 + 5 + CHANGE_BYTES, 1));
+        assert_eq!((bytes, kv.changed_keys()), (3 + 5 + CHANGE_OVERHEAD_BYTES, 1));
         put(&mut kv, "key", "v");
         assert_eq!(kv.changed_bytes(), bytes - 4);
         kv.freeze();
         assert_eq!((kv.changed_bytes(), kv.changed_keys()), (bytes - 4, 0));
-        assert_eq!(kv.thaw().unwrap().map.len(), 1);
+        assert_eq!(kv.pop_frozen().unwrap().map.len(), 1);
         assert_eq!(kv.changed_bytes(), 0);
-        assert!(kv.thaw().is_none());
+        assert!(kv.pop_frozen().is_none());
     }
 }

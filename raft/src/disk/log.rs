@@ -32,10 +32,10 @@ use openraft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use self::tail::{Plan, Tail};
+use self::tail::{LogTail, ReadPlan};
 use super::wal::{
-    self, OnDone, QueueRoom, Wal,
-    record::{LogPlace, Record},
+    self, JobCallback, QueuePermit, Wal,
+    record::{Record, WalPosition},
 };
 pub use crate::disk::wal::Options;
 use crate::{
@@ -57,21 +57,21 @@ struct LogInner {
     dir: PathBuf,
     wal: Wal,
     /// Shared with the queued writes, which record their positions here once they are written.
-    tail: Arc<Mutex<Tail>>,
+    tail: Arc<Mutex<LogTail>>,
 }
 
 /// Replays one record of the file. Entries are decoded, so that one of a later version is refused at the start.
-fn replay(tail: &mut Tail, record: Record<'_>, place: LogPlace) -> Result<()> {
+fn replay_record(tail: &mut LogTail, record: Record<'_>, position: WalPosition) -> Result<()> {
     match record {
         Record::Entry { index, .. } => {
-            entry(&record)?;
+            decode_entry(&record)?;
             let too_many = |_| Error::refused("more segments than this version can count");
-            tail.found(index, place, record.bytes()).map_err(too_many)?;
+            tail.add_recovered(index, position, record.bytes()).map_err(too_many)?;
         }
         Record::Vote(body) => tail.vote = Some(codec::from_body::<WireVote>(&body)?.into()),
         Record::Truncate { next } => tail.truncate(next, None),
-        Record::Purge { body, .. } => drop(tail.purge(log_id(&body)?)),
-        Record::Committed(body) => tail.committed = Some(log_id(&body)?),
+        Record::Purge { body, .. } => drop(tail.purge(decode_log_id(&body)?)),
+        Record::Committed(body) => tail.committed = Some(decode_log_id(&body)?),
     }
     Ok(())
 }
@@ -83,9 +83,10 @@ impl Log {
     /// Refused if the log is damaged, in use, or shorter than what was acknowledged. The message is one line and says
     /// what to do.
     pub fn open(dir: &Path, options: Options) -> Result<Self> {
-        let mut tail = Tail::new(options.cache_bytes);
-        let wal = Wal::open(dir, options, |record, place| replay(&mut tail, record, place))?;
-        let last = tail.last_extent().map(|extent| wal::read(dir, &[extent], |record| entry(&record))).transpose()?;
+        let mut tail = LogTail::new(options.cache_bytes);
+        let wal = Wal::open(dir, options, |record, position| replay_record(&mut tail, record, position))?;
+        let last =
+            tail.last_extent().map(|extent| wal::read(dir, &[extent], |record| decode_entry(&record))).transpose()?;
         tail.set_last(last.iter().flatten().map(|entry| entry.log_id).next());
         Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail: Arc::new(Mutex::new(tail)) })))
     }
@@ -100,7 +101,7 @@ impl Log {
 
     /// Waits for the first disk error, which is fatal: the process has to exit. Never returns if the log works or was
     /// closed without an error.
-    pub async fn fatal(&self) -> Error {
+    pub async fn wait_for_failure(&self) -> Error {
         let mut failure = self.0.wal.failure();
         if let Ok(why) = failure.wait_for(Option::is_some).await {
             return Error::fatal(why.as_deref().unwrap_or_default());
@@ -119,14 +120,14 @@ impl Log {
     }
 
     /// Size of all entries, in bytes.
-    pub fn bytes_in_all(&self) -> u64 {
-        self.tail().bytes_in_all()
+    pub fn entry_bytes(&self) -> u64 {
+        self.tail().entry_bytes()
     }
 
     /// Lowest index from which the entries up to `last` have no more than `bytes` together; `last + 1` if there is
     /// none.
-    pub fn reach_back(&self, last: u64, bytes: u64) -> u64 {
-        self.tail().reach_back(last, bytes)
+    pub fn first_index_within(&self, last: u64, bytes: u64) -> u64 {
+        self.tail().first_index_within(last, bytes)
     }
 
     /// True if the entry at `index` is on the disk, or was there and is purged.
@@ -144,19 +145,19 @@ impl Log {
         self.tail().counts()
     }
 
-    fn tail(&self) -> MutexGuard<'_, Tail> {
+    fn tail(&self) -> MutexGuard<'_, LogTail> {
         self.0.tail.lock()
     }
 
     /// Reads the entries of `start..end` that the log holds: up to `limit` bytes, but at least one entry.
     async fn read(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<Entry>> {
         loop {
-            let Plan { first, stored, cached } = self.tail().plan(start, end, limit);
+            let ReadPlan { first, stored, cached } = self.tail().plan_read(start, end, limit);
             if stored.is_empty() {
                 return Ok(cached);
             }
             let log = self.clone();
-            let read = move || wal::read(&log.0.dir, &stored, |record| entry(&record));
+            let read = move || wal::read(&log.0.dir, &stored, |record| decode_entry(&record));
             match tokio::task::spawn_blocking(read).await.map_err(io::Error::other)? {
                 Ok(mut entries) => {
                     entries.extend(cached);
@@ -172,11 +173,11 @@ impl Log {
         }
     }
 
-    async fn room(&self, records: &[Record<'static>]) -> Result<QueueRoom> {
+    async fn reserve_queue(&self, records: &[Record<'static>]) -> Result<QueuePermit> {
         if let Some(why) = &*self.0.wal.failure().borrow() {
             return Err(Error::fatal(why));
         }
-        Ok(self.0.wal.room(records.iter().map(Record::bytes).sum()).await)
+        Ok(self.0.wal.reserve_queue(records.iter().map(Record::bytes).sum()).await)
     }
 }
 
@@ -185,7 +186,7 @@ impl RaftLogReader<TypeConfig> for Log {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = half_open(&range);
+        let (start, end) = half_open_range(&range);
         self.read(start, end, u64::MAX).await
     }
 
@@ -198,7 +199,7 @@ impl RaftLogReader<TypeConfig> for Log {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = half_open(&range);
+        let (start, end) = half_open_range(&range);
         let log = self.clone();
         let parts = stream::try_unfold(start, move |start| {
             let log = log.clone();
@@ -231,13 +232,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         fail::point("vote-before-save")?;
         let records = vec![Record::Vote(codec::body(&WireVote::from(vote))?.into())];
-        let room = self.room(&records).await?;
+        let permit = self.reserve_queue(&records).await?;
         let (done, synced) = oneshot::channel();
         {
             let mut tail = self.tail();
             tail.vote = Some(*vote);
             // If openraft was shut down meanwhile, nobody waits for this.
-            self.0.wal.submit(records, room, OnDone::new(|outcome| drop(done.send(outcome.map(|_| ())))));
+            self.0.wal.submit(records, permit, JobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
         }
         synced.await.map_err(io::Error::other)??;
         fail::point("vote-after-save")?;
@@ -248,7 +249,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let Some(committed) = committed else { return Ok(()) };
         let record = Record::Committed(codec::body(&WireLogId::from(&committed))?.into());
         self.tail().committed = Some(committed);
-        self.0.wal.hint(committed.index, record).await;
+        self.0.wal.hint_committed(committed.index, record).await;
         Ok(())
     }
 
@@ -262,37 +263,37 @@ impl RaftLogStorage<TypeConfig> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let records = entries.iter().map(record).collect::<Result<Vec<_>>>()?;
-        let room = self.room(&records).await?;
+        let records = entries.iter().map(encode_entry).collect::<Result<Vec<_>>>()?;
+        let permit = self.reserve_queue(&records).await?;
         let mut tail = self.tail();
         let follows = |next: Option<u64>, entry: &Entry| {
             let index = entry.log_id.index;
             next.is_none_or(|next| next == index).then_some(Some(index + 1))
         };
-        if entries.iter().try_fold(tail.next(), follows).is_none() {
+        if entries.iter().try_fold(tail.next_index(), follows).is_none() {
             return Err(io::Error::other(format!("a hole: entries after {:?} that do not follow it", tail.last())));
         }
         let queued = tail.append(entries, records.iter().map(Record::bytes));
-        let noted = Arc::clone(&self.0.tail);
-        let done = OnDone::new(move |outcome| {
-            let outcome = outcome.map(|place| noted.lock().written(queued, place));
+        let shared_tail = Arc::clone(&self.0.tail);
+        let done = JobCallback::new(move |outcome| {
+            let outcome = outcome.map(|position| shared_tail.lock().mark_written(queued, position));
             callback.io_completed(outcome);
         });
-        self.0.wal.submit(records, room, done);
+        self.0.wal.submit(records, permit, done);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let next = last.map_or(0, |id| id.index + 1);
         let records = vec![Record::Truncate { next }];
-        let room = self.room(&records).await?;
+        let permit = self.reserve_queue(&records).await?;
         let mut tail = self.tail();
         if tail.purged.as_ref().is_some_and(|purged| next <= purged.index) {
             return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
         }
-        if tail.next().is_some_and(|end| next < end) {
+        if tail.next_index().is_some_and(|end| next < end) {
             tail.truncate(next, last);
-            self.0.wal.submit(records, room, OnDone::none());
+            self.0.wal.submit(records, permit, JobCallback::none());
         }
         Ok(())
     }
@@ -301,26 +302,26 @@ impl RaftLogStorage<TypeConfig> for Log {
         fail::point("purge")?;
         let first = upto.index + 1;
         let records = vec![Record::Purge { first, body: codec::body(&WireLogId::from(&upto))?.into() }];
-        let room = self.room(&records).await?;
+        let permit = self.reserve_queue(&records).await?;
         // Dropped after the lock is released, because freeing many entries takes a while.
         let _purged = {
             let mut tail = self.tail();
             if tail.purged.as_ref().is_some_and(|purged| upto.index <= purged.index) {
                 return Ok(());
             }
-            self.0.wal.submit(records, room, OnDone::none());
+            self.0.wal.submit(records, permit, JobCallback::none());
             tail.purge(upto)
         };
         Ok(())
     }
 }
 
-fn log_id(body: &[u8]) -> Result<LogId> {
+fn decode_log_id(body: &[u8]) -> Result<LogId> {
     Ok(codec::from_body::<WireLogId>(body)?.into())
 }
 
 /// Refused if the entry is too long to be read back.
-fn record(entry: &Entry) -> Result<Record<'static>> {
+fn encode_entry(entry: &Entry) -> Result<Record<'static>> {
     let body = codec::body(&WireEntry::from(entry))?;
     if body.len() > codec::BODY_BYTES_MAX {
         return Err(Error::refused(format!("entry {} has {} bytes, too many for the log", entry.log_id, body.len())));
@@ -329,7 +330,7 @@ fn record(entry: &Entry) -> Result<Record<'static>> {
 }
 
 /// The inverse of [`encode_entry`].
-fn entry(record: &Record<'_>) -> Result<Entry> {
+fn decode_entry(record: &Record<'_>) -> Result<Entry> {
     let Record::Entry { index, body } = record else {
         return Err(Error::fatal(format!("{record:?} stands where an entry should")));
     };
@@ -340,7 +341,7 @@ fn entry(record: &Record<'_>) -> Result<Entry> {
     }
 }
 
-fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before.saturating_add(1),

@@ -38,11 +38,11 @@ use crate::{
 };
 
 /// Number of nodes that are remembered for one folder. Each one but the newest is a disk that was lost.
-const LIVES_MAX: usize = 8;
+const NODES_MAX: usize = 8;
 /// Incarnation that fences a node which was given up.
-const GIVEN_UP: u64 = u64::MAX;
+const FENCED_INCARNATION: u64 = u64::MAX;
 /// Interval at which a running node updates its marker. A copy of the folder that lags by less is not recognised.
-const NOTE_EVERY: Duration = Duration::from_secs(10);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Progress of one node, as far as its folder has synced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,27 +53,29 @@ struct FolderProgress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Text {
+struct MarkerContents {
     cluster: ClusterId,
-    lives: Vec<FolderProgress>,
+    nodes: Vec<FolderProgress>,
 }
 
 /// The marker of one data folder. The process that holds the folder's lock also owns the marker.
 #[derive(Debug)]
-pub struct Marker {
+pub struct FolderMarker {
     path: PathBuf,
     /// Contents of the file. Locked while it is written.
-    text: Mutex<Option<Text>>,
+    contents: Mutex<Option<MarkerContents>>,
 }
 
-impl Marker {
+impl FolderMarker {
     /// Opens the marker of the folder `dir`. The last part of the path must be a name.
     pub fn open(dir: &Path) -> Result<Self> {
         let path = path(dir);
         match fs::read(&path) {
-            Ok(bytes) => Ok(Self { path, text: Mutex::new(Some(Text::parse(&String::from_utf8_lossy(&bytes)))) }),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self { path, text: Mutex::new(None) }),
-            Err(e) => Err(disk::failed("read", &path, &e)),
+            Ok(bytes) => {
+                Ok(Self { path, contents: Mutex::new(Some(MarkerContents::parse(&String::from_utf8_lossy(&bytes)))) })
+            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self { path, contents: Mutex::new(None) }),
+            Err(e) => Err(disk::io_error("read", &path, &e)),
         }
     }
 
@@ -82,59 +84,59 @@ impl Marker {
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.text.lock().as_ref().map(|text| text.cluster.clone())
+        self.contents.lock().as_ref().map(|text| text.cluster.clone())
     }
 
     /// Records that the folder belongs to that cluster. The marker is synced when this returns.
-    pub fn settle(&self, cluster: &str) -> Result<()> {
-        let mut held = self.text.lock();
+    pub fn set_cluster(&self, cluster: &str) -> Result<()> {
+        let mut held = self.contents.lock();
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
             return Ok(());
         }
-        self.write(&mut held, Text { cluster: cluster.to_owned(), lives: Vec::new() })
+        self.write(&mut held, MarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
     /// Records that the folder continues with a new node in another cluster, and fences all earlier nodes.
-    pub(crate) fn hand_on(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
-        let mut held = self.text.lock();
+    pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
+        let mut held = self.contents.lock();
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
             return Ok(());
         }
-        let known = held.as_ref().map(|text| text.lives.clone()).unwrap_or_default();
-        let given_up = |node| FolderProgress { node, incarnation: GIVEN_UP, applied: 0 };
-        let mut lives: Vec<FolderProgress> =
-            known.iter().map(|life| life.node).filter(|node| Some(*node) != old).map(given_up).collect();
-        lives.extend(old.map(given_up));
-        self.write(&mut held, Text { cluster: cluster.to_owned(), lives })
+        let known = held.as_ref().map(|text| text.nodes.clone()).unwrap_or_default();
+        let fenced = |node| FolderProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
+        let mut nodes: Vec<FolderProgress> =
+            known.iter().map(|progress| progress.node).filter(|node| Some(*node) != old).map(fenced).collect();
+        nodes.extend(old.map(fenced));
+        self.write(&mut held, MarkerContents { cluster: cluster.to_owned(), nodes })
     }
 
     /// Records the start of an incarnation. The folder must have synced it.
-    pub fn started(&self, node: NodeId, incarnation: u64) -> Result<()> {
-        self.note(node, |life| life.incarnation = life.incarnation.max(incarnation))
+    pub fn record_start(&self, node: NodeId, incarnation: u64) -> Result<()> {
+        self.update_node(node, |progress| progress.incarnation = progress.incarnation.max(incarnation))
     }
 
     /// Records how far the node has applied the log. The folder must have synced that.
-    pub fn applied(&self, node: NodeId, applied: u64) -> Result<()> {
-        self.note(node, |life| life.applied = life.applied.max(applied))
+    pub fn record_applied(&self, node: NodeId, applied: u64) -> Result<()> {
+        self.update_node(node, |progress| progress.applied = progress.applied.max(applied))
     }
 
     /// Records the applied index periodically. Never returns.
-    pub(crate) async fn follow(self: Arc<Self>, node: NodeId, applied: watch::Receiver<u64>, log: Log) {
+    pub(crate) async fn track_applied(self: Arc<Self>, node: NodeId, applied: watch::Receiver<u64>, log: Log) {
         let mut failed = false;
         loop {
-            sleep(NOTE_EVERY).await;
+            sleep(UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
             // Entries can be applied before this node's own disk has them, if other nodes have committed them.
             if !log.is_stored(applied) {
                 continue;
             }
             let marker = Arc::clone(&self);
-            let noted = tokio::task::spawn_blocking(move || marker.applied(node, applied)).await;
-            let noted = noted.unwrap_or_else(|e| Err(Error::fatal(e)));
-            if let (Err(e), false) = (&noted, failed) {
-                warn_not_noted(e);
+            let recorded = tokio::task::spawn_blocking(move || marker.record_applied(node, applied)).await;
+            let recorded = recorded.unwrap_or_else(|e| Err(Error::fatal(e)));
+            if let (Err(e), false) = (&recorded, failed) {
+                warn_update_failed(e);
             }
-            failed = noted.is_err();
+            failed = recorded.is_err();
         }
     }
 
@@ -143,8 +145,8 @@ impl Marker {
     /// # Errors
     /// `Refused` when it was not, so that it is an older copy.
     pub fn check_incarnation(&self, dir: &Path, node: NodeId, incarnation: u64) -> Result<()> {
-        match self.life(node).incarnation {
-            GIVEN_UP => Err(Error::refused(format!(
+        match self.progress_of(node).incarnation {
+            FENCED_INCARNATION => Err(Error::refused(format!(
                 "the data folder {} is a copy of a node that was given up: its data was moved to cluster {}, by \"moim node \
                  recover\" or \"moim restore\". Starting it would create two live clusters. Move this folder away, and start \
                  with the one that was here or with an empty one",
@@ -152,7 +154,8 @@ impl Marker {
                 self.cluster().unwrap_or_default()
             ))),
             last if incarnation < last => {
-                Err(self.older(dir, format_args!("it was started {incarnation} times, the node {last} times")))
+                Err(self
+                    .older_copy_error(dir, format_args!("it was started {incarnation} times, the node {last} times")))
             }
             _ => Ok(()),
         }
@@ -163,15 +166,15 @@ impl Marker {
     /// # Errors
     /// `Refused` when it does not, so that it is an older copy.
     pub fn check_applied(&self, dir: &Path, node: NodeId, reaches: u64) -> Result<()> {
-        match self.life(node).applied {
+        match self.progress_of(node).applied {
             last if reaches < last => {
-                Err(self.older(dir, format_args!("its log ends at {reaches}, the node had applied {last}")))
+                Err(self.older_copy_error(dir, format_args!("its log ends at {reaches}, the node had applied {last}")))
             }
             _ => Ok(()),
         }
     }
 
-    fn older(&self, dir: &Path, what: fmt::Arguments<'_>) -> Error {
+    fn older_copy_error(&self, dir: &Path, what: fmt::Arguments<'_>) -> Error {
         Error::refused(format!(
             "the data folder {} is older than what this node last ran with ({what}): it lacks what the node voted and \
              acknowledged since. Put the newer folder back; or move this one aside, start with an empty one, and let the new \
@@ -181,29 +184,29 @@ impl Marker {
         ))
     }
 
-    fn life(&self, node: NodeId) -> FolderProgress {
-        self.text.lock().as_ref().map(|text| text.life(node)).unwrap_or_default()
+    fn progress_of(&self, node: NodeId) -> FolderProgress {
+        self.contents.lock().as_ref().map(|text| text.progress_of(node)).unwrap_or_default()
     }
 
     /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the folder
     /// yet.
-    fn note(&self, node: NodeId, change: impl FnOnce(&mut FolderProgress)) -> Result<()> {
-        let mut held = self.text.lock();
+    fn update_node(&self, node: NodeId, change: impl FnOnce(&mut FolderProgress)) -> Result<()> {
+        let mut held = self.contents.lock();
         let Some(mut text) = held.clone() else { return Ok(()) };
-        let before = text.life(node);
-        let mut life = before;
-        change(&mut life);
-        if life == before {
+        let before = text.progress_of(node);
+        let mut progress = before;
+        change(&mut progress);
+        if progress == before {
             return Ok(());
         }
-        text.lives.retain(|other| other.node != node);
-        text.lives.push(life);
-        text.lives.drain(..text.lives.len().saturating_sub(LIVES_MAX));
+        text.nodes.retain(|other| other.node != node);
+        text.nodes.push(progress);
+        text.nodes.drain(..text.nodes.len().saturating_sub(NODES_MAX));
         self.write(&mut held, text)
     }
 
-    fn write(&self, held: &mut Option<Text>, text: Text) -> Result<()> {
-        disk::replace(&self.path, text.to_string().as_bytes())?;
+    fn write(&self, held: &mut Option<MarkerContents>, text: MarkerContents) -> Result<()> {
+        disk::write_atomically(&self.path, text.to_string().as_bytes())?;
         *held = Some(text);
         Ok(())
     }
@@ -211,7 +214,7 @@ impl Marker {
 
 /// Refuses a data folder beside which no marker can be created. The check comes first, because a node that failed later
 /// would have joined a cluster already.
-pub(crate) fn check_place(dir: &Path) -> Result<()> {
+pub(crate) fn check_writable(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {
         return Ok(());
@@ -238,7 +241,7 @@ pub(crate) fn check_place(dir: &Path) -> Result<()> {
 }
 
 /// Logs that the marker could not be updated. A lagging marker protects less, but no guarantee depends on it.
-pub(crate) fn warn_not_noted(error: &Error) {
+pub(crate) fn warn_update_failed(error: &Error) {
     tracing::warn!("moim cannot notice if an old copy of the data folder is used: {}", error.why());
 }
 
@@ -249,17 +252,17 @@ pub fn path(dir: &Path) -> PathBuf {
     dir.with_file_name(name)
 }
 
-impl Text {
+impl MarkerContents {
     fn parse(text: &str) -> Self {
         let mut lines = text.lines();
         let cluster = lines.next().unwrap_or_default().trim().to_owned();
-        Self { cluster, lives: lines.filter_map(FolderProgress::parse).collect() }
+        Self { cluster, nodes: lines.filter_map(FolderProgress::parse).collect() }
     }
 
-    fn life(&self, node: NodeId) -> FolderProgress {
-        self.lives
+    fn progress_of(&self, node: NodeId) -> FolderProgress {
+        self.nodes
             .iter()
-            .find(|life| life.node == node)
+            .find(|progress| progress.node == node)
             .copied()
             .unwrap_or(FolderProgress { node, ..FolderProgress::default() })
     }
@@ -275,11 +278,11 @@ impl FolderProgress {
     }
 }
 
-impl fmt::Display for Text {
+impl fmt::Display for MarkerContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.cluster)?;
-        let line = |life: &FolderProgress| (life.node, life.incarnation, life.applied);
-        self.lives.iter().map(line).try_for_each(|(node, incarnation, applied)| {
+        let line = |progress: &FolderProgress| (progress.node, progress.incarnation, progress.applied);
+        self.nodes.iter().map(line).try_for_each(|(node, incarnation, applied)| {
             writeln!(f, "node {node:016x} incarnation {incarnation} applied {applied}")
         })
     }
@@ -290,22 +293,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_noted_is_read_back_and_never_goes_down() {
+    fn recorded_progress_is_read_back_and_never_decreases() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("n1");
-        let marker = Marker::open(&dir).unwrap();
-        marker.started(7, 1).unwrap();
+        let marker = FolderMarker::open(&dir).unwrap();
+        marker.record_start(7, 1).unwrap();
         assert_eq!((marker.cluster(), marker.path().exists()), (None, false), "nothing relies on it yet");
-        marker.settle("abc").unwrap();
-        marker.started(7, 3).unwrap();
-        marker.started(7, 2).unwrap();
-        marker.applied(7, 40).unwrap();
-        marker.applied(7, 30).unwrap();
-        marker.started(8, 1).unwrap();
-        let marker = Marker::open(&dir).unwrap();
-        marker.settle("abc").unwrap();
-        assert_eq!(marker.life(7), FolderProgress { node: 7, incarnation: 3, applied: 40 });
-        assert_eq!(marker.life(8), FolderProgress { node: 8, incarnation: 1, applied: 0 });
+        marker.set_cluster("abc").unwrap();
+        marker.record_start(7, 3).unwrap();
+        marker.record_start(7, 2).unwrap();
+        marker.record_applied(7, 40).unwrap();
+        marker.record_applied(7, 30).unwrap();
+        marker.record_start(8, 1).unwrap();
+        let marker = FolderMarker::open(&dir).unwrap();
+        marker.set_cluster("abc").unwrap();
+        assert_eq!(marker.progress_of(7), FolderProgress { node: 7, incarnation: 3, applied: 40 });
+        assert_eq!(marker.progress_of(8), FolderProgress { node: 8, incarnation: 1, applied: 0 });
         assert!(marker.check_incarnation(&dir, 7, 3).is_ok() && marker.check_incarnation(&dir, 7, 4).is_ok());
         assert!(marker.check_applied(&dir, 7, 40).is_ok() && marker.check_applied(&dir, 9, 0).is_ok());
         let why = marker.check_incarnation(&dir, 7, 2).unwrap_err().to_string();
@@ -315,24 +318,27 @@ mod tests {
     }
 
     #[test]
-    fn the_first_version_of_it_is_read_and_so_is_a_later_one() {
+    fn first_and_later_marker_formats_are_readable() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("n1");
         fs::write(path(&dir), "abc\n").unwrap();
-        let marker = Marker::open(&dir).unwrap();
-        assert_eq!((marker.cluster().as_deref(), marker.life(7).incarnation), (Some("abc"), 0));
+        let marker = FolderMarker::open(&dir).unwrap();
+        assert_eq!((marker.cluster().as_deref(), marker.progress_of(7).incarnation), (Some("abc"), 0));
         fs::write(path(&dir), "abc\ndisk 9\nnode 0000000000000007 incarnation 2 applied 3 mood 4\n").unwrap();
-        assert_eq!(Marker::open(&dir).unwrap().life(7), FolderProgress { node: 7, incarnation: 2, applied: 3 });
+        assert_eq!(
+            FolderMarker::open(&dir).unwrap().progress_of(7),
+            FolderProgress { node: 7, incarnation: 2, applied: 3 }
+        );
     }
 
     #[test]
-    fn only_the_newest_lives_are_kept() {
+    fn only_the_newest_nodes_are_kept() {
         let temp = tempfile::tempdir().unwrap();
-        let marker = Marker::open(&temp.path().join("n1")).unwrap();
-        marker.settle("abc").unwrap();
-        (1..=20).for_each(|node| marker.started(node, 1).unwrap());
-        let marker = Marker::open(&temp.path().join("n1")).unwrap();
-        assert_eq!(marker.text.lock().as_ref().unwrap().lives.len(), LIVES_MAX);
-        assert_eq!(marker.life(20).incarnation, 1);
+        let marker = FolderMarker::open(&temp.path().join("n1")).unwrap();
+        marker.set_cluster("abc").unwrap();
+        (1..=20).for_each(|node| marker.record_start(node, 1).unwrap());
+        let marker = FolderMarker::open(&temp.path().join("n1")).unwrap();
+        assert_eq!(marker.contents.lock().as_ref().unwrap().nodes.len(), NODES_MAX);
+        assert_eq!(marker.progress_of(20).incarnation, 1);
     }
 }

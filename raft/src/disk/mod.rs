@@ -21,7 +21,7 @@ pub mod log;
 pub mod marker;
 pub mod snapshot;
 pub mod space;
-pub(crate) mod successor;
+pub(crate) mod successor_node;
 pub mod wal;
 
-pub(crate) use files::{Capacity, check_room, failed, replace, sync_parent, unlocked};
+pub(crate) use files::{DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically};

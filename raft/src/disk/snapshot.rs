@@ -20,16 +20,16 @@ use std::{
 };
 
 pub(crate) use self::file::SnapshotWriter;
-pub use self::file::{Sink, SnapshotReader, check};
-use self::file::{unwritten, write};
-use super::checkpoint::Point;
+pub use self::file::{PairSink, SnapshotReader, verify_snapshot};
+use self::file::{write_error, write_file};
+use super::checkpoint::AppliedPoint;
 use crate::{disk, error::Result, fail};
 
 /// Number of files that are kept: the newest, and the one before it in case the newest is damaged. The log reaches back
 /// to that one (see `retention`).
-const KEPT: usize = 2;
+const SNAPSHOTS_KEPT: usize = 2;
 /// Name under which a damaged file is quarantined.
-const ASIDE: &str = "damaged";
+const QUARANTINE_FILE: &str = "damaged";
 
 /// The folder of a node's snapshots.
 #[derive(Clone, Debug)]
@@ -39,9 +39,9 @@ pub struct Snapshots {
 
 impl Snapshots {
     pub fn open(dir: &Path) -> Result<Self> {
-        fs::create_dir_all(dir).map_err(|e| disk::failed("create", dir, &e))?;
-        for cut_short in files(dir).filter(|path| path.extension().is_some_and(|e| e == "tmp")) {
-            fs::remove_file(&cut_short).map_err(|e| disk::failed("remove", &cut_short, &e))?;
+        fs::create_dir_all(dir).map_err(|e| disk::io_error("create", dir, &e))?;
+        for cut_short in list_files(dir).filter(|path| path.extension().is_some_and(|e| e == "tmp")) {
+            fs::remove_file(&cut_short).map_err(|e| disk::io_error("remove", &cut_short, &e))?;
         }
         Ok(Self { dir: dir.to_path_buf() })
     }
@@ -56,8 +56,12 @@ impl Snapshots {
     /// # Errors
     /// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full; the
     /// unfinished file is deleted then. Errors among the pairs are returned as they are.
-    pub fn write<B: AsRef<[u8]>>(&self, pairs: impl Iterator<Item = Result<(B, B)>>, point: &Point) -> Result<PathBuf> {
-        self.fill(point, |file| {
+    pub fn write<B: AsRef<[u8]>>(
+        &self,
+        pairs: impl Iterator<Item = Result<(B, B)>>,
+        point: &AppliedPoint,
+    ) -> Result<PathBuf> {
+        self.write_with(point, |file| {
             for pair in pairs {
                 let (key, value) = pair?;
                 file.push(key.as_ref(), value.as_ref())?;
@@ -67,34 +71,39 @@ impl Snapshots {
     }
 
     /// Like [`Snapshots::write`], with pairs that `fill` pushes.
-    pub fn fill(&self, point: &Point, fill: impl FnOnce(&mut dyn Sink) -> Result<()>) -> Result<PathBuf> {
+    pub fn write_with(
+        &self,
+        point: &AppliedPoint,
+        fill: impl FnOnce(&mut dyn PairSink) -> Result<()>,
+    ) -> Result<PathBuf> {
         let path = self.path_of(point);
-        let aside = path.with_extension("tmp");
-        let rename = || fail::io("snapshot-before-rename").and_then(|()| fs::rename(&aside, &path));
-        let written = write(&aside, point, fill).and_then(|()| rename().map_err(|e| unwritten("rename", &aside, &e)));
+        let temp_path = path.with_extension("tmp");
+        let rename = || fail::io("snapshot-before-rename").and_then(|()| fs::rename(&temp_path, &path));
+        let written = write_file(&temp_path, point, fill)
+            .and_then(|()| rename().map_err(|e| write_error("rename", &temp_path, &e)));
         if written.is_err() {
             // If this fails, the next snapshot of the same point overwrites the file, or the next start deletes it.
-            _ = fs::remove_file(&aside);
+            _ = fs::remove_file(&temp_path);
         }
         written?;
         fail::point("snapshot-after-rename")?;
         disk::sync_parent(&path)?;
-        self.keep_newest();
+        self.remove_old();
         Ok(path)
     }
 
     /// Adds a received file, which must have been read and found complete.
-    pub fn adopt(&self, received: &Path, point: &Point) -> Result<PathBuf> {
+    pub fn add_received(&self, received: &Path, point: &AppliedPoint) -> Result<PathBuf> {
         let path = self.path_of(point);
-        fs::rename(received, &path).map_err(|e| disk::failed("rename", received, &e))?;
+        fs::rename(received, &path).map_err(|e| disk::io_error("rename", received, &e))?;
         disk::sync_parent(&path)?;
-        self.keep_newest();
+        self.remove_old();
         Ok(path)
     }
 
     /// Renames a damaged file, so that it can be examined. It replaces the one that was quarantined before.
-    pub fn set_aside(&self, damaged: &Path) -> Result<()> {
-        fs::rename(damaged, self.dir.join(ASIDE)).map_err(|e| disk::failed("move aside", damaged, &e))?;
+    pub fn quarantine(&self, damaged: &Path) -> Result<()> {
+        fs::rename(damaged, self.dir.join(QUARANTINE_FILE)).map_err(|e| disk::io_error("move aside", damaged, &e))?;
         disk::sync_parent(damaged)
     }
 
@@ -106,19 +115,19 @@ impl Snapshots {
     }
 
     /// Path and point of the newest file. Only its header is read.
-    pub fn newest_header(&self) -> Option<(PathBuf, Point)> {
+    pub fn newest_header(&self) -> Option<(PathBuf, AppliedPoint)> {
         self.headers().next()
     }
 
     /// Paths and points of the complete files, newest first. Files without a readable header are left out.
-    pub fn headers(&self) -> impl Iterator<Item = (PathBuf, Point)> {
+    pub fn headers(&self) -> impl Iterator<Item = (PathBuf, AppliedPoint)> {
         self.newest_first().into_iter().filter_map(|path| {
             let point = SnapshotReader::open(&path).ok()?.point().clone();
             Some((path, point))
         })
     }
 
-    fn path_of(&self, point: &Point) -> PathBuf {
+    fn path_of(&self, point: &AppliedPoint) -> PathBuf {
         let (index, term) = point.applied.map_or((0, 0), |id| (id.index, id.term));
         self.dir.join(format!("snap-{index:020}-{term:020}.moim"))
     }
@@ -126,21 +135,21 @@ impl Snapshots {
     /// Complete files, oldest first.
     fn paths(&self) -> Vec<PathBuf> {
         let mut paths: Vec<PathBuf> =
-            files(&self.dir).filter(|path| path.extension().is_some_and(|e| e == "moim")).collect();
+            list_files(&self.dir).filter(|path| path.extension().is_some_and(|e| e == "moim")).collect();
         paths.sort_unstable();
         paths
     }
 
-    fn keep_newest(&self) {
+    fn remove_old(&self) {
         let paths = self.paths();
-        for path in &paths[..paths.len().saturating_sub(KEPT)] {
+        for path in &paths[..paths.len().saturating_sub(SNAPSHOTS_KEPT)] {
             // The file may still be in transfer to a peer, which can read it to the end.
             _ = fs::remove_file(path);
         }
     }
 }
 
-fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
+fn list_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path())
 }
 
@@ -148,32 +157,32 @@ fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 mod tests {
     use super::{rows::PART_BYTES, *};
     use crate::{
-        disk::kv::Sum,
+        disk::kv::KvChecksum,
         error::Error,
         wire::{WireMembership, WireStoredMembership},
     };
 
     type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-    fn sample() -> (Pairs, Point) {
+    fn sample_state() -> (Pairs, AppliedPoint) {
         let key =
             |n: u32| [&b"a prefix that all of them share "[..], &(n / 3).to_be_bytes(), &[(n % 3) as u8]].concat();
         let pairs: Pairs = (0..3000).map(|n| (key(n), vec![7; n as usize % 1500])).collect();
-        let mut sum = Sum::default();
+        let mut sum = KvChecksum::default();
         pairs.iter().for_each(|(key, value)| sum.add(key, value));
         let membership =
             WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
-        (pairs, Point { applied: None, membership, hash: sum.hash, pairs: sum.pairs })
+        (pairs, AppliedPoint { applied: None, membership, hash: sum.hash, pairs: sum.pairs })
     }
 
-    fn write(dir: &Path, pairs: &Pairs, point: &Point) -> Result<PathBuf> {
+    fn write_snapshot(dir: &Path, pairs: &Pairs, point: &AppliedPoint) -> Result<PathBuf> {
         Snapshots::open(dir)?.write(pairs.iter().map(Ok::<_, Error>).map(|pair| pair.map(|(k, v)| (k, v))), point)
     }
 
-    fn read(path: &Path) -> Result<(Pairs, Point)> {
-        let reading = SnapshotReader::open(path)?;
-        let (mut pairs, point) = (Vec::new(), reading.point().clone());
-        reading.for_each(|key, value| {
+    fn read_snapshot(path: &Path) -> Result<(Pairs, AppliedPoint)> {
+        let reader = SnapshotReader::open(path)?;
+        let (mut pairs, point) = (Vec::new(), reader.point().clone());
+        reader.for_each(|key, value| {
             pairs.push((key.to_vec(), value.to_vec()));
             Ok(())
         })?;
@@ -183,49 +192,49 @@ mod tests {
     #[test]
     fn a_snapshot_reads_back_as_it_was() {
         let dir = tempfile::tempdir().unwrap();
-        let (pairs, point) = sample();
-        let path = write(dir.path(), &pairs, &point).unwrap();
+        let (pairs, point) = sample_state();
+        let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
         assert!(fs::metadata(&path).unwrap().len() > 2 * PART_BYTES as u64, "it has several parts");
-        assert_eq!(read(&path).unwrap(), (pairs, point));
+        assert_eq!(read_snapshot(&path).unwrap(), (pairs, point));
     }
 
     #[test]
     fn a_damaged_or_cut_snapshot_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (pairs, point) = sample();
-        let path = write(dir.path(), &pairs, &point).unwrap();
+        let (pairs, point) = sample_state();
+        let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
         let whole = fs::read(&path).unwrap();
         for at in (0..whole.len()).step_by(whole.len() / 50) {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;
             fs::write(&path, &damaged).unwrap();
-            assert!(read(&path).is_err(), "byte {at}");
+            assert!(read_snapshot(&path).is_err(), "byte {at}");
             fs::write(&path, &whole[..at]).unwrap();
-            assert!(read(&path).is_err(), "cut at {at}");
+            assert!(read_snapshot(&path).is_err(), "cut at {at}");
         }
         fs::write(&path, [&whole[..], &[0]].concat()).unwrap();
-        assert!(read(&path).is_err(), "a byte too many");
+        assert!(read_snapshot(&path).is_err(), "a byte too many");
     }
 
     #[test]
-    fn a_damaged_snapshot_gives_way_to_one_of_its_point_or_moves_aside() {
+    fn damaged_snapshot_is_overwritten_or_quarantined() {
         let dir = tempfile::tempdir().unwrap();
-        let (pairs, point) = sample();
-        let path = write(dir.path(), &pairs, &point).unwrap();
+        let (pairs, point) = sample_state();
+        let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
         fs::write(&path, b"damaged").unwrap();
-        assert_eq!(write(dir.path(), &pairs, &point).unwrap(), path);
-        assert_eq!(read(&path).unwrap(), (pairs, point));
+        assert_eq!(write_snapshot(dir.path(), &pairs, &point).unwrap(), path);
+        assert_eq!(read_snapshot(&path).unwrap(), (pairs, point));
         let snapshots = Snapshots::open(dir.path()).unwrap();
-        snapshots.set_aside(&path).unwrap();
-        assert!(snapshots.newest_header().is_none() && dir.path().join(ASIDE).exists());
+        snapshots.quarantine(&path).unwrap();
+        assert!(snapshots.newest_header().is_none() && dir.path().join(QUARANTINE_FILE).exists());
     }
 
     #[test]
-    fn pairs_that_do_not_add_up_make_no_snapshot() {
+    fn checksum_mismatch_writes_no_snapshot() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut pairs, point) = sample();
+        let (mut pairs, point) = sample_state();
         pairs[7].1 = b"other".to_vec();
-        assert!(matches!(write(dir.path(), &pairs, &point), Err(Error::Refused(_))));
+        assert!(matches!(write_snapshot(dir.path(), &pairs, &point), Err(Error::Refused(_))));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 
 pub use self::usage::used_percent;
-use self::usage::{Resource, Usage};
+use self::usage::{DiskResource, DiskUsage};
 use crate::{
     disk,
     error::{Error, Result},
@@ -32,20 +32,20 @@ use crate::{
 /// Size of the file that is deleted when a node starts on a full disk.
 pub const RESERVE_BYTES: u64 = 4 << 20;
 
-const RESERVE: &str = "reserve";
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const RESERVE_FILE: &str = "reserve";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Usage in percent above which a file system counts as low on space, and as full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
+pub struct DiskThresholds {
     pub warn: u64,
     pub stop: u64,
 }
 
 /// Hysteresis: a state that was entered above one of the [`DiskThresholds`] is left this many percent below it.
-const GAP_PERCENT: u64 = 5;
+const HYSTERESIS_PERCENT: u64 = 5;
 
-impl Default for Bounds {
+impl Default for DiskThresholds {
     fn default() -> Self {
         Self { warn: 80, stop: 90 }
     }
@@ -53,7 +53,7 @@ impl Default for Bounds {
 
 /// Free space on the disk, classified by the [`DiskThresholds`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum DiskRoom {
+enum FreeSpace {
     #[default]
     Enough,
     /// The operator is warned, and the node continues.
@@ -62,79 +62,79 @@ enum DiskRoom {
     None,
 }
 
-impl Bounds {
+impl DiskThresholds {
     /// State of a file system of which `used` percent are in use, and which was in the state `before`.
-    fn judge(self, before: DiskRoom, used: u64) -> DiskRoom {
-        let is_above = |bound: u64, was: bool| used > bound || was && used + GAP_PERCENT >= bound;
+    fn classify(self, before: FreeSpace, used: u64) -> FreeSpace {
+        let is_above = |threshold: u64, was: bool| used > threshold || was && used + HYSTERESIS_PERCENT >= threshold;
         match () {
-            () if is_above(self.stop, before == DiskRoom::None) => DiskRoom::None,
-            () if is_above(self.warn, before >= DiskRoom::Low) => DiskRoom::Low,
-            () => DiskRoom::Enough,
+            () if is_above(self.stop, before == FreeSpace::None) => FreeSpace::None,
+            () if is_above(self.warn, before >= FreeSpace::Low) => FreeSpace::Low,
+            () => FreeSpace::Enough,
         }
     }
 }
 
 /// Monitors the free space on the file system of the data folder. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Space(Arc<SpaceInner>);
+pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 
-struct SpaceInner {
+struct SpaceMonitorInner {
     dir: PathBuf,
-    bounds: Bounds,
-    room: watch::Sender<DiskRoom>,
+    thresholds: DiskThresholds,
+    free_space: watch::Sender<FreeSpace>,
     /// Resource of which the disk has the least left.
-    scarce: Mutex<Resource>,
+    scarcest: Mutex<DiskResource>,
 }
 
-impl Space {
+impl SpaceMonitor {
     /// Checks the usage of the file system, and deletes the reserve if it is full.
     ///
     /// # Errors
     /// `Fatal` when the file system cannot be queried.
-    pub fn open(dir: &Path, bounds: Bounds) -> Result<Self> {
-        let usage = Usage::of(dir, 0).map_err(|e| disk::failed("read the free space in", dir, &e))?;
-        let (used, scarce) = usage.counted();
-        let room = bounds.judge(DiskRoom::Enough, used);
-        if room == DiskRoom::None && fs::remove_file(dir.join(RESERVE)).is_ok() {
+    pub fn open(dir: &Path, thresholds: DiskThresholds) -> Result<Self> {
+        let usage = DiskUsage::of(dir, 0).map_err(|e| disk::io_error("read the free space in", dir, &e))?;
+        let (used, scarcest) = usage.effective_percent();
+        let free_space = thresholds.classify(FreeSpace::Enough, used);
+        if free_space == FreeSpace::None && fs::remove_file(dir.join(RESERVE_FILE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
         // A disk that is low on space is reported by the first poll.
-        let room = if room == DiskRoom::None { room } else { DiskRoom::Enough };
-        let (dir, room) = (dir.to_path_buf(), watch::channel(room).0);
-        Ok(Self(Arc::new(SpaceInner { dir, bounds, room, scarce: Mutex::new(scarce) })))
+        let free_space = if free_space == FreeSpace::None { free_space } else { FreeSpace::Enough };
+        let (dir, free_space) = (dir.to_path_buf(), watch::channel(free_space).0);
+        Ok(Self(Arc::new(SpaceMonitorInner { dir, thresholds, free_space, scarcest: Mutex::new(scarcest) })))
     }
 
     /// Reason why the node accepts no work; `None` unless the disk is full.
-    pub fn full(&self) -> Option<String> {
-        let (Bounds { stop, .. }, scarce) = (self.0.bounds, *self.0.scarce.lock());
-        (*self.0.room.borrow() == DiskRoom::None).then(|| {
+    pub fn full_reason(&self) -> Option<String> {
+        let (DiskThresholds { stop, .. }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
+        (*self.0.free_space.borrow() == FreeSpace::None).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.stop): make room until it is below {} %, or {}; then the node \
                  resumes by itself",
                 self.0.dir.display(),
-                scarce.used(stop),
-                stop.saturating_sub(GAP_PERCENT),
-                scarce.plenty()
+                scarcest.describe_usage(stop),
+                stop.saturating_sub(HYSTERESIS_PERCENT),
+                scarcest.describe_ample()
             )
         })
     }
 
     /// Warning that the disk will soon be full; `None` while there is enough space, and when it is full already.
-    pub fn low(&self) -> Option<String> {
-        let (Bounds { warn, stop }, scarce) = (self.0.bounds, *self.0.scarce.lock());
-        (*self.0.room.borrow() == DiskRoom::Low).then(|| {
+    pub fn low_warning(&self) -> Option<String> {
+        let (DiskThresholds { warn, stop }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
+        (*self.0.free_space.borrow() == FreeSpace::Low).then(|| {
             format!(
                 "the disk of this node's data folder {} {} (disk.warn): make room, because the node takes no clients above \
                  {stop} %",
                 self.0.dir.display(),
-                scarce.used(warn)
+                scarcest.describe_usage(warn)
             )
         })
     }
 
     /// `Unavailable` while the disk is full.
-    pub fn check(&self) -> Result<()> {
-        self.full().map_or(Ok(()), |why| Err(Error::unavailable(why)))
+    pub fn check_not_full(&self) -> Result<()> {
+        self.full_reason().map_or(Ok(()), |why| Err(Error::unavailable(why)))
     }
 
     /// Polls the usage of the disk. Never returns.
@@ -142,37 +142,37 @@ impl Space {
         loop {
             let space = self.clone();
             // Runs on another thread, so that a file system that hangs does not block anything else.
-            if let Err(e) = tokio::task::spawn_blocking(move || space.look()).await {
+            if let Err(e) = tokio::task::spawn_blocking(move || space.poll_usage()).await {
                 tracing::error!("the free space on the disk cannot be read: {e}");
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn look(&self) {
-        let usage = match Usage::of(&self.0.dir, 0) {
+    fn poll_usage(&self) {
+        let usage = match DiskUsage::of(&self.0.dir, 0) {
             Ok(usage) => usage,
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
         };
-        let before = *self.0.room.borrow();
-        let (used, scarce) = usage.counted();
-        let room = self.0.bounds.judge(before, used);
-        if room != before {
-            *self.0.scarce.lock() = scarce;
-            self.0.room.send_replace(room);
-            match (self.full(), self.low()) {
+        let before = *self.0.free_space.borrow();
+        let (used, scarcest) = usage.effective_percent();
+        let free_space = self.0.thresholds.classify(before, used);
+        if free_space != before {
+            *self.0.scarcest.lock() = scarcest;
+            self.0.free_space.send_replace(free_space);
+            match (self.full_reason(), self.low_warning()) {
                 (Some(why), _) => tracing::error!("{why}"),
                 (None, Some(why)) => tracing::warn!("{why}"),
                 (None, None) => tracing::info!("the disk has free space again"),
             }
         }
         // The reserve must not fill the disk up again.
-        let room_with_reserve = || Usage::of(&self.0.dir, RESERVE_BYTES).map(|usage| usage.counted().0);
-        let has_room = || room_with_reserve().is_ok_and(|used| used + GAP_PERCENT < self.0.bounds.stop);
-        if room != DiskRoom::None
+        let used_with_reserve = || DiskUsage::of(&self.0.dir, RESERVE_BYTES).map(|usage| usage.effective_percent().0);
+        let reserve_fits = || used_with_reserve().is_ok_and(|used| used + HYSTERESIS_PERCENT < self.0.thresholds.stop);
+        if free_space != FreeSpace::None
             && !has_reserve(&self.0.dir)
-            && has_room()
-            && let Err(e) = make_reserve(&self.0.dir.join(RESERVE))
+            && reserve_fits()
+            && let Err(e) = make_reserve(&self.0.dir.join(RESERVE_FILE))
         {
             tracing::warn!("the reserve file, with which a node can start on a full disk, could not be written: {e}");
         }
@@ -180,7 +180,7 @@ impl Space {
 }
 
 fn has_reserve(dir: &Path) -> bool {
-    fs::metadata(dir.join(RESERVE)).is_ok_and(|found| found.len() == RESERVE_BYTES)
+    fs::metadata(dir.join(RESERVE_FILE)).is_ok_and(|found| found.len() == RESERVE_BYTES)
 }
 
 /// Writes real zeros, because a file with holes reserves nothing.
@@ -198,27 +198,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn between_the_bounds_nothing_changes() {
-        let mut room = DiskRoom::Enough;
+    fn thresholds_have_hysteresis() {
+        let mut free_space = FreeSpace::Enough;
         let seen = [50, 76, 80, 81, 86, 90, 91, 99, 90, 86, 85, 84, 90, 75, 74, 80].map(|used| {
-            room = Bounds::default().judge(room, used);
-            room
+            free_space = DiskThresholds::default().classify(free_space, used);
+            free_space
         });
-        use DiskRoom::{Enough, Low, None};
+        use FreeSpace::{Enough, Low, None};
         let (rises, falls) = seen.split_at(8);
         assert_eq!(rises, [Enough, Enough, Enough, Low, Low, Low, None, None]);
         assert_eq!(falls, [None, None, None, Low, Low, Low, Enough, Enough]);
     }
 
     #[test]
-    fn a_reserve_that_was_cut_short_is_made_anew() {
+    fn truncated_reserve_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(RESERVE);
+        let path = dir.path().join(RESERVE_FILE);
         fs::write(&path, b"cut short").unwrap();
         assert!(!has_reserve(dir.path()));
         make_reserve(&path).unwrap();
         assert!(has_reserve(dir.path()));
-        let percent = |more| Usage::of(dir.path(), more).unwrap().percent;
+        let percent = |more| DiskUsage::of(dir.path(), more).unwrap().bytes_percent;
         assert!(percent(0) <= 100 && percent(1 << 50) > 100);
     }
 }

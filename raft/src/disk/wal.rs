@@ -42,12 +42,12 @@
 //! record.
 
 mod flusher;
-mod mark;
-mod read;
+mod reader;
 pub mod record;
-mod recover;
+mod recovery;
 mod segment;
 mod state;
+mod sync_mark;
 
 use std::{
     fmt,
@@ -66,10 +66,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-pub use self::read::{Extent, read};
+pub use self::reader::{Extent, read};
 use self::{
     flusher::Flusher,
-    record::{LogPlace, Record},
+    record::{Record, WalPosition},
 };
 use crate::error::{Error, Result};
 
@@ -118,17 +118,17 @@ impl fmt::Debug for Options {
 }
 
 /// Reserved capacity in the queue. It is released when the job that holds it completes.
-pub struct QueueRoom(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
+pub struct QueuePermit(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
 
-type OnWritten = dyn FnOnce(io::Result<LogPlace>) + Send;
+type OnWritten = dyn FnOnce(io::Result<WalPosition>) + Send;
 
 /// Callback that gets the outcome of a job exactly once. It runs on the flusher thread, so it must not block. The
 /// position is that of the job's first record; the others follow without a gap. The position has no meaning for a
 /// commit point. If the callback is dropped without a call, the job counts as failed because the log is closed.
-pub struct OnDone(Option<Box<OnWritten>>);
+pub struct JobCallback(Option<Box<OnWritten>>);
 
-impl OnDone {
-    pub fn new(call: impl FnOnce(io::Result<LogPlace>) + Send + 'static) -> Self {
+impl JobCallback {
+    pub fn new(call: impl FnOnce(io::Result<WalPosition>) + Send + 'static) -> Self {
         Self(Some(Box::new(call)))
     }
 
@@ -137,14 +137,14 @@ impl OnDone {
         Self(None)
     }
 
-    fn answer(mut self, outcome: io::Result<LogPlace>) {
+    fn complete(mut self, outcome: io::Result<WalPosition>) {
         if let Some(call) = self.0.take() {
             call(outcome);
         }
     }
 }
 
-impl Drop for OnDone {
+impl Drop for JobCallback {
     fn drop(&mut self) {
         if let Some(call) = self.0.take() {
             call(Err(io::Error::other("the log is closed")));
@@ -156,9 +156,9 @@ impl Drop for OnDone {
 struct LogJob {
     records: Vec<Record<'static>>,
     /// Position of the first record, once it was written.
-    place: LogPlace,
-    done: OnDone,
-    _room: QueueRoom,
+    position: WalPosition,
+    callback: JobCallback,
+    _permit: QueuePermit,
 }
 
 impl LogJob {
@@ -166,44 +166,44 @@ impl LogJob {
         self.records.iter().map(Record::bytes).sum()
     }
 
-    fn answer(self, failure: Option<&LogFailure>) {
-        self.done.answer(failure.map_or(Ok(self.place), |why| Err(io::Error::other(why.to_string()))));
+    fn complete(self, failure: Option<&LogFailure>) {
+        self.callback.complete(failure.map_or(Ok(self.position), |why| Err(io::Error::other(why.to_string()))));
     }
 }
 
 /// Progress of the file, or the progress that a record needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct SyncedTo {
+struct WriteProgress {
     /// Index after the last entry.
-    next: u64,
+    next_index: u64,
     /// Number of jobs since the log was opened.
     jobs: u64,
 }
 
-impl SyncedTo {
+impl WriteProgress {
     fn covers(self, other: Self) -> bool {
         // The index alone is not enough: the entry there may be one that a waiting job truncates.
-        self.next >= other.next && self.jobs >= other.jobs
+        self.next_index >= other.next_index && self.jobs >= other.jobs
     }
 }
 
 /// The newest commit point, while it waits to be written.
 #[derive(Default)]
-struct Hint {
+struct CommitHint {
     /// The commit point, and the progress that the file needs before the point may be written. A point that is written
     /// earlier would refer to other entries.
-    committed: Option<(SyncedTo, Record<'static>)>,
+    committed: Option<(WriteProgress, Record<'static>)>,
     /// True while the flusher thread sleeps until a job arrives.
-    resting: bool,
+    flusher_idle: bool,
 }
 
-impl Hint {
+impl CommitHint {
     /// The commit point, if it may be written now.
-    fn point(&self, file: SyncedTo) -> Option<&Record<'static>> {
+    fn writable(&self, file: WriteProgress) -> Option<&Record<'static>> {
         self.committed.as_ref().filter(|(from, _)| file.covers(*from)).map(|(_, record)| record)
     }
 
-    fn take(&mut self, file: SyncedTo) -> Option<Record<'static>> {
+    fn take_writable(&mut self, file: WriteProgress) -> Option<Record<'static>> {
         self.committed.take_if(|(from, _)| file.covers(*from)).map(|(_, record)| record)
     }
 }
@@ -211,7 +211,7 @@ impl Hint {
 /// An open log. See the module.
 pub struct Wal {
     queue: Mutex<Option<Sender<LogJob>>>,
-    hint: Arc<Mutex<Hint>>,
+    hint: Arc<Mutex<CommitHint>>,
     /// Number of jobs since the log was opened. Changed under the lock of the queue.
     jobs: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -226,17 +226,21 @@ impl Wal {
     ///
     /// Refused if the log is damaged, in use, or shorter than what was synced. An error of `visit` is returned as it
     /// is.
-    pub fn open(dir: &Path, options: Options, visit: impl FnMut(Record<'_>, LogPlace) -> Result<()>) -> Result<Self> {
+    pub fn open(
+        dir: &Path,
+        options: Options,
+        visit: impl FnMut(Record<'_>, WalPosition) -> Result<()>,
+    ) -> Result<Self> {
         let fatal = |e: io::Error| Error::fatal(format!("cannot open the log in {}: {e}", dir.display()));
         if !dir.exists() {
             fs::create_dir(dir).map_err(fatal)?;
             let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             segment::sync_dir(parent).map_err(fatal)?;
         }
-        let recovered = recover::recover(dir, visit)?;
+        let recovered = recovery::recover(dir, visit)?;
         let failure = Arc::new(watch::channel(None).0);
         let bytes = Arc::new(AtomicU64::new(0));
-        let hint = Arc::<Mutex<Hint>>::default();
+        let hint = Arc::<Mutex<CommitHint>>::default();
         let (hints, written, failed) = (Arc::clone(&hint), Arc::clone(&bytes), Arc::clone(&failure));
         let flusher = Flusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
         let (queue, jobs) = mpsc::channel();
@@ -254,17 +258,17 @@ impl Wal {
     }
 
     /// Waits until `bytes` more may be queued. If that is more than the whole queue, it waits for the whole queue.
-    pub async fn room(&self, bytes: usize) -> QueueRoom {
+    pub async fn reserve_queue(&self, bytes: usize) -> QueuePermit {
         let permits = bytes.clamp(1, QUEUE_BYTES_MAX) as u32;
-        QueueRoom(Arc::clone(&self.room).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
+        QueuePermit(Arc::clone(&self.room).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
     }
 
     /// Queues records, to be written in this order after all earlier ones. Never blocks. A record must not be longer
     /// than [`record::BODY_BYTES_MAX`].
     ///
     /// A record that would leave a gap is a bug, and stops the log with an error.
-    pub fn submit(&self, records: Vec<Record<'static>>, room: QueueRoom, done: OnDone) {
-        let job = LogJob { records, place: LogPlace::default(), done, _room: room };
+    pub fn submit(&self, records: Vec<Record<'static>>, permit: QueuePermit, done: JobCallback) {
+        let job = LogJob { records, position: WalPosition::default(), callback: done, _permit: permit };
         if let Some(queue) = &*self.queue.lock() {
             self.jobs.fetch_add(1, Ordering::Relaxed);
             // If the thread is gone, the job is dropped, which fails it.
@@ -275,15 +279,15 @@ impl Wal {
     /// Records that all entries up to `index`, as submitted so far, are committed. The record `committed` is written to
     /// the file later. The thread is woken only if it would otherwise sleep forever, because waking it each time would
     /// cost as much as a message to a peer.
-    pub async fn hint(&self, index: u64, committed: Record<'static>) {
+    pub async fn hint_committed(&self, index: u64, committed: Record<'static>) {
         let woken = {
             let mut hint = self.hint.lock();
-            let from = SyncedTo { next: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
+            let from = WriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
             hint.committed = Some((from, committed));
-            std::mem::take(&mut hint.resting)
+            std::mem::take(&mut hint.flusher_idle)
         };
         if woken {
-            self.submit(Vec::new(), self.room(0).await, OnDone::none());
+            self.submit(Vec::new(), self.reserve_queue(0).await, JobCallback::none());
         }
     }
 
@@ -332,7 +336,7 @@ impl Drop for Wal {
 /// True if the folder contains a log, intact or not. Once a log was opened there, the folder always has a segment.
 ///
 /// Fatal if the folder cannot be read.
-pub fn is_there(dir: &Path) -> Result<bool> {
+pub fn exists(dir: &Path) -> Result<bool> {
     match segment::list(dir) {
         Ok(numbers) => Ok(!numbers.is_empty()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -341,7 +345,7 @@ pub fn is_there(dir: &Path) -> Result<bool> {
 }
 
 /// The error of a log that does not open: what is wrong, and what to do.
-fn refuse<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
+fn refuse_damaged<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
         "the log in {} is damaged: {what}. Restore this node's data folder as a whole, or start with an empty \
          one, so that it joins its cluster as a new node",
@@ -354,14 +358,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_point_is_not_written_before_its_entries_nor_for_those_that_they_replace() {
-        let reach = |next, jobs| SyncedTo { next, jobs };
-        let mut hint = Hint { committed: Some((reach(5, 3), Record::Committed(b"4".into()))), resting: false };
+    fn commit_point_waits_for_its_entries_and_for_queued_truncations() {
+        let progress = |next, jobs| WriteProgress { next_index: next, jobs };
+        let mut hint =
+            CommitHint { committed: Some((progress(5, 3), Record::Committed(b"4".into()))), flusher_idle: false };
         // The second case: the file still has entries of an earlier term, which a queued job will truncate.
-        for early in [reach(4, 3), reach(9, 2)] {
-            assert!(hint.point(early).is_none() && hint.take(early).is_none());
+        for early in [progress(4, 3), progress(9, 2)] {
+            assert!(hint.writable(early).is_none() && hint.take_writable(early).is_none());
         }
-        assert!(hint.point(reach(5, 3)).is_some() && hint.take(reach(5, 3)).is_some());
-        assert!(hint.point(reach(5, 3)).is_none() && hint.take(reach(5, 3)).is_none());
+        assert!(hint.writable(progress(5, 3)).is_some() && hint.take_writable(progress(5, 3)).is_some());
+        assert!(hint.writable(progress(5, 3)).is_none() && hint.take_writable(progress(5, 3)).is_none());
     }
 }

@@ -8,9 +8,9 @@
 //! files are never written again: a change of their bytes needs a new variant, a new level, and a new folder.
 
 mod chat;
-mod damaged;
+mod fuzz;
 mod net;
-mod stored;
+mod storage;
 
 use std::{
     env,
@@ -24,10 +24,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{codec, error::Result, level};
 
 /// Number of bytes in one line of hex digits.
-const LINE: usize = 48;
+const BYTES_PER_LINE: usize = 48;
 
 /// One stored or sent type, with its samples and its codec.
-struct Golden<T, E, D> {
+struct GoldenCase<T, E, D> {
     name: &'static str,
     samples: Vec<T>,
     encode: E,
@@ -35,89 +35,89 @@ struct Golden<T, E, D> {
 }
 
 /// Checks a type whose bytes are bare bincode. Its envelope, if any, is checked separately.
-fn body<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
-    Golden { name, samples, encode: plain::<T>, decode: codec::from_body::<T> }.check();
+fn check_body<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
+    GoldenCase { name, samples, encode: encode_body::<T>, decode: codec::from_body::<T> }.check();
 }
 
 /// The same as [`check_body`], for an enum: each variant must have a sample.
-fn variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
-    let seen: Vec<u8> = samples.iter().map(|sample| plain(sample)[0]).collect();
-    let missing: Vec<u8> = (0..count::<T>()).filter(|variant| !seen.contains(variant)).collect();
+fn check_variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
+    let seen: Vec<u8> = samples.iter().map(|sample| encode_body(sample)[0]).collect();
+    let missing: Vec<u8> = (0..variant_count::<T>()).filter(|variant| !seen.contains(variant)).collect();
     assert!(
         missing.is_empty(),
         "{name}: variants {missing:?} have no sample: add them in raft/src/golden, then {}",
-        how_to()
+        rewrite_hint()
     );
-    body(name, samples);
+    check_body(name, samples);
 }
 
-fn plain<T: Serialize>(value: &T) -> Vec<u8> {
+fn encode_body<T: Serialize>(value: &T) -> Vec<u8> {
     codec::body(value).expect("plain data")
 }
 
-impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> Golden<T, E, D> {
+impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E, D> {
     fn check(self) {
-        let text: String = self.samples.iter().map(|sample| paragraph(sample, &(self.encode)(sample))).collect();
-        let now = folder().join(level::KNOWN.max.to_string());
+        let text: String = self.samples.iter().map(|sample| format_sample(sample, &(self.encode)(sample))).collect();
+        let now = golden_dir().join(level::KNOWN.max.to_string());
         let path = now.join(format!("{}.txt", self.name));
         if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
             fs::create_dir_all(&now).expect("a folder");
             fs::write(&path, &text).expect("a golden file");
         }
-        let written = read(self.name, &path);
+        let written = read_golden_file(self.name, &path);
         assert!(
             written == text,
             "{} is not written as before. What is stored or sent only grows at its end: make it a new variant. If no version \
              with these bytes was released yet, {}\n--- {}\n{written}\n+++ now\n{text}",
             self.name,
-            how_to(),
+            rewrite_hint(),
             path.display(),
         );
         self.check_all_levels();
-        self.check_damaged();
+        self.fuzz_decoder();
     }
 
     /// Checks that samples of all levels are decoded, and encoded to the same bytes again.
     fn check_all_levels(&self) {
-        for level in fs::read_dir(folder()).expect("the golden folder").flatten() {
+        for level in fs::read_dir(golden_dir()).expect("the golden folder").flatten() {
             let path = level.path().join(format!("{}.txt", self.name));
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for sample in text.split("\n\n").filter(|sample| !sample.is_empty()) {
-                let (words, hex) = sample.split_once('\n').expect("a line of text above the bytes");
-                let bytes = bytes(hex);
-                let value = (self.decode)(&bytes).unwrap_or_else(|e| panic!("{}: {words}: {e}", path.display()));
-                assert_eq!(format!("{value:?}"), words, "{}", path.display());
-                assert_eq!((self.encode)(&value), bytes, "{}: {words}", path.display());
+                let (debug_text, hex) = sample.split_once('\n').expect("a line of text above the bytes");
+                let bytes = parse_hex(hex);
+                let value = (self.decode)(&bytes).unwrap_or_else(|e| panic!("{}: {debug_text}: {e}", path.display()));
+                assert_eq!(format!("{value:?}"), debug_text, "{}", path.display());
+                assert_eq!((self.encode)(&value), bytes, "{}: {debug_text}", path.display());
             }
         }
     }
 }
 
-fn read(name: &str, path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_else(|_| panic!("{name} has no golden file: {}", how_to()))
+fn read_golden_file(name: &str, path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_else(|_| panic!("{name} has no golden file: {}", rewrite_hint()))
 }
 
-fn how_to() -> &'static str {
+fn rewrite_hint() -> &'static str {
     "write it with `MOIM_GOLDEN=write cargo test --lib golden`"
 }
 
-fn folder() -> PathBuf {
+fn golden_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-fn paragraph(sample: &impl Debug, bytes: &[u8]) -> String {
-    let lines = bytes.chunks(LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
+fn format_sample(sample: &impl Debug, bytes: &[u8]) -> String {
+    let lines = bytes.chunks(BYTES_PER_LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
     format!("{sample:?}\n  {}\n\n", lines.collect::<Vec<String>>().join("\n  "))
 }
 
-fn bytes(hex: &str) -> Vec<u8> {
+fn parse_hex(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).expect("ASCII"), 16).expect("two digits");
     digits.chunks(2).map(byte).collect()
 }
 
 /// Number of variants of an enum, taken from serde's error for a variant that does not exist.
-fn count<T: DeserializeOwned + Debug>() -> u8 {
+fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
     let why = codec::from_body::<T>(&[250]).expect_err("no enum here has 251 variants").to_string();
     let digits = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>();
     let count = why.rsplit("i < ").next().and_then(|rest| digits(rest).parse().ok());
@@ -127,17 +127,17 @@ fn count<T: DeserializeOwned + Debug>() -> u8 {
 #[test]
 fn a_forgotten_variant_is_noticed() {
     #[derive(Debug, Serialize, serde::Deserialize)]
-    enum Grown {
+    enum ExtendedEnum {
         Old,
         New(u8),
     }
-    assert_eq!(count::<Grown>(), 2);
-    let Err(panic) = std::panic::catch_unwind(|| variants("grown", vec![Grown::Old])) else {
+    assert_eq!(variant_count::<ExtendedEnum>(), 2);
+    let Err(panic) = std::panic::catch_unwind(|| check_variants("grown", vec![ExtendedEnum::Old])) else {
         panic!("must be noticed")
     };
     let why = panic.downcast::<String>().expect("a text");
     assert!(why.contains("grown: variants [1] have no sample") && why.contains("MOIM_GOLDEN=write"), "{why}");
-    let missing = std::panic::catch_unwind(|| read("grown", Path::new("no such file")));
+    let missing = std::panic::catch_unwind(|| read_golden_file("grown", Path::new("no such file")));
     let why = missing.expect_err("there is no such file").downcast::<String>().expect("a text");
     assert!(why.contains("grown has no golden file: write it with"), "{why}");
 }

@@ -3,25 +3,24 @@
 use bytes::Bytes;
 
 use super::{
-    Golden, body,
-    stored::{entries, id, peer, snapshot_meta, vote},
-    variants,
+    GoldenCase, check_body, check_variants,
+    storage::{log_entries, log_id, peer, snapshot_meta, vote},
 };
 use crate::{
     codec::{self, Kind},
     level::Levels,
     net::{
-        CallRequest, CallResponse, Change, Forwarded, Lane, Leadership, Member, Probed,
+        CallRequest, CallResponse, Change, ForwardResult, Lane, Leadership, Member, ProbeResponse,
         protocol::{
             frame::{Frame, FrameBody},
             hello::{HandshakeStep, Hello},
-            raft_rpc::{RaftReply, RaftRequest, WireAppended, WireTransferred, WireVoteRequest},
+            raft_rpc::{RaftRequest, RaftResponse, WireAppendResponse, WireTransferResponse, WireVoteRequest},
         },
-        replication::snapshot_transfer::TransferPart,
+        replication::snapshot_transfer::SnapshotMessage,
     },
 };
 
-const CLUSTER: &str = "abcdefghijklmnop";
+const CLUSTER_ID: &str = "abcdefghijklmnop";
 
 fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
@@ -32,7 +31,7 @@ fn golden_handshake() {
     let lanes = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel, Lane::Resume];
     let hello = Hello {
         lane: Lane::Raft,
-        cluster: Some(CLUSTER.to_owned()),
+        cluster: Some(CLUSTER_ID.to_owned()),
         settled: true,
         node: 7,
         name: "n2".to_owned(),
@@ -41,7 +40,7 @@ fn golden_handshake() {
         level: Some(1),
         nonce: [0xab; 32],
     };
-    variants(
+    check_variants(
         "handshake",
         vec![
             HandshakeStep::Hello(hello),
@@ -51,7 +50,7 @@ fn golden_handshake() {
             HandshakeStep::Heir { proof: [0xcf; 32], is_alone: true },
         ],
     );
-    variants("lane", lanes.to_vec());
+    check_variants("lane", lanes.to_vec());
 }
 
 #[test]
@@ -62,23 +61,23 @@ fn golden_frame() {
         FrameBody::Failed(true, "why".to_owned()),
         FrameBody::OneWay(bytes("bus")),
     ];
-    variants("frame_what", what.to_vec());
+    check_variants("frame_what", what.to_vec());
     let samples = what.map(|what| Frame { id: 812, what }).to_vec();
     let encode = |frame: &Frame| codec::encode(Kind::Frame, frame).expect("plain data");
-    Golden { name: "frame", samples, encode, decode: |bytes: &[u8]| codec::decode::<Frame>(Kind::Frame, bytes) }
+    GoldenCase { name: "frame", samples, encode, decode: |bytes: &[u8]| codec::decode::<Frame>(Kind::Frame, bytes) }
         .check();
 }
 
 #[test]
 fn golden_calls() {
     let members = vec![(1, peer("n1")), (7, peer("n2"))];
-    variants(
+    check_variants(
         "call_request",
         vec![
             CallRequest::Forward { batch: bytes("a batch") },
             CallRequest::ReadIndex,
             CallRequest::Probe,
-            CallRequest::Form { cluster: CLUSTER.to_owned(), members },
+            CallRequest::Form { cluster: CLUSTER_ID.to_owned(), members },
             CallRequest::Join { id: 7, peer: peer("n2") },
             CallRequest::Ask(bytes("ask")),
             CallRequest::Hashes,
@@ -90,10 +89,10 @@ fn golden_calls() {
             CallRequest::ParkTunnels(vec![[0xab; 16]]),
         ],
     );
-    let probed = Probed {
+    let probed = ProbeResponse {
         node: 7,
         peer: peer("n2"),
-        cluster: Some(CLUSTER.to_owned()),
+        cluster: Some(CLUSTER_ID.to_owned()),
         formed: true,
         expect: 3,
         barred: Some("why".to_owned()),
@@ -101,10 +100,10 @@ fn golden_calls() {
     };
     let note = Some("why".to_owned());
     let member = Member { node: 7, peer: peer("n2"), voter: false, lag: Some(12), silent_ms: 50, note };
-    variants(
+    check_variants(
         "call_response",
         vec![
-            CallResponse::Forwarded(Forwarded::Accepted { index: 812 }),
+            CallResponse::Forwarded(ForwardResult::Accepted { index: 812 }),
             CallResponse::ReadIndex(Leadership::NotLeader { leader: Some(1) }),
             CallResponse::Probe(probed),
             CallResponse::Form(Err("why".to_owned())),
@@ -117,52 +116,64 @@ fn golden_calls() {
             CallResponse::Parking,
         ],
     );
-    variants("forwarded", vec![Forwarded::Accepted { index: 812 }, Forwarded::NotLeader { leader: Some(1) }]);
-    variants("leadership", vec![Leadership::Leader(812_u64), Leadership::NotLeader { leader: None }]);
+    check_variants(
+        "forwarded",
+        vec![ForwardResult::Accepted { index: 812 }, ForwardResult::NotLeader { leader: Some(1) }],
+    );
+    check_variants("leadership", vec![Leadership::Leader(812_u64), Leadership::NotLeader { leader: None }]);
 }
 
 #[test]
 fn golden_raft() {
-    let ask = WireVoteRequest { vote: vote(), last: Some(id(812)), transfer: false };
-    variants(
+    let request = WireVoteRequest { vote: vote(), last: Some(log_id(812)), transfer: false };
+    check_variants(
         "raft_request",
         vec![
-            RaftRequest::Append { vote: vote(), prev: Some(id(811)), entries: entries(), commit: Some(id(800)) },
-            RaftRequest::Vote(ask),
-            RaftRequest::PreVote(ask),
-            RaftRequest::Transfer { from: vote(), to: 1, last: Some(id(812)) },
+            RaftRequest::Append {
+                vote: vote(),
+                prev: Some(log_id(811)),
+                entries: log_entries(),
+                commit: Some(log_id(800)),
+            },
+            RaftRequest::Vote(request),
+            RaftRequest::PreVote(request),
+            RaftRequest::Transfer { from: vote(), to: 1, last: Some(log_id(812)) },
         ],
     );
-    let (last, changed) = (Some(id(812)), WireTransferred::VoteChanged { expected: vote(), actual: vote() });
-    variants(
+    let (last, changed) = (Some(log_id(812)), WireTransferResponse::VoteChanged { expected: vote(), actual: vote() });
+    check_variants(
         "raft_reply",
         vec![
-            RaftReply::Append(WireAppended::Partial(last)),
-            RaftReply::Vote { vote: vote(), granted: true, last },
-            RaftReply::Transfer(changed),
+            RaftResponse::Append(WireAppendResponse::Partial(last)),
+            RaftResponse::Vote { vote: vote(), granted: true, last },
+            RaftResponse::Transfer(changed),
         ],
     );
-    let appended =
-        [WireAppended::Success, WireAppended::Partial(last), WireAppended::Conflict, WireAppended::HigherVote(vote())];
-    variants("appended", appended.to_vec());
-    let behind = WireTransferred::LogNotFlushed { expected: last, actual: None };
-    variants("transferred", vec![WireTransferred::Done, changed, behind]);
+    let appended = [
+        WireAppendResponse::Success,
+        WireAppendResponse::Partial(last),
+        WireAppendResponse::Conflict,
+        WireAppendResponse::HigherVote(vote()),
+    ];
+    check_variants("appended", appended.to_vec());
+    let behind = WireTransferResponse::LogNotFlushed { expected: last, actual: None };
+    check_variants("transferred", vec![WireTransferResponse::Done, changed, behind]);
 }
 
 #[test]
 fn golden_transfer() {
-    variants(
+    check_variants(
         "transfer",
         vec![
-            TransferPart::Offer { vote: vote(), meta: snapshot_meta(), len: 1 << 20 },
-            TransferPart::Chunk(bytes("chunk")),
-            TransferPart::End { crc: 0xdead_beef },
-            TransferPart::Installed { vote: vote() },
-            TransferPart::Failed("why".to_owned()),
-            TransferPart::Have { bytes: 1 << 19, crc: 0xdead_beef },
-            TransferPart::From { offset: 1 << 19 },
-            TransferPart::Installing,
+            SnapshotMessage::Offer { vote: vote(), meta: snapshot_meta(), len: 1 << 20 },
+            SnapshotMessage::Chunk(bytes("chunk")),
+            SnapshotMessage::End { crc: 0xdead_beef },
+            SnapshotMessage::Installed { vote: vote() },
+            SnapshotMessage::Failed("why".to_owned()),
+            SnapshotMessage::Have { bytes: 1 << 19, crc: 0xdead_beef },
+            SnapshotMessage::From { offset: 1 << 19 },
+            SnapshotMessage::Installing,
         ],
     );
-    body("snapshot_meta", vec![snapshot_meta()]);
+    check_body("snapshot_meta", vec![snapshot_meta()]);
 }

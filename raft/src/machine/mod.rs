@@ -28,20 +28,20 @@ pub use self::replica::Replica;
 use crate::{
     command::NodeId,
     disk::{
-        checkpoint::{self, Checkpoints, Found, Point, SledHealth},
+        checkpoint::{self, AppliedPoint, Checkpoints, LoadedState, SledHealth},
         snapshot::Snapshots,
     },
     error::{Error, Result},
     level::Levels,
     net::SnapshotFile,
     propose::{Proposals, Ticket},
-    raft::{Done, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
-    state::Applied,
+    raft::{EmptyResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    state::AppliedCommand,
     wire::WireSnapshotMeta,
 };
 
 /// Longest interval between two checkpoints, roughly. A start applies the entries after the last one again.
-const CHECKPOINT_EVERY: Duration = Duration::from_secs(4);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(4);
 /// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many
 /// small ones, because sled writes whole leaves.
 const CHECKPOINT_BYTES: usize = 64 << 20;
@@ -57,7 +57,7 @@ pub const FEED_ENTRIES: usize = 256;
 /// Item of the feed, which the player receives in log order.
 pub enum Play {
     /// Commands of one entry, each with its ticket. Commands of other nodes have a ticket that nobody waits for.
-    Commands(Vec<(Applied, Ticket)>),
+    Commands(Vec<(AppliedCommand, Ticket)>),
     /// A new leader has made its first entry, in this term.
     Led(u64),
     /// The state was replaced by a snapshot. Everything that was attached to this node must be released.
@@ -71,11 +71,11 @@ pub struct Machine {
     snapshots: Snapshots,
     feed: mpsc::Sender<Play>,
     stop: CancellationToken,
-    checkpointed: Instant,
+    last_checkpoint_at: Instant,
     /// Last log entry covered by the newest checkpoint (requested, or found at the start).
-    kept: Option<LogId>,
+    checkpointed_id: Option<LogId>,
     /// Number of written checkpoints whose overlay was dropped from memory.
-    thawed: u64,
+    released_overlays: u64,
     /// Dropped after all other fields, so after the last checkpoint of a clean stop was written.
     _alive: oneshot::Sender<()>,
 }
@@ -89,18 +89,27 @@ impl Machine {
         node: NodeId,
         levels: Levels,
         checkpoints: Checkpoints,
-        found: Found,
+        found: LoadedState,
         snapshots: Snapshots,
         proposals: Arc<Proposals>,
         feed: mpsc::Sender<Play>,
         stop: CancellationToken,
     ) -> Result<(Self, oneshot::Receiver<()>)> {
         let replica = Arc::new(Replica::open(node, levels, proposals, found)?);
-        let kept = replica.lock().applied;
+        let checkpointed_id = replica.lock().applied;
         let (alive, gone) = oneshot::channel();
-        let checkpointed = Instant::now();
-        let machine =
-            Self { replica, checkpoints, snapshots, feed, stop, checkpointed, kept, thawed: 0, _alive: alive };
+        let last_checkpoint_at = Instant::now();
+        let machine = Self {
+            replica,
+            checkpoints,
+            snapshots,
+            feed,
+            stop,
+            last_checkpoint_at,
+            checkpointed_id,
+            released_overlays: 0,
+            _alive: alive,
+        };
         Ok((machine, gone))
     }
 
@@ -119,7 +128,7 @@ impl Machine {
         if let Some(play) = play {
             self.feed(play).await;
         }
-        self.replica.tell_applied(index);
+        self.replica.publish_applied(index);
         Ok(())
     }
 
@@ -135,11 +144,11 @@ impl Machine {
 
     /// Starts a checkpoint if one is due, or in any case if `now` is set.
     fn checkpoint(&mut self, now: bool) {
-        self.thaw();
+        self.release_overlays();
         if !now && self.checkpoints.is_busy() {
             return;
         }
-        let late = self.checkpointed.elapsed() >= CHECKPOINT_EVERY;
+        let late = self.last_checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL;
         let (changes, point) = {
             let mut inner = self.replica.lock();
             let kv = inner.state.kv();
@@ -153,36 +162,36 @@ impl Machine {
             let point = inner.point();
             (inner.state.kv_mut().freeze(), point)
         };
-        self.kept = point.applied.map(LogId::from);
+        self.checkpointed_id = point.applied.map(LogId::from);
         self.checkpoints.checkpoint(changes, point);
-        self.checkpointed = Instant::now();
+        self.last_checkpoint_at = Instant::now();
     }
 
     /// Makes sure that a checkpoint of the present state exists or was requested.
-    fn keep(&mut self) {
+    fn ensure_checkpoint(&mut self) {
         let applied = self.replica.lock().applied;
-        if applied != self.kept {
+        if applied != self.checkpointed_id {
             self.checkpoint(true);
         }
     }
 
     /// Writes a snapshot of the applied state. Apply continues meanwhile.
-    pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, Point)>> + use<> {
-        answer(self.begin_snapshot())
+    pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
+        receive_result(self.begin_snapshot())
     }
 
     /// Requests a checkpoint of the present state and then the snapshot, with no other checkpoint in between: so the
     /// snapshot is of exactly this state.
-    fn begin_snapshot(&mut self) -> Awaited<(PathBuf, Point)> {
+    fn begin_snapshot(&mut self) -> ResultReceiver<(PathBuf, AppliedPoint)> {
         self.checkpoint(true);
         self.checkpoints.snapshot()
     }
 
     /// Drops the overlays of checkpoints that were written: sled has their changes now.
-    fn thaw(&mut self) {
-        while self.thawed < self.checkpoints.written() {
-            self.thawed += 1;
-            let written = self.replica.lock().state.kv_mut().thaw();
+    fn release_overlays(&mut self) {
+        while self.released_overlays < self.checkpoints.written() {
+            self.released_overlays += 1;
+            let written = self.replica.lock().state.kv_mut().pop_frozen();
             if let Some(written) = written {
                 self.checkpoints.discard(written);
             }
@@ -193,7 +202,7 @@ impl Machine {
     async fn wait_for_checkpoint(&mut self) -> Result<()> {
         let waiting = self.replica.lock().state.kv().changed_bytes();
         if waiting >= CHECKPOINT_BYTES * CHECKPOINT_BACKLOG && self.checkpoints.is_busy() {
-            self.checkpoints.idle().await?;
+            self.checkpoints.wait_idle().await?;
             self.checkpoint(false);
         }
         Ok(())
@@ -202,7 +211,7 @@ impl Machine {
 
 impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = PendingSnapshot;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let inner = self.replica.lock();
@@ -218,37 +227,37 @@ impl RaftStateMachine<TypeConfig> for Machine {
             self.checkpoint(false);
             self.wait_for_checkpoint().await?;
             if let Some(responder) = responder {
-                responder.send(Done);
+                responder.send(EmptyResponse);
             }
         }
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { asked: Some(self.begin_snapshot()), snapshots: self.snapshots.clone() }
+    async fn get_snapshot_builder(&mut self) -> PendingSnapshot {
+        PendingSnapshot { requested: Some(self.begin_snapshot()), snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> io::Result<()> {
-        let installed = answer(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
+        let installed = receive_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
         if installed.is_err() {
             // The received file belongs to this node, and is not needed any more.
             _ = std::fs::remove_file(&file.path);
         }
-        let Found { kv, point } = installed?;
+        let LoadedState { kv, point } = installed?;
         let point = point.ok_or_else(|| Error::fatal("a snapshot of no point"))?;
-        self.kept = point.applied.map(LogId::from);
+        self.checkpointed_id = point.applied.map(LogId::from);
         // The installation was queued behind all earlier checkpoints, so they are written.
-        self.thawed = self.checkpoints.written();
+        self.released_overlays = self.checkpoints.written();
         let index = point.applied.map_or(0, |id| id.index);
         let before = self.replica.install(kv, point)?;
         self.checkpoints.retire(before);
         self.feed(Play::Installed).await;
-        self.replica.tell_applied(index);
+        self.replica.publish_applied(index);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
-        Ok(newest(&self.snapshots)?)
+        Ok(newest_snapshot(&self.snapshots)?)
     }
 }
 
@@ -257,50 +266,50 @@ impl Drop for Machine {
     /// because the state may contain half an entry, and the next start would skip the other half.
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.keep();
+            self.ensure_checkpoint();
         }
         self.checkpoints.close();
     }
 }
 
 /// Waits for the snapshot that was requested when the builder was made.
-pub struct Builder {
-    asked: Option<Awaited<(PathBuf, Point)>>,
+pub struct PendingSnapshot {
+    requested: Option<ResultReceiver<(PathBuf, AppliedPoint)>>,
     snapshots: Snapshots,
 }
 
-type Awaited<T> = oneshot::Receiver<Result<T>>;
+type ResultReceiver<T> = oneshot::Receiver<Result<T>>;
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for PendingSnapshot {
     type SnapshotData = SnapshotFile;
 
     /// An error here would end the node. So when a snapshot merely cannot be written now, openraft gets the newest one
     /// that exists, or an empty one; it ignores both.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
-        let asked = self.asked.take().ok_or_else(|| Error::fatal("a builder builds one snapshot"))?;
-        match answer(asked).await {
-            Ok((path, point)) => Ok(offer(path, point)?),
+        let requested = self.requested.take().ok_or_else(|| Error::fatal("a builder builds one snapshot"))?;
+        match receive_result(requested).await {
+            Ok((path, point)) => Ok(to_raft_snapshot(path, point)?),
             Err(Error::Unavailable(why)) => {
                 tracing::warn!("no snapshot was written: {why}");
                 let nothing =
                     || Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotFile { path: PathBuf::new() } };
-                Ok(newest(&self.snapshots)?.unwrap_or_else(nothing))
+                Ok(newest_snapshot(&self.snapshots)?.unwrap_or_else(nothing))
             }
             Err(e) => Err(e.into()),
         }
     }
 }
 
-async fn answer<T>(asked: Awaited<T>) -> Result<T> {
-    asked.await.unwrap_or_else(|_| Err(Error::fatal("the checkpoint thread is gone")))
+async fn receive_result<T>(requested: ResultReceiver<T>) -> Result<T> {
+    requested.await.unwrap_or_else(|_| Err(Error::fatal("the checkpoint thread is gone")))
 }
 
-fn newest(snapshots: &Snapshots) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
-    snapshots.newest_header().map(|(path, point)| offer(path, point)).transpose()
+fn newest_snapshot(snapshots: &Snapshots) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
+    snapshots.newest_header().map(|(path, point)| to_raft_snapshot(path, point)).transpose()
 }
 
 /// Describes a snapshot file to openraft.
-fn offer(path: PathBuf, point: Point) -> Result<SnapshotOf<TypeConfig, SnapshotFile>> {
+fn to_raft_snapshot(path: PathBuf, point: AppliedPoint) -> Result<SnapshotOf<TypeConfig, SnapshotFile>> {
     let wire = WireSnapshotMeta { last: point.applied, membership: point.membership };
     Ok(Snapshot { meta: wire.try_into()?, snapshot: SnapshotFile { path } })
 }

@@ -21,14 +21,14 @@ use crate::{
     codec::{self, Kind},
     command::{Batch, Command, Effect, NodeId},
     disk::{
-        checkpoint::{Found, Point},
+        checkpoint::{AppliedPoint, LoadedState},
         kv::Kv,
     },
     error::{Error, Result},
     level::{Level, Levels},
     propose::{Proposals, Ticket},
     raft::{Entry, LogId, Payload, StoredMembership},
-    state::{Applied, Outcome, State},
+    state::{AppliedCommand, BatchOutcome, State},
     wire::{WireLogId, WireStoredMembership},
 };
 
@@ -57,8 +57,8 @@ pub(super) struct ReplicaInner {
 }
 
 impl ReplicaInner {
-    pub fn point(&self) -> Point {
-        Point {
+    pub fn point(&self) -> AppliedPoint {
+        AppliedPoint {
             applied: self.applied.as_ref().map(WireLogId::from),
             membership: WireStoredMembership::from(&self.membership),
             hash: self.state.kv().sum().hash,
@@ -66,7 +66,7 @@ impl ReplicaInner {
         }
     }
 
-    fn note_applied(&mut self, id: LogId) {
+    fn record_applied(&mut self, id: LogId) {
         self.applied = Some(id);
         if self.hashes.len() == HASHES_KEPT {
             self.hashes.pop_front();
@@ -79,12 +79,12 @@ impl Replica {
     /// Starts from the state that was `found`. Nothing of it is played.
     ///
     /// Refused if the state is of a level that this version does not know.
-    pub(super) fn open(node: NodeId, levels: Levels, proposals: Arc<Proposals>, found: Found) -> Result<Self> {
+    pub(super) fn open(node: NodeId, levels: Levels, proposals: Arc<Proposals>, found: LoadedState) -> Result<Self> {
         let (applied, membership): (Option<LogId>, _) = match found.point {
             Some(point) => (point.applied.map(LogId::from), point.membership.try_into()?),
             None => (None, StoredMembership::default()),
         };
-        let state = State::on(found.kv);
+        let state = State::from_kv(found.kv);
         if let Some(level) = state.level() {
             levels.check(level, "this node")?;
         }
@@ -135,7 +135,7 @@ impl Replica {
 }
 
 /// Logs each new message, so that it can be traced by its id: see `src/chat/trace.rs`.
-fn follow(index: u64, commands: &[Applied]) {
+fn trace_messages(index: u64, commands: &[AppliedCommand]) {
     if !tracing::enabled!(target: "moim::message", tracing::Level::DEBUG) {
         return;
     }
@@ -147,7 +147,7 @@ fn follow(index: u64, commands: &[Applied]) {
 impl Replica {
     /// Applies one entry and returns its item for the feed. An error is fatal.
     pub(super) fn apply(&self, entry: Entry) -> Result<Option<Play>> {
-        self.try_apply(entry).inspect_err(|e| self.fail(e))
+        self.try_apply(entry).inspect_err(|e| self.set_failed(e))
     }
 
     fn try_apply(&self, entry: Entry) -> Result<Option<Play>> {
@@ -155,7 +155,8 @@ impl Replica {
         let is_first_of_leader = matches!(entry.payload, EntryPayload::Blank);
         let batch = match entry.payload {
             EntryPayload::Normal(Payload(bytes)) => Some(
-                codec::decode::<Batch>(Kind::Batch, &bytes).map_err(|e| Error::fatal(not_understood(id.index, &e)))?,
+                codec::decode::<Batch>(Kind::Batch, &bytes)
+                    .map_err(|e| Error::fatal(unknown_entry_message(id.index, &e)))?,
             ),
             EntryPayload::Membership(membership) => {
                 self.lock().membership = StoredMembership::new(Some(id), membership);
@@ -167,26 +168,26 @@ impl Replica {
         let outcome = {
             let mut inner = self.lock();
             let outcome = batch.as_ref().map(|batch| inner.state.apply(batch));
-            inner.note_applied(id);
+            inner.record_applied(id);
             outcome
         };
-        if let (Some(batch), Some(Outcome::Applied(commands))) = (&batch, &outcome) {
-            follow(id.index, commands);
-            self.check_alone(batch)?;
+        if let (Some(batch), Some(BatchOutcome::Applied(commands))) = (&batch, &outcome) {
+            trace_messages(id.index, commands);
+            self.check_no_duplicate(batch)?;
         }
         if is_first_of_leader && self.playing.load(Ordering::Relaxed) {
             return Ok(Some(Play::Led(id.leader_id.term)));
         }
         // Runs outside the lock, because a dropped ticket calls back into code that may read the state.
-        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.plays(&batch, outcome)))
+        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.feed_item(&batch, outcome)))
     }
 
     /// Replaces the state by that of a snapshot taken at `point`, and returns the old pairs. Fatal if the snapshot is
     /// of a level that this version does not know.
-    pub(super) fn install(&self, kv: Kv, point: Point) -> Result<Kv> {
-        let state = State::on(kv);
+    pub(super) fn install(&self, kv: Kv, point: AppliedPoint) -> Result<Kv> {
+        let state = State::from_kv(kv);
         if let Some(level) = state.level() {
-            self.check_level(level).inspect_err(|e| self.fail(e))?;
+            self.check_level(level).inspect_err(|e| self.set_failed(e))?;
         }
         let membership = point.membership.try_into()?;
         let (me, before) = {
@@ -196,18 +197,18 @@ impl Replica {
             let before = std::mem::take(inner.state.kv_mut());
             inner.state = state;
             if let Some(id) = point.applied {
-                inner.note_applied(id.into());
+                inner.record_applied(id.into());
             }
             (inner.state.node(self.node), before)
         };
         if let Some(me) = me {
-            self.proposals.jump(me.incarnation, me.sequence, me.live);
+            self.proposals.resume_from_snapshot(me.incarnation, me.sequence, me.live);
         }
         Ok(before)
     }
 
     /// Notifies readers that the state is current up to `index` and that its changes were fed.
-    pub(super) fn tell_applied(&self, index: u64) {
+    pub(super) fn publish_applied(&self, index: u64) {
         self.applied.send_replace(index);
     }
 
@@ -224,8 +225,8 @@ impl Replica {
     }
 
     /// Ends this node if the log shows that another process has started as the same node.
-    fn check_alone(&self, batch: &Batch) -> Result<()> {
-        if batch.node != self.node || !self.proposals.is_outlived_by(batch.incarnation) {
+    fn check_no_duplicate(&self, batch: &Batch) -> Result<()> {
+        if batch.node != self.node || !self.proposals.is_superseded_by(batch.incarnation) {
             return Ok(());
         }
         Err(Error::fatal(format!(
@@ -236,7 +237,7 @@ impl Replica {
     }
 
     /// Publishes the reason before openraft reports the same failure in its own words.
-    fn fail(&self, why: &Error) {
+    fn set_failed(&self, why: &Error) {
         self.failed.send_replace(Some(why.clone()));
     }
 
@@ -245,10 +246,10 @@ impl Replica {
         self.failed.subscribe()
     }
 
-    fn plays(&self, batch: &Batch, outcome: Outcome) -> Option<Play> {
+    fn feed_item(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
         let mine = batch.node == self.node;
-        let mut tickets = if mine { self.proposals.land(batch, &outcome) } else { Vec::new() }.into_iter();
-        let Outcome::Applied(commands) = outcome else { return None };
+        let mut tickets = if mine { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() }.into_iter();
+        let BatchOutcome::Applied(commands) = outcome else { return None };
         for effect in commands.iter().flat_map(|applied| &applied.effects) {
             if let Effect::Down { node, incarnation } = effect
                 && *node == self.node
@@ -262,12 +263,12 @@ impl Replica {
         if !self.playing.load(Ordering::Relaxed) {
             return None;
         }
-        let with_ticket = |applied| (applied, tickets.next().unwrap_or_else(Ticket::nobody));
+        let with_ticket = |applied| (applied, tickets.next().unwrap_or_else(Ticket::detached));
         Some(Play::Commands(commands.into_iter().map(with_ticket).collect()))
     }
 }
 
-fn not_understood(index: u64, why: &Error) -> String {
+fn unknown_entry_message(index: u64, why: &Error) -> String {
     format!(
         "entry {index} of the log was made by a newer version of moim, and skipping it would fork the state ({why}). Start that \
          version on this data folder; nothing in it is lost"

@@ -40,7 +40,7 @@ async fn apply(machine: &mut Machine, index: u64, commands: Vec<Command>) {
 }
 
 #[tokio::test]
-async fn what_a_panic_leaves_half_applied_is_in_no_checkpoint() {
+async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut machine = open(dir.path());
     apply(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
@@ -59,7 +59,7 @@ async fn what_a_panic_leaves_half_applied_is_in_no_checkpoint() {
 }
 
 #[tokio::test]
-async fn what_a_snapshot_replaces_stays_on_the_disk_until_nobody_reads_it() {
+async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut machine = open(dir.path());
     apply(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
@@ -68,10 +68,14 @@ async fn what_a_snapshot_replaces_stays_on_the_disk_until_nobody_reads_it() {
     let there = |name: &str| dir.path().join("state").join(name).exists();
 
     std::fs::copy(&file, &received).expect("there is space");
-    drop(answer(machine.checkpoints.install(&received, point.applied.map(LogId::from))).await.expect("it is whole"));
+    drop(
+        receive_result(machine.checkpoints.install(&received, point.applied.map(LogId::from)))
+            .await
+            .expect("it is whole"),
+    );
     assert!(there("1") && there("2"), "the machine is on the first still");
     std::fs::copy(&file, &received).expect("there is space");
-    let Snapshot { meta, snapshot } = offer(received, point).expect("it is one");
+    let Snapshot { meta, snapshot } = to_raft_snapshot(received, point).expect("it is one");
     machine.install_snapshot(&meta, snapshot).await.expect("it is whole");
     machine.snapshot().await.expect("written after all earlier requests");
     assert!(!there("1") && !there("2") && there("3"));

@@ -16,18 +16,18 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::{
     connect::{
         accept::accept,
-        duplicate_id::admit,
+        duplicate_id::verify_process,
         handshake::{HANDSHAKE_TIMEOUT, Remote},
     },
     local::Local,
     protocol::{
         call::{CallRequest, CallResponse},
-        frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NOT_AWAITED},
+        frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NO_RESPONSE_ID},
         hello::Lane,
-        raft_rpc::{RaftReply, RaftRequest, append_request, transfer_request},
+        raft_rpc::{RaftRequest, RaftResponse, append_request, transfer_request},
     },
-    replication::{consensus::Consensus, snapshot_transfer::Receiver},
-    rpc::link::{Outbox, write_all},
+    replication::{consensus::Consensus, snapshot_transfer::SnapshotReceiver},
+    rpc::link::{Outbox, run_writer},
     transport::{
         stream::Stream,
         tunnel::{
@@ -43,13 +43,13 @@ use crate::{
 };
 
 /// Connections that may be in their handshake. More wait to be accepted; each handshake has a timeout.
-const STRANGERS_MAX: usize = 256;
+const HANDSHAKES_MAX: usize = 256;
 /// Requests of one connection that are handled concurrently. No more are read meanwhile (backpressure).
-const WORKING_MAX: usize = 256;
+const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 /// A connection on which nothing arrives for this long is closed, because the other side may have vanished without
 /// closing it. A live peer reconnects when it needs to.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The layers above Raft, as peers see them.
 pub trait App: Send + Sync + 'static {
@@ -69,14 +69,14 @@ pub async fn serve(
     app: Arc<dyn App>,
     stop: CancellationToken,
 ) {
-    let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
-    let snapshots = Arc::new(Receiver::new(local.arrival.clone()));
-    let server = Server { local, consensus, app, snapshots };
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let snapshots = Arc::new(SnapshotReceiver::new(local.snapshot_progress.clone()));
+    let server = PeerServer { local, consensus, app, snapshots };
     let mut connections = JoinSet::new();
     loop {
-        let stranger = Arc::clone(&strangers).acquire_owned();
+        let handshake_permit = Arc::clone(&handshakes).acquire_owned();
         let accepted = async {
-            let permit = stranger.await.expect("this semaphore is never closed");
+            let permit = handshake_permit.await.expect("this semaphore is never closed");
             (listener.accept().await, permit)
         };
         tokio::select! {
@@ -85,9 +85,9 @@ pub async fn serve(
             (accepted, permit) = accepted => match accepted {
                 Ok((stream, _)) => {
                     let server = server.clone();
-                    connections.spawn(async move { server.connection(stream, permit).await });
+                    connections.spawn(async move { server.serve_connection(stream, permit).await });
                 }
-                Err(e) => out_of_sockets(&e).await,
+                Err(e) => delay_next_accept(&e).await,
             },
         }
     }
@@ -96,32 +96,32 @@ pub async fn serve(
 
 /// Waits a moment after a failed accept. The cause is a connection that is gone already, or a process without free file
 /// descriptors. Both are transient.
-async fn out_of_sockets(error: &io::Error) {
+async fn delay_next_accept(error: &io::Error) {
     tracing::warn!("cannot accept a peer connection: {error}");
     tokio::time::sleep(Duration::from_millis(50)).await;
 }
 
 #[derive(Clone)]
-struct Server {
+struct PeerServer {
     local: Arc<Local>,
     consensus: Arc<dyn Consensus>,
     app: Arc<dyn App>,
-    snapshots: Arc<Receiver>,
+    snapshots: Arc<SnapshotReceiver>,
 }
 
-impl Server {
-    async fn connection<P>(self, stream: TcpStream, stranger: P) {
-        let shaken = accept(&self.local, stream).await;
-        drop(stranger);
-        let ended = match shaken {
-            Ok((stream, remote)) => self.clone().lane(stream, remote).await,
-            Err(Error::Refused(why)) if self.local.refusals.is_news(&why) => {
+impl PeerServer {
+    async fn serve_connection<P>(self, stream: TcpStream, handshake_permit: P) {
+        let handshake = accept(&self.local, stream).await;
+        drop(handshake_permit);
+        let ended = match handshake {
+            Ok((stream, remote)) => self.clone().serve_lane(stream, remote).await,
+            Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
                 return tracing::info!("a peer connection was refused: {why}");
             }
             Err(e) => return tracing::debug!("a peer connection failed: {e}"),
         };
         match ended {
-            Err(Error::Refused(why)) if self.local.refusals.is_news(&why) => {
+            Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
                 tracing::warn!("a peer connection is ended: {why}");
             }
             Err(e) => tracing::debug!("a peer connection ends: {e}"),
@@ -129,20 +129,20 @@ impl Server {
         }
     }
 
-    async fn lane(self, mut stream: Stream, remote: Remote) -> Result<()> {
+    async fn serve_lane(self, mut stream: Stream, remote: Remote) -> Result<()> {
         match remote.lane {
-            Lane::Raft | Lane::Beat | Lane::Call => self.requests(stream, remote).await,
+            Lane::Raft | Lane::Beat | Lane::Call => self.serve_requests(stream, remote).await,
             Lane::Bulk => self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus).await,
-            Lane::Bus => self.bus(stream, remote.node).await,
+            Lane::Bus => self.serve_bus(stream, remote.node).await,
             Lane::Tunnel => {
                 match stream {
                     Stream::Plain(stream) => self.app.tunnel(stream),
                     encrypted => {
-                        let (here, other_end) = tunnel::pair().await?;
+                        let (here, other_end) = tunnel::loopback_pair().await?;
                         self.app.tunnel(here);
-                        let (id, runtime) = (parking::id_of(&encrypted)?, self.local.runtimes.above());
+                        let (id, runtime) = (parking::tunnel_id(&encrypted)?, self.local.runtimes.app());
                         let carry = async move {
-                            tunnel::carry(&self.local.tunnels, remote.node, id, encrypted, other_end).await
+                            tunnel::run(&self.local.tunnels, remote.node, id, encrypted, other_end).await
                         };
                         // An error means that the runtime of the layers above has ended, and the tunnel with it.
                         _ = AbortOnDropHandle::new(runtime.spawn(carry)).await;
@@ -154,46 +154,46 @@ impl Server {
                 let mut id = TunnelId::default();
                 let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await;
                 read.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
-                tunnel::notice_death(stream.tcp())?;
+                tunnel::enable_keepalive(stream.tcp())?;
                 self.local.tunnels.resume(remote.node, &id, stream);
                 Ok(())
             }
         }
     }
 
-    async fn bus(self, stream: Stream, from: NodeId) -> Result<()> {
+    async fn serve_bus(self, stream: Stream, from: NodeId) -> Result<()> {
         let mut stream = BufReader::new(stream);
-        while let Some(frame) = self.next(&mut stream, from).await? {
-            let FrameBody::OneWay(bytes) = frame.what else { return Err(unexpected()) };
+        while let Some(frame) = self.read_frame(&mut stream, from).await? {
+            let FrameBody::OneWay(bytes) = frame.what else { return Err(unexpected_frame()) };
             self.app.bus(from, bytes).await;
         }
         Ok(())
     }
 
     /// Handles requests concurrently. Each response is sent as soon as it is ready.
-    async fn requests(self, stream: Stream, remote: Remote) -> Result<()> {
+    async fn serve_requests(self, stream: Stream, remote: Remote) -> Result<()> {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
-        let (out, packets) = Outbox::new();
+        let (out, frames) = Outbox::new();
         let mut work = JoinSet::new();
-        work.spawn(write_all(packets, write));
-        while let Some(frame) = self.next(&mut read, remote.node).await? {
-            let FrameBody::Request(body) = frame.what else { return Err(unexpected()) };
+        work.spawn(run_writer(frames, write));
+        while let Some(frame) = self.read_frame(&mut read, remote.node).await? {
+            let FrameBody::Request(body) = frame.what else { return Err(unexpected_frame()) };
             if self.local.is_removed(remote.node) {
                 // The node learns of its removal when it reconnects.
                 return Err(Error::refused(format!("{} was removed from this cluster", remote.name)));
             }
             while work.try_join_next().is_some() {}
-            if work.len() > WORKING_MAX {
+            if work.len() > CONCURRENT_REQUESTS_MAX {
                 work.join_next().await;
             }
             let (server, remote, out) = (self.clone(), remote.clone(), out.clone());
             work.spawn(async move {
-                let answer = server.answer(remote, body).await;
-                if frame.id == NOT_AWAITED {
+                let response = server.handle_request(remote, body).await;
+                if frame.id == NO_RESPONSE_ID {
                     return;
                 }
-                let what = match answer {
+                let what = match response {
                     Ok(body) => FrameBody::Reply(body),
                     Err(e) => FrameBody::Failed(matches!(e, Error::Unavailable(_)), e.to_string()),
                 };
@@ -204,38 +204,38 @@ impl Server {
     }
 
     /// Reads the next frame. Its arrival, or the end of the connection, updates the node's liveness.
-    async fn next(&self, from: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
-        let Ok(frame) = timeout(IDLE_MAX, frame::read(from, FRAME_BYTES_MAX)).await else {
+    async fn read_frame(&self, from: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
+        let Ok(frame) = timeout(IDLE_TIMEOUT, frame::read(from, FRAME_BYTES_MAX)).await else {
             return Err(Error::unavailable("idle"));
         };
         match &frame {
-            Ok(Some(_)) => self.local.heard(node),
-            Ok(None) | Err(_) => self.local.gone(node),
+            Ok(Some(_)) => self.local.record_frame(node),
+            Ok(None) | Err(_) => self.local.record_disconnect(node),
         }
         frame
     }
 
-    async fn answer(&self, remote: Remote, body: Bytes) -> Result<Bytes> {
+    async fn handle_request(&self, remote: Remote, body: Bytes) -> Result<Bytes> {
         // Checked for each request, because another process may have turned out to be this node since it connected.
-        admit(&self.local, &remote).await?;
-        let answer = if remote.lane == Lane::Call {
+        verify_process(&self.local, &remote).await?;
+        let response = if remote.lane == Lane::Call {
             codec::body(&self.app.call(remote, codec::from_body(&body)?).await?)?
         } else {
-            self.still_together(&remote)?;
-            codec::body(&self.raft(codec::from_body(&body)?).await?)?
+            self.check_same_cluster(&remote)?;
+            codec::body(&self.handle_raft(codec::from_body(&body)?).await?)?
         };
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Refuses a peer of a cluster that was only proposed, if the proposal was abandoned since the handshake.
-    fn still_together(&self, remote: &Remote) -> Result<()> {
+    fn check_same_cluster(&self, remote: &Remote) -> Result<()> {
         if self.local.cluster() == remote.cluster {
             return Ok(());
         }
         Err(Error::refused("this node is not in that cluster any more"))
     }
 
-    async fn raft(&self, request: RaftRequest) -> Result<RaftReply> {
+    async fn handle_raft(&self, request: RaftRequest) -> Result<RaftResponse> {
         Ok(match request {
             RaftRequest::Append { vote, prev, entries, commit } => {
                 self.consensus.append(append_request(vote, prev, entries, commit)?).await?.into()
@@ -249,6 +249,6 @@ impl Server {
     }
 }
 
-fn unexpected() -> Error {
+fn unexpected_frame() -> Error {
     Error::refused("not what this lane carries")
 }

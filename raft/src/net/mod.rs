@@ -45,35 +45,35 @@ pub mod replication;
 pub mod rpc;
 pub mod transport;
 
-pub(crate) use connect::successor_cluster::HAS_MAJORITY;
+pub(crate) use connect::successor_cluster::MAJORITY_SUFFIX;
 pub use connect::{dial::dial, handshake::Remote};
 pub use listener::{App, serve};
 pub(crate) use local::runtimes::Runtimes;
-pub use local::{ClusterView, Local, liveness::Signs};
+pub use local::{ClusterView, Local, liveness::Liveness};
 #[doc(hidden)] // Its former name.
 pub use protocol::call::FromLeader as Leadership;
-pub(crate) use protocol::membership::REMOVED;
+pub(crate) use protocol::membership::REMOVED_MESSAGE;
 pub use protocol::{
-    call::{Ask, CallRequest, CallResponse, Forwarded, FromLeader, Probed},
+    call::{CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, ProbeResponse},
     hello::Lane,
     membership::{Change, Member},
 };
 pub use replication::{
     consensus::{Consensus, RaftConsensus},
-    leader_contact::Heard,
-    outgoing_snapshots::Transfers,
+    leader_contact::LeaderContact,
+    outgoing_snapshots::OutgoingSnapshots,
     raft_client::Network,
     snapshot_file::SnapshotFile,
 };
-pub(crate) use replication::{follower_acks::Acked, snapshot_file::clean};
+pub(crate) use replication::{follower_acks::FollowerAcks, snapshot_file::remove_stale_snapshots};
 pub use rpc::peers::Peers;
 pub use transport::{
     certificates::Certificates,
     secret::Secret,
     stream::Stream,
     tunnel::{
-        Pumped,
-        parking::{ParkedTunnel, RESUMED_WITHIN, TunnelEnd, TunnelId},
+        PumpOutcome,
+        parking::{ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},
         pump,
     },
 };

@@ -30,31 +30,31 @@ use tokio::{
 };
 
 use self::queue::Queue;
-pub(crate) use self::ticket::Pending;
+pub(crate) use self::ticket::PendingTickets;
 pub use self::{queue::TEXT_BYTES_MAX, ticket::Ticket};
 use crate::{
     command::{Batch, Command, Incarnation},
     error::Error,
     level::{self, Level},
-    observe::{Observation, Observed},
-    state::{Outcome, Skipped},
+    observe::{Observation, ObserverHandle},
+    state::{BatchOutcome, SkipReason},
 };
 
 /// Timeout after which a proposer gets `unavailable`.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Flight {
+struct InFlightBatch {
     incarnation: Incarnation,
     sequence: u64,
     tickets: Vec<Ticket>,
     since: Instant,
     /// True once the leader has reported that the batch is committed.
-    taken: bool,
+    is_committed: bool,
 }
 
 /// Progress of this node's own batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Landed {
+pub struct BatchProgress {
     pub incarnation: Incarnation,
     pub sequence: u64,
     /// True if the incarnation has ended.
@@ -66,12 +66,12 @@ pub struct Landed {
 pub struct Proposals {
     queue: Mutex<Queue>,
     arrived: Notify,
-    flight: Mutex<Option<Flight>>,
-    landed: watch::Sender<Landed>,
+    in_flight: Mutex<Option<InFlightBatch>>,
+    landed: watch::Sender<BatchProgress>,
     incarnation: AtomicU64,
     /// Level of the cluster. Commands of a higher level are refused.
     level: AtomicU16,
-    pub(crate) observed: Observed,
+    pub(crate) observer: ObserverHandle,
 }
 
 impl Default for Proposals {
@@ -79,18 +79,18 @@ impl Default for Proposals {
         Self {
             queue: Mutex::new(Queue::refusing("this node has not started yet")),
             arrived: Notify::new(),
-            flight: Mutex::default(),
-            landed: watch::channel(Landed::default()).0,
+            in_flight: Mutex::default(),
+            landed: watch::channel(BatchProgress::default()).0,
             incarnation: AtomicU64::new(0),
             level: level::BASE.into(),
-            observed: Observed::default(),
+            observer: ObserverHandle::default(),
         }
     }
 }
 
 impl Proposals {
     /// Sets the incarnation under which this node proposes.
-    pub fn begin(&self, incarnation: Incarnation) {
+    pub fn begin_incarnation(&self, incarnation: Incarnation) {
         self.incarnation.store(incarnation, Ordering::Release);
     }
 
@@ -122,7 +122,7 @@ impl Proposals {
             None => queue.push(command, ticket),
             Some(why) => {
                 drop(queue);
-                return ticket.answer(Err(why));
+                return ticket.resolve(Err(why));
             }
         }
         drop(queue);
@@ -138,7 +138,7 @@ impl Proposals {
     pub fn refuse(&self, why: &str) {
         let waiting = self.queue.lock().refuse(why);
         for ticket in waiting {
-            ticket.answer(Err(Error::unavailable(why)));
+            ticket.resolve(Err(Error::unavailable(why)));
         }
     }
 
@@ -150,12 +150,12 @@ impl Proposals {
     /// timeouts any more.
     pub fn close(&self, why: &str) {
         self.refuse(why);
-        let flight = self.flight.lock().take();
+        let flight = self.in_flight.lock().take();
         drop(flight);
     }
 
     /// Waits for commands and puts the next batch of them in flight.
-    pub async fn next_batch(&self, node: u64, after: Landed) -> Batch {
+    pub async fn next_batch(&self, node: u64, after: BatchProgress) -> Batch {
         loop {
             if let Some(batch) = self.try_batch(node, after) {
                 return batch;
@@ -164,13 +164,13 @@ impl Proposals {
         }
     }
 
-    fn try_batch(&self, node: u64, after: Landed) -> Option<Batch> {
+    fn try_batch(&self, node: u64, after: BatchProgress) -> Option<Batch> {
         let (commands, tickets) = self.queue.lock().pop_batch();
-        (!commands.is_empty()).then(|| self.fly(node, after.incarnation, after.sequence + 1, commands, tickets))
+        (!commands.is_empty()).then(|| self.start_batch(node, after.incarnation, after.sequence + 1, commands, tickets))
     }
 
     /// Puts a batch in flight.
-    pub fn fly(
+    pub fn start_batch(
         &self,
         node: u64,
         incarnation: Incarnation,
@@ -178,9 +178,14 @@ impl Proposals {
         commands: Vec<Command>,
         tickets: Vec<Ticket>,
     ) -> Batch {
-        self.observed.tell(Observation::Batch(commands.len()));
-        let before =
-            self.flight.lock().replace(Flight { incarnation, sequence, tickets, since: Instant::now(), taken: false });
+        self.observer.notify(Observation::Batch(commands.len()));
+        let before = self.in_flight.lock().replace(InFlightBatch {
+            incarnation,
+            sequence,
+            tickets,
+            since: Instant::now(),
+            is_committed: false,
+        });
         drop(before); // Dropped outside the lock: proposers that still wait get `unavailable`.
         Batch { node, incarnation, sequence, stamp: 0, commands }
     }
@@ -189,102 +194,103 @@ impl Proposals {
     /// tickets, because no other may follow before it is applied.
     pub fn time_out(&self, now: Instant) {
         let late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
-        let mut dropped = self.queue.lock().pop_late(late);
-        if let Some(flight) = self.flight.lock().as_mut().filter(|flight| late(flight.since)) {
+        let mut dropped = self.queue.lock().pop_expired(late);
+        if let Some(flight) = self.in_flight.lock().as_mut().filter(|flight| late(flight.since)) {
             dropped.append(&mut flight.tickets);
         }
         for ticket in dropped {
-            ticket.answer(Err(Error::unavailable("no quorum answered in time; the outcome is not known")));
+            ticket.resolve(Err(Error::unavailable("no quorum answered in time; the outcome is not known")));
         }
     }
 
     /// Records that the batch in flight is committed. Only this node's own apply is missing now.
-    pub fn taken(&self) {
-        if let Some(flight) = &mut *self.flight.lock() {
-            flight.taken = true;
+    pub fn mark_committed(&self) {
+        if let Some(flight) = &mut *self.in_flight.lock() {
+            flight.is_committed = true;
         }
     }
 
     /// Age of the batch in flight if it is not in the log yet and nobody waits for it any more.
     pub fn stuck_for(&self) -> Option<Duration> {
-        let flying = self.flight.lock().as_ref().filter(|flight| !flight.taken).map(|flight| flight.since.elapsed());
+        let flying =
+            self.in_flight.lock().as_ref().filter(|flight| !flight.is_committed).map(|flight| flight.since.elapsed());
         flying.filter(|time| *time >= PROPOSAL_TIMEOUT)
     }
 
     /// Records that apply has reached a batch of this node. Returns the tickets of its commands, in order.
-    pub fn land(&self, batch: &Batch, outcome: &Outcome) -> Vec<Ticket> {
+    pub fn complete_batch(&self, batch: &Batch, outcome: &BatchOutcome) -> Vec<Ticket> {
         match outcome {
-            Outcome::Applied(_) => {
-                let landed = Landed { incarnation: batch.incarnation, sequence: batch.sequence, over: false };
-                self.touch_down(landed)
+            BatchOutcome::Applied(_) => {
+                let progress = BatchProgress { incarnation: batch.incarnation, sequence: batch.sequence, over: false };
+                self.record_progress(progress)
             }
-            Outcome::Skipped(Skipped::NotLive) => {
+            BatchOutcome::Skipped(SkipReason::NotLive) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
             // The batch in flight was not applied yet, so another process has used its sequence number: the data folder
             // was restored from an older state.
-            Outcome::Skipped(Skipped::Repeated) if self.flies(batch) => {
+            BatchOutcome::Skipped(SkipReason::Repeated) if self.is_in_flight(batch) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            Outcome::Skipped(Skipped::Repeated | Skipped::TooEarly) => Vec::new(),
+            BatchOutcome::Skipped(SkipReason::Repeated | SkipReason::TooEarly) => Vec::new(),
         }
     }
 
-    fn flies(&self, batch: &Batch) -> bool {
-        let is = |f: &Flight| f.incarnation == batch.incarnation && f.sequence == batch.sequence;
-        self.flight.lock().as_ref().is_some_and(is)
+    fn is_in_flight(&self, batch: &Batch) -> bool {
+        let is = |f: &InFlightBatch| f.incarnation == batch.incarnation && f.sequence == batch.sequence;
+        self.in_flight.lock().as_ref().is_some_and(is)
     }
 
     /// True if this node's incarnation is live and `incarnation` is a later one. Then another process runs as this
     /// node.
-    pub fn is_outlived_by(&self, incarnation: Incarnation) -> bool {
-        self.lives() && incarnation > self.incarnation()
+    pub fn is_superseded_by(&self, incarnation: Incarnation) -> bool {
+        self.is_live() && incarnation > self.incarnation()
     }
 
     /// True if the start of this incarnation was applied, and not its end.
-    fn lives(&self) -> bool {
-        let landed = *self.landed.borrow();
-        landed.incarnation > 0 && landed.incarnation == self.incarnation() && !landed.over
+    fn is_live(&self) -> bool {
+        let progress = *self.landed.borrow();
+        progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
     }
 
     /// Continues after a snapshot was installed. The snapshot holds the progress of this node's batches, but not the
     /// outcome of each command. So a node that was live starts a new incarnation: sessions may be attached to it that
     /// this process does not know.
-    pub fn jump(&self, incarnation: Incarnation, sequence: u64, live: bool) {
-        let lived = self.lives();
-        drop(self.touch_down(Landed { incarnation, sequence, over: false }));
+    pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
+        let lived = self.is_live();
+        drop(self.record_progress(BatchProgress { incarnation, sequence, over: false }));
         if lived || !live {
             self.end_incarnation(incarnation);
         }
     }
 
-    fn touch_down(&self, landed: Landed) -> Vec<Ticket> {
-        let mut flight = self.flight.lock();
-        let mine = |f: &Flight| f.incarnation == landed.incarnation && f.sequence <= landed.sequence;
-        let landing = flight.take_if(|f| mine(f));
+    fn record_progress(&self, progress: BatchProgress) -> Vec<Ticket> {
+        let mut flight = self.in_flight.lock();
+        let mine = |f: &InFlightBatch| f.incarnation == progress.incarnation && f.sequence <= progress.sequence;
+        let completed = flight.take_if(|f| mine(f));
         drop(flight);
-        self.landed.send_replace(landed);
-        let Some(Flight { tickets, since, .. }) = landing else { return Vec::new() };
-        self.observed.tell(Observation::Commit(since.elapsed()));
+        self.landed.send_replace(progress);
+        let Some(InFlightBatch { tickets, since, .. }) = completed else { return Vec::new() };
+        self.observer.notify(Observation::Commit(since.elapsed()));
         tickets
     }
 
     /// Records that the log has ended an incarnation of this node.
     pub fn end_incarnation(&self, incarnation: Incarnation) {
-        let flight = self.flight.lock().take_if(|flight| flight.incarnation <= incarnation);
+        let flight = self.in_flight.lock().take_if(|flight| flight.incarnation <= incarnation);
         drop(flight);
-        self.landed.send_if_modified(|landed| {
-            let news = landed.incarnation <= incarnation && !(landed.over && landed.incarnation == incarnation);
+        self.landed.send_if_modified(|progress| {
+            let news = progress.incarnation <= incarnation && !(progress.over && progress.incarnation == incarnation);
             if news {
-                *landed = Landed { incarnation, sequence: landed.sequence, over: true };
+                *progress = BatchProgress { incarnation, sequence: progress.sequence, over: true };
             }
             news
         });
     }
 
-    pub fn landed(&self) -> watch::Receiver<Landed> {
+    pub fn progress(&self) -> watch::Receiver<BatchProgress> {
         self.landed.subscribe()
     }
 }

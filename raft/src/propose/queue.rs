@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Ticket;
 use crate::{
-    command::{COMMAND_BYTES, Command, QueueLane},
+    command::{COMMAND_BASE_BYTES, Command, QueueLane},
     error::Error,
     level::Level,
 };
@@ -19,7 +19,7 @@ pub const BATCH_COMMANDS_MAX: usize = 1024;
 /// that the leader does not accept would block all that follow.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Longest text of a message. A command with such a text fills a batch.
-pub const TEXT_BYTES_MAX: usize = BATCH_BYTES_MAX - COMMAND_BYTES;
+pub const TEXT_BYTES_MAX: usize = BATCH_BYTES_MAX - COMMAND_BASE_BYTES;
 /// Largest number of waiting commands. More get `unavailable` at once.
 pub const QUEUE_COMMANDS_MAX: usize = 65_536;
 /// Largest size of all waiting commands, roughly. More get `unavailable` at once.
@@ -85,7 +85,7 @@ impl Queue {
     }
 
     /// Removes the commands that have timed out, and returns their tickets.
-    pub fn pop_late(&mut self, late: impl Fn(Instant) -> bool) -> Vec<Ticket> {
+    pub fn pop_expired(&mut self, late: impl Fn(Instant) -> bool) -> Vec<Ticket> {
         let mut dropped = Vec::new();
         for lane in [&mut self.priority, &mut self.normal] {
             while let Some(proposal) = lane.pop_front_if(|proposal| late(proposal.since)) {

@@ -7,64 +7,64 @@ use super::{
     *,
 };
 use crate::{
-    command::{Holder, Room, Sid},
+    command::{Room, SessionEpoch, Sid},
     state::State,
 };
 
-type Heard = Arc<StdMutex<Vec<String>>>;
+type Outcomes = Arc<StdMutex<Vec<String>>>;
 
-fn ticket(heard: &Heard, name: &str) -> Ticket {
-    let (heard, name) = (heard.clone(), name.to_owned());
+fn ticket(outcomes: &Outcomes, name: &str) -> Ticket {
+    let (outcomes, name) = (outcomes.clone(), name.to_owned());
     Ticket::new(move |outcome| {
         let what = outcome.map_or_else(|e| format!("{name}: {e}"), |_| format!("{name}: done"));
-        heard.lock().unwrap().push(what);
+        outcomes.lock().unwrap().push(what);
     })
 }
 
-fn say(text: String) -> Command {
-    let by = Holder { sid: Sid::from_random([7; 16]), generation: 1 };
+fn publish(text: String) -> Command {
+    let by = SessionEpoch { sid: Sid::from_random([7; 16]), generation: 1 };
     Command::Publish { by, room: Room::new("r").unwrap(), text, mid: None }
 }
 
 /// A message whose other fields are as long as its text.
-fn say_object(text: &str) -> Command {
-    let Command::Publish { by, room, text, mid } = say(text.to_owned()) else { unreachable!("it is a message") };
+fn publish_object(text: &str) -> Command {
+    let Command::Publish { by, room, text, mid } = publish(text.to_owned()) else { unreachable!("it is a message") };
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
-fn live() -> (Proposals, Landed) {
+fn live_proposals() -> (Proposals, BatchProgress) {
     let proposals = Proposals::default();
-    proposals.begin(1);
+    proposals.begin_incarnation(1);
     proposals.accept();
-    (proposals, Landed { incarnation: 1, sequence: 1, over: false })
+    (proposals, BatchProgress { incarnation: 1, sequence: 1, over: false })
 }
 
 #[test]
-fn sessions_go_first_and_the_rest_keeps_its_order() {
-    let (proposals, after) = live();
-    let (lost, object) = (Command::Lost(Vec::new()), say_object("2"));
+fn session_commands_have_priority_and_others_keep_their_order() {
+    let (proposals, after) = live_proposals();
+    let (lost, object) = (Command::Lost(Vec::new()), publish_object("2"));
     proposals.set_level(object.level());
-    for command in [say("1".into()), object.clone(), lost.clone(), say("3".into())] {
-        proposals.push(command, Ticket::nobody());
+    for command in [publish("1".into()), object.clone(), lost.clone(), publish("3".into())] {
+        proposals.push(command, Ticket::detached());
     }
     let batch = proposals.try_batch(9, after).unwrap();
-    assert_eq!(batch.commands, [lost, say("1".into()), object, say("3".into())]);
+    assert_eq!(batch.commands, [lost, publish("1".into()), object, publish("3".into())]);
     assert_eq!((batch.incarnation, batch.sequence), (1, 2));
 }
 
 #[test]
 fn a_batch_is_bounded_by_commands_and_by_bytes() {
-    let (proposals, after) = live();
-    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(say(String::new()), Ticket::nobody()));
+    let (proposals, after) = live_proposals();
+    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(publish(String::new()), Ticket::detached()));
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 1);
-    (0..5).for_each(|_| proposals.push(say("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::nobody()));
+    (0..5).for_each(|_| proposals.push(publish("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::detached()));
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3);
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 2);
-    proposals.push(say("x".repeat(TEXT_BYTES_MAX)), Ticket::nobody());
+    proposals.push(publish("x".repeat(TEXT_BYTES_MAX)), Ticket::detached());
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 1, "the longest text there may be");
     proposals.set_level(level::MESSAGE_FIELDS);
-    (0..5).for_each(|_| proposals.push(say_object(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::nobody()));
+    (0..5).for_each(|_| proposals.push(publish_object(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::detached()));
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3, "other fields count too");
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 2);
     assert_eq!(proposals.queue.lock().bytes(), 0);
@@ -72,140 +72,147 @@ fn a_batch_is_bounded_by_commands_and_by_bytes() {
 
 #[test]
 fn a_note_counts_towards_the_size_of_a_batch() {
-    let (proposals, after) = live();
+    let (proposals, after) = live_proposals();
     proposals.set_level(level::SESSION_NOTES);
-    let by = crate::command::Holder { sid: crate::command::Sid::from_random([1; _]), generation: 1 };
+    let by = crate::command::SessionEpoch { sid: crate::command::Sid::from_random([1; _]), generation: 1 };
     let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
-    (0..5).for_each(|_| proposals.push(note.clone(), Ticket::nobody()));
+    (0..5).for_each(|_| proposals.push(note.clone(), Ticket::detached()));
     assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3);
 }
 
 #[test]
-fn past_a_bound_or_without_a_quorum_a_ticket_hears_so_at_once() {
-    let (heard, (proposals, _)) = (Heard::default(), live());
-    proposals.push(say("x".repeat(TEXT_BYTES_MAX + 1)), ticket(&heard, "large"));
-    (0..QUEUE_COMMANDS_MAX).for_each(|_| proposals.push(say(String::new()), Ticket::nobody()));
-    proposals.push(say(String::new()), ticket(&heard, "one more"));
+fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
+    let (outcomes, (proposals, _)) = (Outcomes::default(), live_proposals());
+    proposals.push(publish("x".repeat(TEXT_BYTES_MAX + 1)), ticket(&outcomes, "large"));
+    (0..QUEUE_COMMANDS_MAX).for_each(|_| proposals.push(publish(String::new()), Ticket::detached()));
+    proposals.push(publish(String::new()), ticket(&outcomes, "one more"));
     proposals.refuse("no quorum");
-    proposals.push(say(String::new()), ticket(&heard, "late"));
-    let heard = heard.lock().unwrap();
+    proposals.push(publish(String::new()), ticket(&outcomes, "late"));
+    let outcomes = outcomes.lock().unwrap();
     let expected = ["large: refused", "one more: unavailable: overloaded", "late: unavailable: no quorum"];
-    assert!(heard.iter().zip(expected).all(|(heard, expected)| heard.starts_with(expected)), "{heard:?}");
-    assert_eq!(heard.len(), 3);
+    assert!(outcomes.iter().zip(expected).all(|(outcomes, expected)| outcomes.starts_with(expected)), "{outcomes:?}");
+    assert_eq!(outcomes.len(), 3);
 }
 
 #[test]
-fn a_command_above_the_clusters_level_waits_for_it() {
-    let (heard, (proposals, after)) = (Heard::default(), live());
+fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
+    let (outcomes, (proposals, after)) = (Outcomes::default(), live_proposals());
     proposals.set_level(0);
-    proposals.push(say("early".into()), ticket(&heard, "early"));
-    assert!(heard.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
+    proposals.push(publish("early".into()), ticket(&outcomes, "early"));
+    assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
     proposals.set_level(1);
-    proposals.push(say("in time".into()), ticket(&heard, "in time"));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands, [say("in time".into())]);
+    proposals.push(publish("in time".into()), ticket(&outcomes, "in time"));
+    assert_eq!(proposals.try_batch(9, after).unwrap().commands, [publish("in time".into())]);
     let second = [Command::ForgetMids(Vec::new()), Command::Undrain { node: 9, incarnation: 1 }];
     for command in second.clone() {
-        proposals.push(command, ticket(&heard, "second"));
+        proposals.push(command, ticket(&outcomes, "second"));
         assert!(
-            heard.lock().unwrap().pop().unwrap().starts_with("second: unavailable: the cluster is at level 1 until")
+            outcomes.lock().unwrap().pop().unwrap().starts_with("second: unavailable: the cluster is at level 1 until")
         );
     }
     proposals.set_level(2);
-    second.iter().for_each(|command| proposals.push(command.clone(), Ticket::nobody()));
+    second.iter().for_each(|command| proposals.push(command.clone(), Ticket::detached()));
     assert_eq!(proposals.try_batch(9, after).unwrap().commands, second);
 }
 
 #[test]
-fn every_ticket_is_answered_whatever_ends_the_wait() {
-    let (heard, (proposals, after)) = (Heard::default(), live());
-    let names = |heard: &Heard| {
-        let mut heard = heard.lock().unwrap();
-        heard.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
+fn every_ticket_is_resolved_whatever_ends_the_wait() {
+    let (outcomes, (proposals, after)) = (Outcomes::default(), live_proposals());
+    let names = |outcomes: &Outcomes| {
+        let mut outcomes = outcomes.lock().unwrap();
+        outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    let fly_and_queue = |proposals: &Proposals| {
-        proposals.push(say("1".into()), ticket(&heard, "flying"));
+    let send_and_queue = |proposals: &Proposals| {
+        proposals.push(publish("1".into()), ticket(&outcomes, "flying"));
         proposals.try_batch(9, after).unwrap();
-        proposals.push(say("2".into()), ticket(&heard, "waiting"));
+        proposals.push(publish("2".into()), ticket(&outcomes, "waiting"));
     };
-    fly_and_queue(&proposals);
+    send_and_queue(&proposals);
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
-    assert_eq!(names(&heard), ["waiting", "flying"]);
-    fly_and_queue(&proposals);
+    assert_eq!(names(&outcomes), ["waiting", "flying"]);
+    send_and_queue(&proposals);
     proposals.end_incarnation(1);
     proposals.refuse("starting again");
-    assert_eq!(names(&heard), ["flying", "waiting"]);
+    assert_eq!(names(&outcomes), ["flying", "waiting"]);
     proposals.accept();
-    fly_and_queue(&proposals);
+    send_and_queue(&proposals);
     proposals.close("stopping");
-    assert_eq!(names(&heard), ["waiting", "flying"]);
+    assert_eq!(names(&outcomes), ["waiting", "flying"]);
     proposals.accept();
-    fly_and_queue(&proposals);
+    send_and_queue(&proposals);
     drop(proposals);
-    assert_eq!(names(&heard).len(), 2);
+    assert_eq!(names(&outcomes).len(), 2);
 }
 
 #[test]
-fn a_landed_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
-    let (heard, (proposals, after)) = (Heard::default(), live());
-    proposals.push(say("1".into()), ticket(&heard, "one"));
+fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
+    let (outcomes, (proposals, after)) = (Outcomes::default(), live_proposals());
+    proposals.push(publish("1".into()), ticket(&outcomes, "one"));
     let batch = proposals.try_batch(9, after).unwrap();
-    assert!(proposals.land(&batch, &Outcome::Skipped(Skipped::TooEarly)).is_empty());
-    assert!(heard.lock().unwrap().is_empty());
-    let tickets = proposals.land(&batch, &Outcome::Applied(Vec::new()));
+    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::TooEarly)).is_empty());
+    assert!(outcomes.lock().unwrap().is_empty());
+    let tickets = proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
     assert_eq!(tickets.len(), 1);
-    assert_eq!(*proposals.landed().borrow(), Landed { incarnation: 1, sequence: 2, over: false });
+    assert_eq!(*proposals.progress().borrow(), BatchProgress { incarnation: 1, sequence: 2, over: false });
     let started = Batch { sequence: 1, commands: vec![Command::Started(Default::default())], ..batch };
-    let Outcome::Applied(applied) = State::default().apply(&started) else { panic!("a first start counts") };
-    tickets.into_iter().for_each(|ticket| ticket.answer(Ok(&applied[0])));
+    let BatchOutcome::Applied(applied) = State::default().apply(&started) else { panic!("a first start counts") };
+    tickets.into_iter().for_each(|ticket| ticket.resolve(Ok(&applied[0])));
     // The batch was sent twice.
-    assert!(proposals.land(&batch, &Outcome::Skipped(Skipped::Repeated)).is_empty());
-    assert!(!proposals.landed().borrow().over);
-    assert_eq!(*heard.lock().unwrap(), ["one: done"]);
+    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::Repeated)).is_empty());
+    assert!(!proposals.progress().borrow().over);
+    assert_eq!(*outcomes.lock().unwrap(), ["one: done"]);
 }
 
 #[test]
-fn a_number_that_was_used_before_ends_the_incarnation_and_a_later_one_is_somebody_else() {
-    let (heard, (proposals, _)) = (Heard::default(), live());
+fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
+    let (outcomes, (proposals, _)) = (Outcomes::default(), live_proposals());
     let started = vec![Command::Started(Default::default())];
-    let batch = proposals.fly(9, 1, 1, started, vec![ticket(&heard, "one")]);
-    assert!(proposals.land(&batch, &Outcome::Skipped(Skipped::Repeated)).is_empty());
-    assert!(proposals.landed().borrow().over, "it would be retried forever");
-    assert_eq!(heard.lock().unwrap().len(), 1);
+    let batch = proposals.start_batch(9, 1, 1, started, vec![ticket(&outcomes, "one")]);
+    assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::Repeated)).is_empty());
+    assert!(proposals.progress().borrow().over, "it would be retried forever");
+    assert_eq!(outcomes.lock().unwrap().len(), 1);
 
-    proposals.begin(2);
-    assert!(!proposals.is_outlived_by(3), "not before it is live");
-    let batch = proposals.fly(9, 2, 1, Vec::new(), Vec::new());
-    proposals.land(&batch, &Outcome::Applied(Vec::new()));
-    assert!(proposals.is_outlived_by(3) && !proposals.is_outlived_by(2));
+    proposals.begin_incarnation(2);
+    assert!(!proposals.is_superseded_by(3), "not before it is live");
+    let batch = proposals.start_batch(9, 2, 1, Vec::new(), Vec::new());
+    proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
+    assert!(proposals.is_superseded_by(3) && !proposals.is_superseded_by(2));
     proposals.end_incarnation(2);
-    assert!(!proposals.is_outlived_by(3), "it is this process's next incarnation");
+    assert!(!proposals.is_superseded_by(3), "it is this process's next incarnation");
 }
 
 #[test]
-fn what_is_said_of_an_earlier_incarnation_does_not_end_this_one() {
-    let (heard, (proposals, _)) = (Heard::default(), live());
-    proposals.begin(5);
-    proposals.fly(9, 5, 1, vec![say("1".into())], vec![ticket(&heard, "one")]);
+fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
+    let (outcomes, (proposals, _)) = (Outcomes::default(), live_proposals());
+    proposals.begin_incarnation(5);
+    proposals.start_batch(9, 5, 1, vec![publish("1".into())], vec![ticket(&outcomes, "one")]);
     proposals.end_incarnation(4);
-    assert!(heard.lock().unwrap().is_empty());
-    let landed = *proposals.landed().borrow();
-    assert!(landed.over && landed.incarnation == 4);
+    assert!(outcomes.lock().unwrap().is_empty());
+    let progress = *proposals.progress().borrow();
+    assert!(progress.over && progress.incarnation == 4);
     proposals.end_incarnation(5);
-    assert_eq!(heard.lock().unwrap().len(), 1);
-    assert!(proposals.landed().borrow().over);
+    assert_eq!(outcomes.lock().unwrap().len(), 1);
+    assert!(proposals.progress().borrow().over);
 }
 
 #[test]
-fn a_jump_over_entries_ends_the_incarnation_that_lived_and_no_other() {
-    let (heard, proposals) = (Heard::default(), Proposals::default());
-    proposals.begin(5);
-    proposals.fly(9, 5, 1, vec![Command::Started(Default::default())], vec![ticket(&heard, "start")]);
-    proposals.jump(4, 30, true);
-    assert!(!proposals.landed().borrow().over && heard.lock().unwrap().is_empty(), "an earlier one, before its start");
-    proposals.jump(5, 1, true);
-    assert_eq!(*proposals.landed().borrow(), Landed { incarnation: 5, sequence: 1, over: false }, "it has started");
-    proposals.fly(9, 5, 2, vec![say("1".into())], vec![ticket(&heard, "one")]);
-    proposals.jump(5, 2, true);
-    assert!(proposals.landed().borrow().over, "sessions that skipped entries attached are lost");
-    assert_eq!(heard.lock().unwrap().len(), 2);
+fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
+    let (outcomes, proposals) = (Outcomes::default(), Proposals::default());
+    proposals.begin_incarnation(5);
+    proposals.start_batch(9, 5, 1, vec![Command::Started(Default::default())], vec![ticket(&outcomes, "start")]);
+    proposals.resume_from_snapshot(4, 30, true);
+    assert!(
+        !proposals.progress().borrow().over && outcomes.lock().unwrap().is_empty(),
+        "an earlier one, before its start"
+    );
+    proposals.resume_from_snapshot(5, 1, true);
+    assert_eq!(
+        *proposals.progress().borrow(),
+        BatchProgress { incarnation: 5, sequence: 1, over: false },
+        "it has started"
+    );
+    proposals.start_batch(9, 5, 2, vec![publish("1".into())], vec![ticket(&outcomes, "one")]);
+    proposals.resume_from_snapshot(5, 2, true);
+    assert!(proposals.progress().borrow().over, "sessions that skipped entries attached are lost");
+    assert_eq!(outcomes.lock().unwrap().len(), 2);
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, oneshot};
 
-use crate::{error::Error, state::Applied};
+use crate::{error::Error, state::AppliedCommand};
 
 /// Called with the outcome of a command.
-type OnOutcome = Box<dyn FnOnce(Result<&Applied, Error>) + Send>;
+type OnOutcome = Box<dyn FnOnce(Result<&AppliedCommand, Error>) + Send>;
 
 /// Waits for the outcome of one command. A ticket that is dropped unresolved gets `unavailable`.
 pub struct Ticket {
@@ -16,12 +16,12 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    pub fn new(answer: impl FnOnce(Result<&Applied, Error>) + Send + 'static) -> Self {
-        Self { answer: Some(Box::new(answer)), resumes_task: false }
+    pub fn new(callback: impl FnOnce(Result<&AppliedCommand, Error>) + Send + 'static) -> Self {
+        Self { answer: Some(Box::new(callback)), resumes_task: false }
     }
 
     /// A ticket whose outcome is sent to a task that waits for it.
-    pub(crate) fn for_task(task: oneshot::Sender<Result<Applied, Error>>) -> Self {
+    pub(crate) fn for_task(task: oneshot::Sender<Result<AppliedCommand, Error>>) -> Self {
         Self { answer: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
     }
 
@@ -31,49 +31,49 @@ impl Ticket {
     }
 
     /// A ticket for a command whose outcome nobody waits for.
-    pub fn nobody() -> Self {
+    pub fn detached() -> Self {
         Self { answer: None, resumes_task: false }
     }
 
-    pub fn answer(mut self, result: Result<&Applied, Error>) {
-        if let Some(answer) = self.answer.take() {
-            answer(result);
+    pub fn resolve(mut self, result: Result<&AppliedCommand, Error>) {
+        if let Some(callback) = self.answer.take() {
+            callback(result);
         }
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some(answer) = self.answer.take() {
-            answer(Err(Error::unavailable("the outcome is not known; try again")));
+        if let Some(callback) = self.answer.take() {
+            callback(Err(Error::unavailable("the outcome is not known; try again")));
         }
     }
 }
 
 /// Counts commands whose outcome is not known yet.
 #[derive(Default)]
-pub struct Pending {
+pub struct PendingTickets {
     /// Each open ticket holds one clone.
     count: Arc<()>,
-    answered: Arc<Notify>,
+    resolved: Arc<Notify>,
 }
 
-impl Pending {
+impl PendingTickets {
     /// A ticket for one more command.
     pub fn ticket(&self) -> Ticket {
-        let (one, answered) = (self.count.clone(), self.answered.clone());
+        let (one, resolved) = (self.count.clone(), self.resolved.clone());
         Ticket::new(move |_| {
             drop(one);
-            answered.notify_one();
+            resolved.notify_one();
         })
     }
 
-    pub fn is_none(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         Arc::strong_count(&self.count) == 1
     }
 
     /// Waits until a ticket was resolved since the last call.
-    pub async fn answered(&self) {
-        self.answered.notified().await;
+    pub async fn resolved(&self) {
+        self.resolved.notified().await;
     }
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Session, State, decode,
-    replay::{Budget, Incomplete, Replay},
+    replay::{Replay, ReplayBudget, ReplayFailure},
 };
 use crate::{
     command::{Broadcast, Effect, Namespace, Position, Refusal, Reply, Sid, Stamp},
@@ -27,11 +27,11 @@ use crate::{
 };
 
 /// Largest total size of the stored broadcasts.
-const BYTES_MAX: u64 = 64 << 20;
+const STORED_BYTES_MAX: u64 = 64 << 20;
 /// Rough size of the rows of a broadcast, without its contents.
-const ROW_BYTES: u64 = 64;
+const ROW_OVERHEAD_BYTES: u64 = 64;
 /// Largest number of expired broadcasts that one command removes.
-const EXPIRED_MAX: usize = 1000;
+const EXPIRY_BATCH: usize = 1000;
 
 /// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
 type Audience<'a> = Option<&'a str>;
@@ -47,7 +47,7 @@ pub struct AudienceRecord {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptBroadcast {
+pub struct StoredBroadcast {
     pub position: Position,
     /// Time on the state's clock after which it is removed.
     pub until: Stamp,
@@ -70,11 +70,11 @@ fn audiences(broadcast: &Broadcast) -> impl Iterator<Item = Audience<'_>> {
 }
 
 fn stored_bytes(broadcast: &Broadcast) -> u64 {
-    ROW_BYTES + broadcast.bytes() as u64
+    ROW_OVERHEAD_BYTES + broadcast.bytes() as u64
 }
 
 impl State {
-    pub(super) fn broadcast(
+    pub(super) fn store_broadcast(
         &mut self,
         ns: &Namespace,
         broadcast: &Broadcast,
@@ -85,18 +85,18 @@ impl State {
         for audience in audiences(broadcast) {
             let record = AudienceRecord { last: position, ..self.audience(ns, audience).unwrap_or_default() };
             if self.put_audience(ns, audience, &record) {
-                self.put(keys::broadcast_to(ns, audience, position), &position);
+                self.put(keys::audience_index(ns, audience, position), &position);
                 is_received = true;
             }
         }
         if is_received {
             let until = self.clock.saturating_add(keep_ms);
-            let kept = KeptBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
-            self.put_new(keys::broadcast(position), &kept);
+            let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
+            self.put_new(keys::broadcast(position), &stored);
             let mut totals = self.broadcast_totals().unwrap_or_default();
             totals.bytes += stored_bytes(broadcast);
             self.trim_broadcasts(totals);
-            effects.push(Effect::Broadcast { ns: kept.ns, broadcast: Box::new(kept.broadcast) });
+            effects.push(Effect::Broadcast { ns: stored.ns, broadcast: Box::new(stored.broadcast) });
         }
         Ok(Reply::Done)
     }
@@ -104,8 +104,9 @@ impl State {
     /// Removes the oldest broadcasts while they are expired or exceed the size limit, and stores the totals.
     fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
         let (mut removed, now) = (0, self.clock);
-        let is_due =
-            |totals: &BroadcastTotals, removed| totals.bytes > BYTES_MAX || totals.due < now && removed < EXPIRED_MAX;
+        let is_due = |totals: &BroadcastTotals, removed| {
+            totals.bytes > STORED_BYTES_MAX || totals.due < now && removed < EXPIRY_BATCH
+        };
         while totals.bytes > 0 && is_due(&totals, removed) {
             let Some(oldest) = self.broadcast_after(totals.floor) else { break };
             totals.due = oldest.until;
@@ -119,15 +120,15 @@ impl State {
         self.put(keys::meta("broadcasts"), &totals);
     }
 
-    fn broadcast_after(&self, position: Position) -> Option<KeptBroadcast> {
+    fn broadcast_after(&self, position: Position) -> Option<StoredBroadcast> {
         let mut later = self.kv.scan_from(&[Table::Broadcasts as u8], Bound::Excluded(&keys::broadcast(position)));
         later.next().map(|(_, value)| decode(&value))
     }
 
-    fn remove_broadcast(&mut self, KeptBroadcast { position, ns, broadcast, .. }: &KeptBroadcast) {
+    fn remove_broadcast(&mut self, StoredBroadcast { position, ns, broadcast, .. }: &StoredBroadcast) {
         self.kv.delete(&keys::broadcast(*position));
         for audience in audiences(broadcast) {
-            self.kv.delete(&keys::broadcast_to(ns, audience, *position));
+            self.kv.delete(&keys::audience_index(ns, audience, *position));
             if let Some(record) = self.audience(ns, audience) {
                 self.put(keys::audience(ns, audience), &AudienceRecord { floor: *position, ..record });
             }
@@ -135,7 +136,7 @@ impl State {
     }
 
     /// Deletes the records of audiences whose last session was this one.
-    pub(super) fn forget_receiver(&mut self, session: &Session) {
+    pub(super) fn prune_audiences(&mut self, session: &Session) {
         let totals = self.broadcast_totals();
         // The record of a whole namespace is made only by a broadcast.
         let all = totals.is_some().then_some(None);
@@ -154,9 +155,9 @@ impl State {
         &self,
         session: &Session,
         (offset, seam): (Position, Position),
-        budget: &mut Budget,
+        budget: &mut ReplayBudget,
         replay: &mut Replay,
-    ) -> Result<(), Incomplete> {
+    ) -> Result<(), ReplayFailure> {
         if self.broadcast_totals().is_none() {
             return Ok(());
         }
@@ -168,10 +169,10 @@ impl State {
             let Some(record) = self.audience(&session.ns, audience) else { continue };
             let from = offset.max(since);
             if record.floor > from {
-                return Err(Incomplete::Trimmed);
+                return Err(ReplayFailure::Trimmed);
             }
             let (list, from) =
-                (keys::broadcasts_to_prefix(&session.ns, audience), keys::broadcast_to(&session.ns, audience, from));
+                (keys::audience_index_prefix(&session.ns, audience), keys::audience_index(&session.ns, audience, from));
             let listed = self.kv.scan_from(&list, Bound::Excluded(&from)).map(|(_, value)| decode::<Position>(&value));
             for position in listed.take_while(|position| *position <= seam) {
                 if positions.insert(position) {
@@ -180,7 +181,8 @@ impl State {
             }
         }
         for position in positions {
-            let KeptBroadcast { broadcast, .. } = self.get(&keys::broadcast(position)).ok_or(Incomplete::Trimmed)?;
+            let StoredBroadcast { broadcast, .. } =
+                self.get(&keys::broadcast(position)).ok_or(ReplayFailure::Trimmed)?;
             budget.spend(0, broadcast.bytes())?;
             match broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position)) {
                 true => replay.skipped = Some(position),
@@ -212,7 +214,7 @@ impl State {
         let is_session = |sid: Sid| self.session(&sid).is_some_and(|session| session.ns == *ns);
         match audience {
             Some(room) => record.sockets > 0 || Sid::parse(room).is_some_and(is_session),
-            None => self.kv.scan(&keys::in_namespace(Table::OfUser, ns)).next().is_some(),
+            None => self.kv.scan(&keys::namespace_prefix(Table::UserSessions, ns)).next().is_some(),
         }
     }
 }

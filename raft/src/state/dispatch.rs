@@ -1,7 +1,7 @@
 //! Dispatches each command to the function that executes it.
 
 use super::{Proposer, State};
-use crate::command::{Command, Effect, Incarnation, Refusal, Reply, Said};
+use crate::command::{Command, Effect, Incarnation, MessageContent, Refusal, Reply};
 
 impl State {
     pub(super) fn dispatch(
@@ -11,64 +11,71 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         match command {
-            Command::Started(info) => self.started(by, info, effects),
-            Command::Down { node, incarnation } => self.down(*node, *incarnation, effects),
-            Command::Removed { node } => self.removed(*node, effects),
-            Command::Open { sid, ns, user, guest, pid } => self.open(by, sid, ns, user, *guest, pid, effects),
-            Command::Resume { read, ns, user, pid } => self.resume(by, read, ns, user, pid, effects),
-            Command::Keep(holder) => self.keep(by, holder, effects),
-            Command::Lost(holders) => self.lose(holders, effects),
-            Command::Close(holder) => self.close(holder, effects),
-            Command::Expire(holders) => self.expire(holders, effects),
+            Command::Started(info) => self.start_incarnation(by, info, effects),
+            Command::Down { node, incarnation } => self.end_incarnation(*node, *incarnation, effects),
+            Command::Removed { node } => self.remove_node(*node, effects),
+            Command::Open { sid, ns, user, guest, pid } => self.open_session(by, sid, ns, user, *guest, pid, effects),
+            Command::Resume { read, ns, user, pid } => self.resume_session(by, read, ns, user, pid, effects),
+            Command::Keep(epoch) => self.inherit_session(by, epoch, effects),
+            Command::Lost(epochs) => self.mark_sessions_lost(epochs, effects),
+            Command::Close(epoch) => self.close_session(epoch, effects),
+            Command::Expire(epochs) => self.expire_sessions(epochs, effects),
             Command::Join { by, room } => self.join(by, room, effects),
             Command::Leave { by, room } => self.leave(by, room, effects),
-            Command::Enter { by, room } => self.enter(by, room, effects),
-            Command::Exit { by, room } => self.exit(by, room, effects),
+            Command::Enter { by, room } => self.enter_room(by, room, effects),
+            Command::Exit { by, room } => self.exit_room(by, room, effects),
             Command::Publish { by, room, text, mid } => {
-                self.publish(by, room, Said { text, fields: "", mid: mid.as_deref() }, effects)
+                self.publish(by, room, MessageContent { text, fields: "", mid: mid.as_deref() }, effects)
             }
             Command::PublishObject { by, room, text, fields, mid } => {
-                self.publish(by, room, Said { text, fields, mid: mid.as_deref() }, effects)
+                self.publish(by, room, MessageContent { text, fields, mid: mid.as_deref() }, effects)
             }
-            Command::Note { by, note } => self.note(by, note),
-            Command::Disconnect { user } => self.disconnect(user, effects),
+            Command::Note { by, note } => self.set_session_note(by, note),
+            Command::Disconnect { user } => self.disconnect_user(user, effects),
             Command::Ban { user, for_ms, reason } => self.ban(user, *for_ms, reason, effects),
             Command::Unban { user } => self.unban(user),
-            Command::Grant { ns, user, room } => self.grant(ns, user, room, effects),
-            Command::Revoke { ns, user, room } => self.revoke(ns, user, room, effects),
-            Command::Post { ns, room, user, text, fields, mid } => {
-                self.say(ns, room, user, Said { text, fields, mid: mid.as_deref() }, |_| true, effects)
-            }
+            Command::Grant { ns, user, room } => self.grant_membership(ns, user, room, effects),
+            Command::Revoke { ns, user, room } => self.revoke_membership(ns, user, room, effects),
+            Command::Post { ns, room, user, text, fields, mid } => self.publish_once(
+                ns,
+                room,
+                user,
+                MessageContent { text, fields, mid: mid.as_deref() },
+                |_| true,
+                effects,
+            ),
             Command::DeleteEntries { ns, room, entries } => self.delete_entries(ns, room, entries, effects),
             Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
             Command::DeleteUser { user } => self.delete_user(user, effects),
-            Command::AwaitEnd(by) => self.await_end(by),
-            Command::TakeEnds(sids) => self.take_ends(by, sids),
-            Command::ForgetEnds(sids) => self.forget_ends(sids),
+            Command::AwaitEnd(by) => self.await_session_end(by),
+            Command::TakeEnds(sids) => self.claim_session_ends(by, sids),
+            Command::ForgetEnds(sids) => self.delete_session_ends(sids),
             Command::SetLimits(limits) => self.set_limits(limits),
-            Command::TakeDrain { force } => self.take_drain(by, *force, effects),
-            Command::EndDrain { node } => self.end_drain(*node, Incarnation::MAX, effects),
-            Command::Undrain { node, incarnation } => self.end_drain(*node, *incarnation, effects),
-            Command::Offline(users) => self.offline(users, effects),
+            Command::TakeDrain { force } => self.acquire_drain_token(by, *force, effects),
+            Command::EndDrain { node } => self.release_drain_token(*node, Incarnation::MAX, effects),
+            Command::Undrain { node, incarnation } => self.release_drain_token(*node, *incarnation, effects),
+            Command::Offline(users) => self.expire_presence(users, effects),
             Command::SetLevel(level) => self.set_level(*level),
-            Command::SetExpected { voters } => self.set_expected(*voters),
-            Command::Sweep(rooms) => self.sweep(rooms, effects),
-            Command::ForgetMids(users) => self.forget_old_mids(users),
-            Command::Shift { seen, ms } => self.shift(*seen, *ms),
+            Command::SetExpected { voters } => self.set_expected_voters(*voters),
+            Command::Sweep(rooms) => self.sweep_rooms(rooms, effects),
+            Command::ForgetMids(users) => self.expire_mids(users),
+            Command::Shift { seen, ms } => self.apply_clock_shift(*seen, *ms),
             Command::ChangeSocket { by, change } => self.change_socket(by, change, effects),
-            Command::Broadcast { ns, broadcast, keep_ms } => self.broadcast(ns, broadcast, *keep_ms, effects),
-            Command::Edit { by, room, message, text, fields } => self.edit(by, room, *message, (text, fields), effects),
-            Command::Delete { by, room, message } => self.delete_own(by, room, *message, effects),
+            Command::Broadcast { ns, broadcast, keep_ms } => self.store_broadcast(ns, broadcast, *keep_ms, effects),
+            Command::Edit { by, room, message, text, fields } => {
+                self.edit_message(by, room, *message, (text, fields), effects)
+            }
+            Command::Delete { by, room, message } => self.delete_as_author(by, room, *message, effects),
             Command::React { by, room, message, emoji, remove } => {
                 self.react(by, room, *message, (emoji, *remove), effects)
             }
             Command::DeleteReactions { ns, room, messages, user } => {
                 self.delete_reactions(ns, room, messages, user, effects)
             }
-            Command::Read(marks) => self.set_marks(marks, effects),
-            Command::Direct { by, message } => self.direct(by, message, effects),
-            Command::Block { by, user, remove } => self.block(by, user, *remove, effects),
-            Command::Describe { by, info } => self.describe(by, info.as_ref()),
+            Command::Read(marks) => self.set_read_marks(marks, effects),
+            Command::Direct { by, message } => self.send_direct(by, message, effects),
+            Command::Block { by, user, remove } => self.set_blocked(by, user, *remove, effects),
+            Command::Describe { by, info } => self.set_profile(by, info.as_ref()),
             Command::Rejoin { by, room } => self.rejoin(by, room, effects),
         }
     }

@@ -13,16 +13,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RoomRecord, Span, State, decode};
+use super::{MembershipSpan, RoomRecord, State, decode};
 use crate::{
-    command::{Effect, Namespace, Position, Room, RoomEntry, Stamp, User, What},
+    command::{Effect, EntryBody, Namespace, Position, Room, RoomEntry, Stamp, User},
     keys::{self, Table},
     level,
 };
 
 /// Counts of a room's member events, and where they begin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberEvents {
+pub struct MemberEventCounts {
     pub entries: u64,
     pub bytes: u64,
     /// Position of the last event that was trimmed. All later ones are kept.
@@ -33,22 +33,22 @@ pub struct MemberEvents {
 
 impl State {
     /// Updates a room's member count for a join or a leave, and notifies the room.
-    pub(super) fn change_members(
+    pub(super) fn record_member_event(
         &mut self,
         ns: &Namespace,
         room: &Room,
         user: &User,
-        what: What,
+        what: EntryBody,
         change: impl Fn(&mut RoomRecord),
         effects: &mut Vec<Effect>,
     ) -> RoomRecord {
         if !self.supports(level::MEMBER_EVENTS) {
-            return self.append(ns, room, user, what, change, effects);
+            return self.append_entry(ns, room, user, what, change, effects);
         }
-        let events_of = keys::member_events_of(ns, room);
-        if !self.kv.has(&events_of) {
+        let counts_key = keys::member_event_counts(ns, room);
+        if !self.kv.has(&counts_key) {
             let mut record = self.room_or_new(ns, room);
-            self.separate(ns, room, &mut record);
+            self.migrate_member_events(ns, room, &mut record);
             self.put(keys::room(ns, room), &record);
         }
         let counted = self.update(keys::room(ns, room), State::new_room, |record| {
@@ -56,9 +56,9 @@ impl State {
             change(record);
             Ok::<_, ()>((before.max(record.members), record.clone()))
         });
-        let Ok((most, record)) = counted else { unreachable!("a count is never refused") };
-        if most > self.limits.presence_limit || self.conversation(ns, room).is_some() {
-            if what == What::Left {
+        let Ok((peak, record)) = counted else { unreachable!("a count is never refused") };
+        if peak > self.limits.presence_limit || self.conversation(ns, room).is_some() {
+            if what == EntryBody::Left {
                 self.drop_past_spans(ns, room, user, self.position, self.position);
                 self.put_room(ns, room, &record);
             }
@@ -66,19 +66,19 @@ impl State {
         }
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         self.put_new(keys::entry(Table::MemberEvents, ns, room, self.position), &entry);
-        let bounds = self.bounds(Table::MemberEvents);
+        let bounds = self.list_bounds(Table::MemberEvents);
         let added = self.update(
-            events_of.clone(),
-            |_| MemberEvents::default(),
+            counts_key.clone(),
+            |_| MemberEventCounts::default(),
             |events| {
-                let mut list = events.list();
+                let mut list = events.counters();
                 list.add(&entry);
-                if bounds.allow(&list) { Ok(()) } else { Err(events.clone()) }
+                if bounds.is_satisfied_by(&list) { Ok(()) } else { Err(events.clone()) }
             },
         );
         if let Err(mut events) = added {
-            self.trim(ns, room, &mut events.list());
-            self.put(events_of, &events);
+            self.trim_list(ns, room, &mut events.counters());
+            self.put(counts_key, &events);
         }
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
         record
@@ -86,61 +86,67 @@ impl State {
 
     /// Moves the member events out of a history that is older than level 3, unless that was done before. Afterwards
     /// `record` counts messages alone; the caller stores it.
-    pub(super) fn separate(&mut self, ns: &Namespace, room: &Room, record: &mut RoomRecord) {
-        let events_of = keys::member_events_of(ns, room);
-        if self.kv.has(&events_of) {
+    pub(super) fn migrate_member_events(&mut self, ns: &Namespace, room: &Room, record: &mut RoomRecord) {
+        let counts_key = keys::member_event_counts(ns, room);
+        if self.kv.has(&counts_key) {
             return;
         }
-        let mut events = MemberEvents { floor: record.floor, ..MemberEvents::default() };
-        let history = keys::entries(Table::History, ns, room);
+        let mut events = MemberEventCounts { floor: record.floor, ..MemberEventCounts::default() };
+        let history = keys::entries_prefix(Table::History, ns, room);
         let entries: Vec<RoomEntry> = self.kv.scan(&history).map(|(_, value)| decode(&value)).collect();
-        self.oldest.forget(&history);
+        self.oldest_cache.invalidate(&history);
         (record.entries, record.bytes) = (0, 0);
         for entry in &entries {
             if !entry.what.is_member_event() {
-                record.messages().add(entry);
+                record.counters().add(entry);
                 continue;
             }
             self.kv.delete(&keys::entry(Table::History, ns, room, entry.position));
             self.put_new(keys::entry(Table::MemberEvents, ns, room, entry.position), entry);
-            events.list().add(entry);
+            events.counters().add(entry);
         }
-        self.put(events_of, &events);
+        self.put(counts_key, &events);
     }
 
     /// The record of a room's member events, or `None` while they are still in its history.
-    pub(super) fn member_events(&self, ns: &Namespace, room: &Room) -> Option<MemberEvents> {
-        self.get(&keys::member_events_of(ns, room))
+    pub(super) fn member_event_counts(&self, ns: &Namespace, room: &Room) -> Option<MemberEventCounts> {
+        self.get(&keys::member_event_counts(ns, room))
     }
 
     /// Number of entries that a room keeps: messages, member events and deletions.
     pub fn count_entries(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> u64 {
         let deletions = self.room_changes(ns, room).map_or(0, |changes| changes.deletions);
-        record.entries + deletions + self.member_events(ns, room).map_or(0, |events| events.entries)
+        record.entries + deletions + self.member_event_counts(ns, room).map_or(0, |events| events.entries)
     }
 
     /// Smallest offset from which a replay is still complete when this span in a room is dropped: the position of the
     /// span's last message, even a trimmed one. Below level 3, it is the end of the span.
-    pub(super) fn gap_without(&self, ns: &Namespace, room: &Room, since: Position, until: Position) -> Position {
+    pub(super) fn replay_floor_without(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        since: Position,
+        until: Position,
+    ) -> Position {
         if !self.supports(level::MEMBER_EVENTS) {
             return until;
         }
-        let rows = keys::entries(Table::History, ns, room);
+        let rows = keys::entries_prefix(Table::History, ns, room);
         let end = keys::entry(Table::History, ns, room, Position(until.0.saturating_add(1)));
         let entries = self.kv.scan_back(&rows, &end).map(|(_, value)| decode::<RoomEntry>(&value));
-        let said = entries.take_while(|entry| entry.position > since).find(|entry| !entry.what.is_member_event());
-        let trimmed = self.floor(ns, room).min(until);
-        let last = said.map_or(Position(0), |entry| entry.position).max(trimmed);
+        let message = entries.take_while(|entry| entry.position > since).find(|entry| !entry.what.is_member_event());
+        let trimmed = self.history_floor(ns, room).min(until);
+        let last = message.map_or(Position(0), |entry| entry.position).max(trimmed);
         if last > since { last } else { Position(0) }
     }
 
     /// The same as [`State::replay_floor_without`], for a [`MembershipSpan`].
-    pub(super) fn gap_without_span(&self, ns: &Namespace, room: &Room, span: &Span) -> Position {
-        self.gap_without(ns, room, span.joined, span.left.unwrap_or_default())
+    pub(super) fn span_replay_floor(&self, ns: &Namespace, room: &Room, span: &MembershipSpan) -> Position {
+        self.replay_floor_without(ns, room, span.joined, span.left.unwrap_or_default())
     }
 
     /// Position of the room's last message that was trimmed.
-    pub(super) fn floor(&self, ns: &Namespace, room: &Room) -> Position {
-        self.room(ns, room).map_or_else(|| self.swept(), |record| record.floor)
+    pub(super) fn history_floor(&self, ns: &Namespace, room: &Room) -> Position {
+        self.room(ns, room).map_or_else(|| self.deleted_rooms_floor(), |record| record.floor)
     }
 }

@@ -23,66 +23,66 @@
 //! session expires and a disconnected user goes offline (the leader's monotonic clock, `duties`).
 
 mod broadcast;
-mod changes;
-mod decoded;
-mod delete;
-mod deploy;
-mod direct;
+mod changes_since;
+pub mod clock_shifts;
+mod deduplication;
+mod deletion;
+mod deploy_stats;
+mod direct_messages;
 mod dispatch;
-mod ends;
-pub mod list;
-mod marks;
-mod meant;
+mod history_sweep;
+mod history_trim;
+pub mod listing;
 mod member_events;
 mod message;
-mod mids;
+mod message_changes;
+mod moderation;
+mod name_resolution;
 mod name_set;
-mod never_left;
+mod never_left_cache;
 mod node;
-mod note;
-mod oldest;
-mod operator;
+mod oldest_entry_cache;
 mod predecessor;
 mod presence;
 mod profile;
 mod reactions;
 pub mod read;
+mod read_marks;
+mod rejoin_rights;
 pub mod replay;
-mod returns;
 mod room;
 mod session;
-pub mod shifts;
-mod silence;
-mod since;
-mod socket;
-mod sweep;
-mod trim;
+mod session_cache;
+mod session_ends;
+mod session_note;
+mod silenced_rooms;
+mod socket_state;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use broadcast::{AudienceRecord, BroadcastTotals, KeptBroadcast};
-pub use changes::{MessageChanges, RoomChanges};
-use decoded::Decoded;
-pub use delete::EntryPlace;
-pub use deploy::{Deploy, Drained};
-pub use direct::Conversation;
-pub use ends::End;
-pub use marks::{KeptMark, UNREAD_MAX};
-pub use member_events::MemberEvents;
-pub use mids::{Mid, MidsOf};
+pub use broadcast::{AudienceRecord, BroadcastTotals, StoredBroadcast};
+pub use changes_since::ChangesPage;
+pub use clock_shifts::Shifts;
+pub use deduplication::{MidRecord, MidSummary};
+pub use deletion::EntryCursor;
+pub use deploy_stats::{Deploy, DrainedNode};
+pub use direct_messages::Conversation;
+pub use member_events::MemberEventCounts;
+pub use message_changes::{MessageChanges, RoomChanges};
+pub use moderation::Ban;
 pub use name_set::NameSet;
-use never_left::NeverLeft;
+use never_left_cache::NeverLeftCache;
 pub use node::Node;
-use oldest::Oldest;
-pub use operator::Ban;
+use oldest_entry_cache::OldestEntryCache;
 pub use predecessor::Predecessor;
 pub use profile::Profile;
-pub use reactions::Emoji;
-pub use room::{RoomName, RoomRecord, Span, Spans};
+pub use reactions::EmojiTally;
+pub use read_marks::{StoredReadMark, UNREAD_MAX};
+pub use room::{MembershipSpan, MembershipSpans, RoomName, RoomRecord};
 pub use session::Session;
-pub use shifts::Shifts;
-pub use silence::Silence;
-pub use since::Since;
+use session_cache::SessionCache;
+pub use session_ends::EndedSession;
+pub use silenced_rooms::SilencedRange;
 
 use crate::{
     codec,
@@ -95,7 +95,7 @@ use crate::{
 
 /// Distance by which a stamp must lie below the clock to set it back at level 3. It shows that an earlier leader's clock was
 /// ahead: leaders whose clocks are right differ by less.
-const CLOCK_AHEAD_MS: Stamp = 15_000;
+const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
 
 /// The replicated state and the two counters that every command touches.
 #[derive(Debug)]
@@ -107,9 +107,9 @@ pub struct State {
     limits: Limits,
     level: Option<Level>,
     predecessors: Vec<Predecessor>,
-    decoded: Decoded,
-    never_left: NeverLeft,
-    oldest: Oldest,
+    session_cache: SessionCache,
+    never_left_cache: NeverLeftCache,
+    oldest_cache: OldestEntryCache,
     /// Buffer in which values are encoded, because their length is not known in advance.
     scratch: Vec<u8>,
 }
@@ -125,9 +125,9 @@ impl Default for State {
             limits: Limits::UNBOUNDED,
             level: None,
             predecessors: Vec::new(),
-            decoded: Decoded::default(),
-            never_left: NeverLeft::default(),
-            oldest: Oldest::default(),
+            session_cache: SessionCache::default(),
+            never_left_cache: NeverLeftCache::default(),
+            oldest_cache: OldestEntryCache::default(),
             scratch: Vec::new(),
         }
     }
@@ -135,15 +135,15 @@ impl Default for State {
 
 /// Result of applying a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum BatchOutcome {
     /// One result for each command, in order.
-    Applied(Vec<Applied>),
-    Skipped(Skipped),
+    Applied(Vec<AppliedCommand>),
+    Skipped(SkipReason),
 }
 
 /// Reason why a batch did nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Skipped {
+pub enum SkipReason {
     /// The batch is a duplicate: it has already been applied.
     Repeated,
     /// An earlier batch of its node is still missing; the node sends both again.
@@ -154,7 +154,7 @@ pub enum Skipped {
 
 /// Result of one command, executed or refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedCommand {
     pub position: Position,
     pub at: Stamp,
     pub reply: Reply,
@@ -162,7 +162,7 @@ pub struct Applied {
     pub effects: Vec<Effect>,
 }
 
-impl Applied {
+impl AppliedCommand {
     /// True if the command added a message. False for a retry with the same `mid`.
     pub fn is_new_message(&self) -> bool {
         matches!(self.reply, Reply::Published { position, .. } | Reply::Direct { position, .. } if position == self.position)
@@ -178,7 +178,7 @@ struct Proposer {
 
 /// The cluster's single drain token, with the incarnation that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drain {
+pub struct DrainToken {
     pub node: NodeId,
     pub incarnation: Incarnation,
 }
@@ -186,11 +186,11 @@ pub struct Drain {
 impl State {
     /// Builds the state from these pairs, all in memory.
     pub fn load(pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Self {
-        Self::on(Kv::load(pairs))
+        Self::from_kv(Kv::load(pairs))
     }
 
     /// Opens the state that a view of the store holds.
-    pub fn on(kv: Kv) -> Self {
+    pub fn from_kv(kv: Kv) -> Self {
         let mut state = Self { kv, ..Self::default() };
         state.position = state.get(&keys::meta("position")).unwrap_or_default();
         state.clock = state.get(&keys::meta("clock")).unwrap_or_default();
@@ -202,32 +202,32 @@ impl State {
     }
 
     /// Applies one log entry.
-    pub fn apply(&mut self, batch: &Batch) -> Outcome {
-        if let Err(skipped) = self.admit(batch) {
-            return Outcome::Skipped(skipped);
+    pub fn apply(&mut self, batch: &Batch) -> BatchOutcome {
+        if let Err(skipped) = self.admit_batch(batch) {
+            return BatchOutcome::Skipped(skipped);
         }
-        self.clock = self.clock_at(batch.stamp);
+        self.clock = self.clock_after(batch.stamp);
         let proposer = Proposer { node: batch.node, incarnation: batch.incarnation };
-        let applied = batch.commands.iter().map(|command| self.apply_one(proposer, command)).collect();
+        let applied = batch.commands.iter().map(|command| self.apply_command(proposer, command)).collect();
         self.put(keys::meta("position"), &self.position.clone());
         self.put(keys::meta("clock"), &self.clock.clone());
-        Outcome::Applied(applied)
+        BatchOutcome::Applied(applied)
     }
 
     /// The state's clock after a command with this stamp.
-    fn clock_at(&self, stamp: Stamp) -> Stamp {
+    fn clock_after(&self, stamp: Stamp) -> Stamp {
         let resets = self.supports(level::CLOCK_RESET) && !self.supports(level::CLOCK_SHIFTS);
-        let was_ahead = resets && stamp > 0 && stamp.saturating_add(CLOCK_AHEAD_MS) < self.clock;
+        let was_ahead = resets && stamp > 0 && stamp.saturating_add(CLOCK_RESET_THRESHOLD_MS) < self.clock;
         if was_ahead { stamp } else { self.clock.max(stamp) }
     }
 
-    fn apply_one(&mut self, proposer: Proposer, command: &Command) -> Applied {
+    fn apply_command(&mut self, proposer: Proposer, command: &Command) -> AppliedCommand {
         self.position.0 += 1;
         // Most commands have at most two effects. `Vec`'s default of four slots would be the largest allocation in
         // `apply`.
         let mut effects = Vec::with_capacity(2);
         let reply = self.dispatch(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
-        Applied { position: self.position, at: self.time(), reply, effects }
+        AppliedCommand { position: self.position, at: self.time(), reply, effects }
     }
 
     fn set_limits(&mut self, limits: &Limits) -> Result<Reply, Refusal> {
@@ -315,7 +315,7 @@ impl State {
         absent: impl FnOnce(&Self) -> T,
         change: impl FnOnce(&mut T) -> Result<R, E>,
     ) -> Result<R, E> {
-        let Some(row) = self.kv.changed(&key) else {
+        let Some(row) = self.kv.changed_value(&key) else {
             let mut value = self.get(&key).unwrap_or_else(|| absent(self));
             let changed = change(&mut value)?;
             self.put(key, &value);
@@ -336,7 +336,7 @@ impl State {
         }
     }
 
-    fn mark(&mut self, key: KeyBytes) {
+    fn put_marker(&mut self, key: KeyBytes) {
         self.kv.put(key, ValueBytes::default());
     }
 
@@ -350,22 +350,22 @@ fn encode<T: Serialize>(scratch: &mut Vec<u8>, value: &T) {
     let mut bytes = std::mem::take(scratch);
     bytes.clear();
     bytes.push(codec::FORMAT);
-    *scratch = codec::body_behind(bytes, value).expect("state values are plain data");
+    *scratch = codec::append_body(bytes, value).expect("state values are plain data");
 }
 
 fn decode<T: DeserializeOwned>(value: &[u8]) -> T {
-    read_value(value).expect("a state value decodes as it was encoded")
+    decode_value(value).expect("a state value decodes as it was encoded")
 }
 
 /// Encodes a value as the state stores it.
-pub(crate) fn write_value<T: Serialize>(value: &T) -> ValueBytes {
+pub(crate) fn encode_value<T: Serialize>(value: &T) -> ValueBytes {
     let mut bytes = Vec::new();
     encode(&mut bytes, value);
     bytes.into()
 }
 
 /// Decodes a value that may come from another version.
-pub(crate) fn read_value<T: DeserializeOwned>(value: &[u8]) -> crate::Result<T> {
+pub(crate) fn decode_value<T: DeserializeOwned>(value: &[u8]) -> crate::Result<T> {
     match value.split_first() {
         Some((&codec::FORMAT, body)) => codec::from_body(body),
         _ => Err(Error::refused("a state value of an unknown format")),

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 /// Byte that ends a name.
-const END: u8 = 0;
+const TERMINATOR: u8 = 0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameSet(String);
@@ -16,11 +16,11 @@ pub struct NameSet(String);
 impl NameSet {
     /// The names in order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.split_terminator(char::from(END))
+        self.0.split_terminator(char::from(TERMINATOR))
     }
 
     pub fn len(&self) -> u64 {
-        self.0.bytes().filter(|byte| *byte == END).count() as u64
+        self.0.bytes().filter(|byte| *byte == TERMINATOR).count() as u64
     }
 
     /// Size of all names, with one byte more for each.
@@ -33,33 +33,34 @@ impl NameSet {
     }
 
     pub fn contains(&self, name: &str) -> bool {
-        self.place(name).1
+        self.binary_search(name).1
     }
 
     /// Adds a name that is not in the set.
     pub fn insert(&mut self, name: &str) {
-        let (at, there) = self.place(name);
+        let (at, there) = self.binary_search(name);
         debug_assert!(!there, "a set holds a name once");
         self.0.reserve(name.len() + 1);
-        self.0.insert(at, char::from(END));
+        self.0.insert(at, char::from(TERMINATOR));
         self.0.insert_str(at, name);
     }
 
     pub fn remove(&mut self, name: &str) {
-        if let (at, true) = self.place(name) {
+        if let (at, true) = self.binary_search(name) {
             self.0.replace_range(at..at + name.len() + 1, "");
         }
     }
 
     /// Byte offset at which the name begins or would be inserted, and whether it is there. Names sort by their bytes.
-    fn place(&self, name: &str) -> (usize, bool) {
+    fn binary_search(&self, name: &str) -> (usize, bool) {
         let bytes = self.0.as_bytes();
         // Both always point to the beginning of a name, or past the last one.
         let (mut low, mut high) = (0, bytes.len());
         while low < high {
             let middle = low + (high - low) / 2;
-            let begin = bytes[low..middle].iter().rposition(|byte| *byte == END).map_or(low, |end| low + end + 1);
-            let len = bytes[begin..].iter().position(|byte| *byte == END).unwrap_or(bytes.len() - begin);
+            let begin =
+                bytes[low..middle].iter().rposition(|byte| *byte == TERMINATOR).map_or(low, |end| low + end + 1);
+            let len = bytes[begin..].iter().position(|byte| *byte == TERMINATOR).unwrap_or(bytes.len() - begin);
             match bytes[begin..begin + len].cmp(name.as_bytes()) {
                 Ordering::Less => low = (begin + len + 1).min(high),
                 Ordering::Greater => high = begin,
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_set_in_name_order() {
+    fn name_set_behaves_like_a_sorted_set() {
         let (mut set, mut model) = (NameSet::default(), BTreeSet::new());
         // Some names are a prefix or a suffix of others: these must not be confused.
         let names = ["b", "a", "ab", "방", "aa", "bb", "ba", "é"];

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Drain, Proposer, Skipped, State};
+use super::{DrainToken, Proposer, SkipReason, State};
 use crate::{
     command::{Batch, Command, Effect, Incarnation, NodeId, NodeInfo, Refusal, Reply, Stamp},
     keys,
@@ -27,19 +27,19 @@ pub struct Node {
 
 /// Number of ended incarnations that are kept. A session of an earlier one counts as lost at the oldest time that is
 /// kept: its gap is then reported too short, and nothing else depends on it.
-const ENDS_KEPT: usize = 8;
+const ENDED_INCARNATIONS_MAX: usize = 8;
 
 impl Node {
     /// Record for a node that never started.
-    fn unknown(id: NodeId) -> Self {
+    fn never_started(id: NodeId) -> Self {
         let (info, ended) = (NodeInfo::default(), Vec::new());
         Self { id, info, incarnation: 0, live: false, sequence: 0, ended, removed: false }
     }
 
-    fn end(&mut self, at: Stamp) {
+    fn mark_down(&mut self, at: Stamp) {
         self.live = false;
         self.ended.push((self.incarnation, at));
-        self.ended.drain(..self.ended.len().saturating_sub(ENDS_KEPT));
+        self.ended.drain(..self.ended.len().saturating_sub(ENDED_INCARNATIONS_MAX));
     }
 
     /// Time at which the incarnation was found to be over; `None` if it is not.
@@ -50,33 +50,33 @@ impl Node {
 
 impl State {
     /// Decides whether a batch may take effect, and if so, records it as applied.
-    pub(super) fn admit(&mut self, batch: &Batch) -> Result<(), Skipped> {
+    pub(super) fn admit_batch(&mut self, batch: &Batch) -> Result<(), SkipReason> {
         let node = self.node(batch.node);
         if let (1, Some(Command::Started(_))) = (batch.sequence, batch.commands.first()) {
             // `start_incarnation` writes the row.
             return match node {
-                Some(node) if node.removed => Err(Skipped::NotLive),
-                Some(node) if node.incarnation == batch.incarnation => Err(Skipped::Repeated),
-                Some(node) if node.incarnation > batch.incarnation => Err(Skipped::NotLive),
+                Some(node) if node.removed => Err(SkipReason::NotLive),
+                Some(node) if node.incarnation == batch.incarnation => Err(SkipReason::Repeated),
+                Some(node) if node.incarnation > batch.incarnation => Err(SkipReason::NotLive),
                 _ => Ok(()),
             };
         }
-        let Some(mut node) = node else { return Err(Skipped::NotLive) };
+        let Some(mut node) = node else { return Err(SkipReason::NotLive) };
         if node.incarnation != batch.incarnation || !node.live {
-            return Err(Skipped::NotLive);
+            return Err(SkipReason::NotLive);
         }
         if batch.sequence <= node.sequence {
-            return Err(Skipped::Repeated);
+            return Err(SkipReason::Repeated);
         }
         if batch.sequence > node.sequence + 1 {
-            return Err(Skipped::TooEarly);
+            return Err(SkipReason::TooEarly);
         }
         node.sequence = batch.sequence;
         self.put_node(&node);
         Ok(())
     }
 
-    pub(super) fn started(
+    pub(super) fn start_incarnation(
         &mut self,
         by: Proposer,
         info: &NodeInfo,
@@ -85,7 +85,7 @@ impl State {
         let mut ended = Vec::new();
         if let Some(mut before) = self.node(by.node) {
             if before.live {
-                before.end(self.clock);
+                before.mark_down(self.clock);
                 effects.push(Effect::Down { node: before.id, incarnation: before.incarnation });
             }
             ended = before.ended;
@@ -104,7 +104,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    pub(super) fn down(
+    pub(super) fn end_incarnation(
         &mut self,
         id: NodeId,
         incarnation: Incarnation,
@@ -114,61 +114,61 @@ impl State {
         if node.incarnation != incarnation || !node.live {
             return Ok(Reply::Done);
         }
-        node.end(self.clock);
+        node.mark_down(self.clock);
         self.put_node(&node);
         effects.push(Effect::Down { node: id, incarnation });
         Ok(Reply::Done)
     }
 
-    pub(super) fn removed(&mut self, id: NodeId, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+    pub(super) fn remove_node(&mut self, id: NodeId, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         let before = self.node(id);
         if before.as_ref().is_some_and(|node| node.removed) {
             return Ok(Reply::Done);
         }
         if let Some(node) = &before {
-            self.down(id, node.incarnation, effects)?;
+            self.end_incarnation(id, node.incarnation, effects)?;
         }
-        self.end_drain(id, Incarnation::MAX, effects)?;
+        self.release_drain_token(id, Incarnation::MAX, effects)?;
         // A node that never started has no record yet. It gets one, so that its id stays refused.
-        let node = self.node(id).unwrap_or_else(|| Node::unknown(id));
+        let node = self.node(id).unwrap_or_else(|| Node::never_started(id));
         self.put_node(&Node { removed: true, ..node });
         Ok(Reply::Done)
     }
 
-    pub(super) fn set_expected(&mut self, voters: u64) -> Result<Reply, Refusal> {
+    pub(super) fn set_expected_voters(&mut self, voters: u64) -> Result<Reply, Refusal> {
         self.put(keys::meta("expected"), &voters);
         Ok(Reply::Done)
     }
 
-    pub(super) fn take_drain(
+    pub(super) fn acquire_drain_token(
         &mut self,
         by: Proposer,
         force: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let held = self.drain();
+        let held = self.drain_token();
         if let Some(held) = held.as_ref().filter(|held| held.node != by.node && !force) {
             return Err(Refusal::DrainHeld(held.node));
         }
-        let taken = Drain { node: by.node, incarnation: by.incarnation };
+        let taken = DrainToken { node: by.node, incarnation: by.incarnation };
         if held.as_ref() != Some(&taken) {
             self.put(keys::meta("drain"), &taken);
-            self.deploy_begins(by);
+            self.record_drain_start(by);
             effects.push(Effect::Draining { node: by.node, draining: true });
         }
         Ok(Reply::Done)
     }
 
     /// Releases the drain token that `node` holds, unless it was acquired in an incarnation after `last`.
-    pub(super) fn end_drain(
+    pub(super) fn release_drain_token(
         &mut self,
         node: NodeId,
         last: Incarnation,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        if self.drain().is_some_and(|held| held.node == node && held.incarnation <= last) {
+        if self.drain_token().is_some_and(|held| held.node == node && held.incarnation <= last) {
             self.kv.delete(&keys::meta("drain"));
-            self.deploy_pauses();
+            self.record_drain_end();
             effects.push(Effect::Draining { node, draining: false });
         }
         Ok(Reply::Done)

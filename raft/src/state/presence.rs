@@ -18,85 +18,92 @@ use std::collections::BTreeSet;
 
 use super::State;
 use crate::{
-    command::{Away, Effect, Holder, Namespace, Position, Refusal, Reply, Room, Stamp, User},
+    command::{AwayUser, Effect, Namespace, Position, Refusal, Reply, Room, SessionEpoch, Stamp, User},
     keys::{self, Table},
 };
 
 impl State {
     /// True from when the user's first session is attached until its last one has ended or had no transport for too long.
     pub fn is_online(&self, ns: &Namespace, user: &User) -> bool {
-        self.kv.has(&keys::present(ns, user))
+        self.kv.has(&keys::presence(ns, user))
     }
 
     /// All users that are online, with their namespaces.
-    pub fn online(&self) -> BTreeSet<(Namespace, User)> {
-        let rows = self.kv.scan(&[Table::Present as u8]);
-        let who = rows.filter_map(|(key, _)| {
+    pub fn online_users(&self) -> BTreeSet<(Namespace, User)> {
+        let rows = self.kv.scan(&[Table::Presence as u8]);
+        let users = rows.filter_map(|(key, _)| {
             let (ns, user) = keys::two_texts(key.get(1..)?)?;
             Some((Namespace::new(ns)?, User::new(user)?))
         });
-        who.collect()
+        users.collect()
     }
 
     /// Rooms whose members are notified when the user comes online or goes offline.
-    pub fn rooms_told_of(&self, ns: &Namespace, user: &User) -> Vec<Room> {
+    pub fn presence_rooms(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
         self.rooms_of_user(ns, user).into_iter().filter(small).collect()
     }
 
     /// The users of these lost sessions that are away, each once.
-    pub fn away(&self, lost: &[Holder]) -> Vec<Away> {
-        let sessions = lost.iter().filter_map(|holder| self.held(holder).ok());
+    pub fn away_users(&self, lost: &[SessionEpoch]) -> Vec<AwayUser> {
+        let sessions = lost.iter().filter_map(|epoch| self.session_at_epoch(epoch).ok());
         let users: BTreeSet<(Namespace, User)> = sessions.map(|session| (session.ns, session.user)).collect();
         let away = |(ns, user): (Namespace, User)| {
-            let attached = self.last_attached(&ns, &user).filter(|_| !self.has_transport(&ns, &user))?;
-            Some(Away { ns, user, attached })
+            let attached = self.last_attached_at(&ns, &user).filter(|_| !self.has_transport(&ns, &user))?;
+            Some(AwayUser { ns, user, attached })
         };
         users.into_iter().filter_map(away).collect()
     }
 
     /// True if the user is still away, and was not attached again since.
-    pub fn is_still(&self, away: &Away) -> bool {
-        self.last_attached(&away.ns, &away.user) == Some(away.attached) && !self.has_transport(&away.ns, &away.user)
+    pub fn is_still_away(&self, away: &AwayUser) -> bool {
+        self.last_attached_at(&away.ns, &away.user) == Some(away.attached) && !self.has_transport(&away.ns, &away.user)
     }
 
     /// Records that a session of the user is being attached. It must run before the seat is made, so that the session
     /// is not notified of its own arrival.
-    pub(super) fn arrive(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
+    pub(super) fn set_online(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) {
         if !self.is_online(ns, user) {
-            self.tell(ns, user, true, None, effects);
+            self.notify_presence(ns, user, true, None, effects);
         }
-        self.put(keys::present(ns, user), &self.position.clone());
+        self.put(keys::presence(ns, user), &self.position.clone());
     }
 
     /// Ends the user's presence, if it has not ended before. Its last connection was lost at `lost`, or just now.
-    pub(super) fn depart(&mut self, ns: &Namespace, user: &User, lost: Option<Stamp>, effects: &mut Vec<Effect>) {
-        if self.kv.delete(&keys::present(ns, user)) {
-            let seen = self.note_seen(ns, user, lost.unwrap_or(self.clock));
-            self.tell(ns, user, false, seen, effects);
+    pub(super) fn set_offline(&mut self, ns: &Namespace, user: &User, lost: Option<Stamp>, effects: &mut Vec<Effect>) {
+        if self.kv.delete(&keys::presence(ns, user)) {
+            let seen = self.record_last_seen(ns, user, lost.unwrap_or(self.clock));
+            self.notify_presence(ns, user, false, seen, effects);
         }
     }
 
-    pub(super) fn offline(&mut self, users: &[Away], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        for Away { ns, user, attached } in users {
-            if self.last_attached(ns, user) == Some(*attached) && !self.has_transport(ns, user) {
+    pub(super) fn expire_presence(&mut self, users: &[AwayUser], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+        for AwayUser { ns, user, attached } in users {
+            if self.last_attached_at(ns, user) == Some(*attached) && !self.has_transport(ns, user) {
                 let lost = self.sessions_of(ns, user).iter().filter_map(|session| self.lost_since(session)).max();
-                self.depart(ns, user, lost, effects);
+                self.set_offline(ns, user, lost, effects);
             }
         }
         Ok(Reply::Done)
     }
 
-    fn tell(&self, ns: &Namespace, user: &User, online: bool, seen: Option<Stamp>, effects: &mut Vec<Effect>) {
-        let rooms = self.rooms_told_of(ns, user);
+    fn notify_presence(
+        &self,
+        ns: &Namespace,
+        user: &User,
+        online: bool,
+        seen: Option<Stamp>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let rooms = self.presence_rooms(ns, user);
         if !rooms.is_empty() {
             effects.push(Effect::Presence { ns: ns.clone(), user: user.clone(), rooms, online, seen });
         }
     }
 
-    fn last_attached(&self, ns: &Namespace, user: &User) -> Option<Position> {
-        self.get(&keys::present(ns, user))
+    fn last_attached_at(&self, ns: &Namespace, user: &User) -> Option<Position> {
+        self.get(&keys::presence(ns, user))
     }
 
     fn has_transport(&self, ns: &Namespace, user: &User) -> bool {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::{
-    command::{Holder, Namespace, Refusal, Reply, Stamp, User},
+    command::{Namespace, Refusal, Reply, SessionEpoch, Stamp, User},
     keys::{self, Table},
 };
 
@@ -21,8 +21,8 @@ pub struct Profile {
 }
 
 impl State {
-    pub(super) fn describe(&mut self, by: &Holder, info: Option<&String>) -> Result<Reply, Refusal> {
-        let session = self.held(by)?;
+    pub(super) fn set_profile(&mut self, by: &SessionEpoch, info: Option<&String>) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
         let key = keys::per_user(Table::Profiles, &session.ns, &session.user);
         match info.filter(|_| !session.guest) {
             Some(info) => {
@@ -36,7 +36,7 @@ impl State {
 
     /// Records that a user with a profile goes offline, and returns when it was last seen. Its connection was lost at `lost` by
     /// the state's clock.
-    pub(super) fn note_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
+    pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
         let seen = Some(self.time().saturating_sub(self.clock.saturating_sub(lost)));
         let profile = Profile { seen, ..self.profile(ns, user)? };
         self.put(keys::per_user(Table::Profiles, ns, user), &profile);
@@ -44,7 +44,7 @@ impl State {
     }
 
     /// Deletes the profile of a user that has neither a session nor a room.
-    pub(super) fn forget_unused_profile(&mut self, ns: &Namespace, user: &User) {
+    pub(super) fn delete_unused_profile(&mut self, ns: &Namespace, user: &User) {
         if !self.is_known_in(ns, user) {
             self.kv.delete(&keys::per_user(Table::Profiles, ns, user));
         }

@@ -9,11 +9,11 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EntryPlace, MessageChanges, NameSet, RoomChanges, RoomName, State, decode};
+use super::{EntryCursor, MessageChanges, NameSet, RoomChanges, RoomName, State, decode};
 use crate::{
     command::{
-        Effect, Holder, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry, User,
-        What,
+        Effect, EntryBody, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry,
+        SessionEpoch, User,
     },
     keys::{self, Table},
 };
@@ -21,13 +21,13 @@ use crate::{
 /// Largest number of different emojis on one message.
 const EMOJIS_MAX: usize = 20;
 /// Largest size of the user names in the reactions to one message: 1700 UUIDs.
-const MESSAGE_NAMES_MAX: u64 = 64 << 10;
+const MESSAGE_NAME_BYTES_MAX: u64 = 64 << 10;
 /// Largest size of the user names in all reactions of a room.
-const ROOM_NAMES_MAX: u64 = 1 << 20;
+const ROOM_NAME_BYTES_MAX: u64 = 1 << 20;
 
 /// One emoji on a message, with the users who reacted with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Emoji {
+pub struct EmojiTally {
     pub emoji: String,
     pub count: u64,
     /// Empty once the message is closed.
@@ -36,37 +36,37 @@ pub struct Emoji {
 
 impl MessageChanges {
     /// Size of the user names in all reactions.
-    pub(super) fn names(&self) -> u64 {
+    pub(super) fn name_bytes(&self) -> u64 {
         self.emojis.iter().map(|each| each.users.bytes()).sum()
     }
 
-    fn of_user(&self, user: &User) -> Vec<String> {
-        let own = self.emojis.iter().filter(|each| each.users.contains(user.as_str()));
-        own.map(|each| each.emoji.clone()).collect()
+    fn emojis_of_user(&self, user: &User) -> Vec<String> {
+        let by_user = self.emojis.iter().filter(|each| each.users.contains(user.as_str()));
+        by_user.map(|each| each.emoji.clone()).collect()
     }
 
     pub(super) fn reactions(&self, reader: Option<&User>) -> Reactions {
         let has_names = self.emojis.iter().all(|each| !each.users.is_empty());
         Reactions {
             counts: self.emojis.iter().map(|each| (each.emoji.clone(), each.count)).collect(),
-            mine: reader.filter(|_| has_names).map(|user| self.of_user(user)),
+            mine: reader.filter(|_| has_names).map(|user| self.emojis_of_user(user)),
         }
     }
 
     /// Adds a reaction that the user has not made yet.
-    fn add(&mut self, user: &User, emoji: &str) -> Result<(), Refusal> {
+    fn add_reaction(&mut self, user: &User, emoji: &str) -> Result<(), Refusal> {
         let nth = self.emojis.iter().position(|each| each.emoji == emoji).unwrap_or_else(|| {
-            self.emojis.push(Emoji { emoji: emoji.to_owned(), count: 0, users: NameSet::default() });
+            self.emojis.push(EmojiTally { emoji: emoji.to_owned(), count: 0, users: NameSet::default() });
             self.emojis.len() - 1
         });
         self.emojis[nth].count += 1;
         self.emojis[nth].users.insert(user.as_str());
-        let fits = self.emojis.len() <= EMOJIS_MAX && self.names() <= MESSAGE_NAMES_MAX;
+        let fits = self.emojis.len() <= EMOJIS_MAX && self.name_bytes() <= MESSAGE_NAME_BYTES_MAX;
         fits.then_some(()).ok_or(Refusal::TooManyReactions)
     }
 
     /// Removes a reaction that the user has made.
-    fn remove(&mut self, user: &User, emoji: &str) {
+    fn remove_reaction(&mut self, user: &User, emoji: &str) {
         for each in self.emojis.iter_mut().filter(|each| each.emoji == emoji) {
             each.count -= 1;
             each.users.remove(user.as_str());
@@ -78,34 +78,39 @@ impl MessageChanges {
 impl State {
     pub(super) fn react(
         &mut self,
-        by: &Holder,
+        by: &SessionEpoch,
         room: &Room,
         message: Position,
         (emoji, removed): (&String, bool),
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let session = self.writer(by, room)?;
+        let session = self.writing_session(by, room)?;
         let (ns, user) = (&session.ns, &session.user);
         let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         if self.room_changes(ns, room).is_some_and(|record| message <= record.closed) {
             return Err(Refusal::TooManyReactions);
         }
         let mut changes = self.message_changes(ns, room, message);
-        let names = changes.names();
-        match (changes.of_user(user).contains(emoji), removed) {
-            (false, false) => changes.add(user, emoji)?,
-            (true, true) => changes.remove(user, emoji),
+        let names = changes.name_bytes();
+        match (changes.emojis_of_user(user).contains(emoji), removed) {
+            (false, false) => changes.add_reaction(user, emoji)?,
+            (true, true) => changes.remove_reaction(user, emoji),
             _ => return Ok(Reply::Reacted(changes.reactions(None).counts)),
         }
-        if let Some(said) = entry.what.message().filter(|_| !entry.what.is_changed()) {
-            let (text, fields, mid) = (said.text.to_owned(), said.fields.to_owned(), said.mid.map(str::to_owned));
-            self.rewrite(ns, room, &RoomEntry { what: What::Changed { text, fields, mid, edited: None }, ..entry });
+        if let Some(content) = entry.what.message().filter(|_| !entry.what.is_changed()) {
+            let (text, fields, mid) =
+                (content.text.to_owned(), content.fields.to_owned(), content.mid.map(str::to_owned));
+            self.replace_entry(
+                ns,
+                room,
+                &RoomEntry { what: EntryBody::Changed { text, fields, mid, edited: None }, ..entry },
+            );
         }
         let reactions = changes.reactions(Some(user));
         self.put_reactions(ns, room, message, changes, names);
         let reply = Reply::Reacted(reactions.counts.clone());
         let cause = Some(Reaction { user: user.clone(), emoji: emoji.clone(), removed });
-        effects.push(self.changed(ns, room, MessageChange::Reacted { message, reactions, cause }));
+        effects.push(self.change_effect(ns, room, MessageChange::Reacted { message, reactions, cause }));
         Ok(reply)
     }
 
@@ -120,40 +125,42 @@ impl State {
     ) -> Result<Reply, Refusal> {
         for message in messages.iter().copied() {
             let mut changes = self.message_changes(ns, room, message);
-            let (names, emojis) = (changes.names(), changes.of_user(user));
+            let (names, emojis) = (changes.name_bytes(), changes.emojis_of_user(user));
             if emojis.is_empty() {
                 continue;
             }
-            emojis.iter().for_each(|emoji| changes.remove(user, emoji));
+            emojis.iter().for_each(|emoji| changes.remove_reaction(user, emoji));
             // Each change needs a position of its own, also when one command makes several.
             self.position.0 += u64::from(!effects.is_empty());
             let reactions = changes.reactions(None);
             self.put_reactions(ns, room, message, changes, names);
-            effects.push(self.changed(ns, room, MessageChange::Reacted { message, reactions, cause: None }));
+            effects.push(self.change_effect(ns, room, MessageChange::Reacted { message, reactions, cause: None }));
         }
         Ok(Reply::Done)
     }
 
     /// Stores changed reactions. `before` is the previous size of their user names.
     fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges, before: u64) {
-        self.move_change(ns, room, message, &mut new.reacted);
-        self.put(keys::entry(Table::Changed, ns, room, message), &new);
+        self.reindex_change(ns, room, message, &mut new.reacted);
+        self.put(keys::entry(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_changes(ns, room).unwrap_or_default();
-        record.names = record.names - before + new.names();
-        while record.names > ROOM_NAMES_MAX && self.close_oldest(ns, room, &mut record).is_some() {}
+        record.names = record.names - before + new.name_bytes();
+        while record.names > ROOM_NAME_BYTES_MAX && self.close_oldest_reactions(ns, room, &mut record).is_some() {}
         self.put_room_changes(ns, room, &record);
     }
 
     /// Drops the user names of the oldest message that is not closed. `None` if there is no such message.
-    fn close_oldest(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
-        let (rows, closed) =
-            (keys::entries(Table::Changed, ns, room), keys::entry(Table::Changed, ns, room, record.closed));
+    fn close_oldest_reactions(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
+        let (rows, closed) = (
+            keys::entries_prefix(Table::MessageChanges, ns, room),
+            keys::entry(Table::MessageChanges, ns, room, record.closed),
+        );
         let (key, value) = self.kv.scan_from(&rows, Bound::Excluded(&closed)).next()?;
         let (message, mut changes) = (keys::position_of_entry(&key)?, decode::<MessageChanges>(&value));
         drop((key, value));
-        (record.closed, record.names) = (message, record.names - changes.names());
+        (record.closed, record.names) = (message, record.names - changes.name_bytes());
         changes.emojis.iter_mut().for_each(|each| each.users = NameSet::default());
-        self.put(keys::entry(Table::Changed, ns, room, message), &changes);
+        self.put(keys::entry(Table::MessageChanges, ns, room, message), &changes);
         Some(())
     }
 
@@ -167,14 +174,14 @@ impl State {
 
     /// Scans the next `limit` changed messages of all rooms for the user's reactions. Returns the messages, and a
     /// cursor if there may be more.
-    pub fn reactions_of(
+    pub fn scan_user_reactions(
         &self,
         user: &User,
-        after: Option<&EntryPlace>,
-        look: usize,
-    ) -> (Vec<(RoomName, Position)>, Option<EntryPlace>) {
-        self.search([Table::Changed; 2], after, look, |key, value| {
-            keys::position_of_entry(key).filter(|_| !decode::<MessageChanges>(value).of_user(user).is_empty())
+        after: Option<&EntryCursor>,
+        limit: usize,
+    ) -> (Vec<(RoomName, Position)>, Option<EntryCursor>) {
+        self.scan_room_rows([Table::MessageChanges; 2], after, limit, |key, value| {
+            keys::position_of_entry(key).filter(|_| !decode::<MessageChanges>(value).emojis_of_user(user).is_empty())
         })
     }
 }

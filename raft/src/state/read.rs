@@ -5,9 +5,9 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use super::{Drain, NameSet, Node, RoomRecord, Session, Spans, State, decode};
+use super::{DrainToken, MembershipSpans, NameSet, Node, RoomRecord, Session, State, decode};
 use crate::{
-    command::{Holder, Namespace, NodeId, PidHash, Position, Room, RoomEntry, Sid, User},
+    command::{Namespace, NodeId, PidHash, Position, Room, RoomEntry, SessionEpoch, Sid, User},
     disk::kv::KeyBytes,
     keys::{self, Table, TableKey},
 };
@@ -46,12 +46,12 @@ impl State {
         self.get(&keys::meta("expected"))
     }
 
-    pub fn drain(&self) -> Option<Drain> {
+    pub fn drain_token(&self) -> Option<DrainToken> {
         self.get(&keys::meta("drain"))
     }
 
     pub fn session(&self, sid: &Sid) -> Option<Session> {
-        self.decoded.get(sid, || self.get(&keys::session(sid)))
+        self.session_cache.get(sid, || self.get(&keys::session(sid)))
     }
 
     /// The session with this secret, in any namespace.
@@ -72,20 +72,20 @@ impl State {
     }
 
     pub(super) fn has_sessions(&self, ns: &Namespace, user: &User) -> bool {
-        self.kv.has(&keys::of_user(ns, user))
+        self.kv.has(&keys::user_sessions(ns, user))
     }
 
-    pub(super) fn of_user(&self, ns: &Namespace, user: &User) -> NameSet {
-        self.get(&keys::of_user(ns, user)).unwrap_or_default()
+    pub(super) fn user_sid_set(&self, ns: &Namespace, user: &User) -> NameSet {
+        self.get(&keys::user_sessions(ns, user)).unwrap_or_default()
     }
 
     /// Sessions without a transport, as far as the log knows, in sid order. They expire if nobody resumes them. The
     /// leader polls this twice a second, so it reads only short rows and no session records.
-    pub fn lost_sessions(&self) -> Vec<Holder> {
-        let mut lost: Vec<Holder> = self.holders(&[Table::Lost as u8]).collect();
+    pub fn lost_sessions(&self) -> Vec<SessionEpoch> {
+        let mut lost: Vec<SessionEpoch> = self.scan_epochs(&[Table::LostSessions as u8]).collect();
         let over = self.incarnations_with_sessions().into_iter().filter(|(node, inc)| !self.is_live(*node, *inc));
         for (node, incarnation) in over {
-            lost.extend(self.holders(&keys::of_incarnation_prefix(node, incarnation)));
+            lost.extend(self.scan_epochs(&keys::node_sessions_prefix(node, incarnation)));
         }
         // A session that was lost before its node went down is in both tables.
         lost.sort_unstable();
@@ -94,26 +94,26 @@ impl State {
     }
 
     /// Session epochs from a table whose keys end with a sid and whose values are generations.
-    fn holders<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Holder> + 'a {
-        let holder = |key: &[u8], value: &[u8]| {
+    fn scan_epochs<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = SessionEpoch> + 'a {
+        let parse_epoch = |key: &[u8], value: &[u8]| {
             let sid = Sid::parse(keys::last_text(prefix, key)?)?;
-            Some(Holder { sid, generation: decode(value) })
+            Some(SessionEpoch { sid, generation: decode(value) })
         };
-        self.kv.scan(prefix).filter_map(move |(key, value)| holder(&key, &value))
+        self.kv.scan(prefix).filter_map(move |(key, value)| parse_epoch(&key, &value))
     }
 
     /// Incarnations that have sessions. The search skips from one to the next, so its cost does not grow with the
     /// number of sessions.
     fn incarnations_with_sessions(&self) -> Vec<(NodeId, u64)> {
-        const PREFIX: &[u8] = &[Table::OfNode as u8];
+        const PREFIX: &[u8] = &[Table::NodeSessions as u8];
         let mut found = Vec::new();
         let mut from = KeyBytes::from_slice(PREFIX);
         loop {
             let next = self.kv.scan_from(PREFIX, Bound::Included(&from)).next();
-            let Some((node, incarnation)) = next.and_then(|(key, _)| two_numbers(key.get(1..17)?)) else { break };
+            let Some((node, incarnation)) = next.and_then(|(key, _)| parse_u64_pair(key.get(1..17)?)) else { break };
             found.push((node, incarnation));
             let Some(after) = incarnation.checked_add(1) else { break };
-            from = keys::of_incarnation_prefix(node, after);
+            from = keys::node_sessions_prefix(node, after);
         }
         found
     }
@@ -122,26 +122,26 @@ impl State {
         self.kv.has(&keys::member(ns, room, user))
     }
 
-    pub fn spans(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Spans> {
-        self.get(&keys::member(ns, room, user)).or_else(|| self.get(&keys::left(ns, user, room)))
+    pub fn membership_spans(&self, ns: &Namespace, user: &User, room: &Room) -> Option<MembershipSpans> {
+        self.get(&keys::member(ns, room, user)).or_else(|| self.get(&keys::former_member(ns, user, room)))
     }
 
     /// Rooms that the user is a member of, with its direct conversations, in name order.
     pub fn rooms_of_user(&self, ns: &Namespace, user: &User) -> Vec<Room> {
-        let mut rooms: Vec<Room> = self.joined(ns, user).names().filter_map(Room::new).collect();
+        let mut rooms: Vec<Room> = self.joined_rooms(ns, user).names().filter_map(Room::new).collect();
         rooms.extend(self.conversations_of(ns, user));
         rooms.sort();
         rooms
     }
 
-    pub(super) fn joined(&self, ns: &Namespace, user: &User) -> NameSet {
-        self.get(&keys::joined(ns, user)).unwrap_or_default()
+    pub(super) fn joined_rooms(&self, ns: &Namespace, user: &User) -> NameSet {
+        self.get(&keys::joined_rooms(ns, user)).unwrap_or_default()
     }
 
     /// Rooms in which the session receives, in name order.
     pub fn rooms_of_session(&self, session: &Session) -> Vec<Room> {
         let mut rooms = self.rooms_of_user(&session.ns, &session.user);
-        let silent = self.silent_rooms(&session.sid);
+        let silent = self.silenced_rooms(&session.sid);
         rooms.retain(|room| !silent.contains(room));
         rooms.extend(session.entered.iter().map(|(room, _)| room.clone()));
         rooms.sort_unstable();
@@ -155,10 +155,10 @@ impl State {
         let mut sids: Vec<Sid> = members
             .iter()
             .flat_map(|user| self.sids_of_user(ns, user))
-            .filter(|sid| !self.is_silent(ns, room, sid))
+            .filter(|sid| !self.is_silenced(ns, room, sid))
             .collect();
         let prefix = keys::entered_prefix(ns, room);
-        sids.extend(self.texts(&prefix).filter_map(|sid| Sid::parse(&sid)));
+        sids.extend(self.key_suffixes(&prefix).filter_map(|sid| Sid::parse(&sid)));
         sids.sort_unstable();
         sids.dedup();
         sids
@@ -179,7 +179,7 @@ impl State {
 
     /// True if the room's history has capacity for one more message of this many bytes. Otherwise older ones are
     /// evicted.
-    pub fn grows(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool {
+    pub fn has_history_capacity(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool {
         let (limits, kept) = (self.limits(), self.room(ns, room).unwrap_or_default());
         kept.entries < limits.history_size && kept.bytes + bytes as u64 <= limits.history_bytes
     }
@@ -195,17 +195,17 @@ impl State {
         limit: usize,
         kind: EntryKind,
     ) -> (Vec<RoomEntry>, bool) {
-        let most = limit.saturating_add(1);
+        let max = limit.saturating_add(1);
         let page = |table| {
-            let rows = keys::entries(table, ns, room);
+            let rows = keys::entries_prefix(table, ns, room);
             let end = keys::entry(table, ns, room, before.unwrap_or(Position(u64::MAX)));
             let wanted = |entry: &RoomEntry| kind == EntryKind::Any || entry.what.message().is_some();
             if let Some(after) = after {
                 let start = keys::entry(table, ns, room, after);
                 let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
-                return rows.map(|(_, value)| decode(&value)).filter(wanted).take(most).collect::<Vec<RoomEntry>>();
+                return rows.map(|(_, value)| decode(&value)).filter(wanted).take(max).collect::<Vec<RoomEntry>>();
             }
-            self.kv.scan_back(&rows, &end).map(|(_, value)| decode(&value)).filter(wanted).take(most).collect()
+            self.kv.scan_back(&rows, &end).map(|(_, value)| decode(&value)).filter(wanted).take(max).collect()
         };
         let mut found = page(Table::History);
         if kind == EntryKind::Any {
@@ -227,7 +227,7 @@ impl State {
     }
 
     /// Entries of one of the room's lists in `(after, upto]`, oldest first.
-    pub(super) fn entries(
+    pub(super) fn entries_in_range(
         &self,
         table: Table,
         ns: &Namespace,
@@ -239,32 +239,32 @@ impl State {
     }
 
     /// All rooms in which the user is or was a member, each with the membership spans.
-    pub(super) fn all_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, Spans)> {
+    pub(super) fn all_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, MembershipSpans)> {
         let present = self.rooms_of_user(ns, user).into_iter().filter_map(|room| {
             let spans = self.get(&keys::member(ns, &room, user))?;
             Some((room, spans))
         });
-        let prefix = keys::left_prefix(ns, user);
+        let prefix = keys::former_member_prefix(ns, user);
         let past = self.kv.scan(&prefix);
         let past = past.filter_map(|(key, spans)| Some((Room::new(keys::last_text(&prefix, &key)?)?, decode(&spans))));
         present.chain(past).collect()
     }
 
     /// End of the user's latest membership span, in any room, whose row was deleted.
-    pub(super) fn dropped(&self, ns: &Namespace, user: &User) -> Position {
-        self.get(&keys::dropped(ns, user)).unwrap_or_default()
+    pub(super) fn dropped_spans_end(&self, ns: &Namespace, user: &User) -> Position {
+        self.get(&keys::dropped_spans(ns, user)).unwrap_or_default()
     }
 
     /// Namespaces in which there is a room or a session.
     pub fn namespaces(&self) -> Vec<Namespace> {
-        self.namespaces_in(&[Table::Rooms, Table::OfUser])
+        self.namespaces_in(&[Table::Rooms, Table::UserSessions])
     }
 
     /// Namespaces that have a row in one of these tables.
     pub(super) fn namespaces_in(&self, tables: &[Table]) -> Vec<Namespace> {
         let mut found: Vec<Namespace> = Vec::new();
         for table in tables {
-            let prefix = TableKey::new(*table).done();
+            let prefix = TableKey::new(*table).finish();
             let mut from = prefix.clone();
             while let Some(ns) = self
                 .kv
@@ -272,7 +272,7 @@ impl State {
                 .next()
                 .and_then(|(key, _)| Namespace::new(keys::first_text(&prefix, &key)?))
             {
-                from = keys::after_text(&prefix, ns.as_str());
+                from = keys::key_after_text(&prefix, ns.as_str());
                 found.push(ns);
             }
         }
@@ -282,12 +282,12 @@ impl State {
     }
 
     /// The last text of each key with this prefix.
-    fn texts<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
+    fn key_suffixes<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
         self.kv.scan(prefix).filter_map(|(key, _)| keys::last_text(prefix, &key).map(str::to_owned))
     }
 }
 
-fn two_numbers(bytes: &[u8]) -> Option<(u64, u64)> {
+fn parse_u64_pair(bytes: &[u8]) -> Option<(u64, u64)> {
     let (first, second) = bytes.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*first), u64::from_be_bytes(second.try_into().ok()?)))
 }

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{KeptMark, Session, Silence, Span, State};
+use super::{MembershipSpan, Session, SilencedRange, State, StoredReadMark};
 use crate::{
     command::{Broadcast, MessageChange, Position, Room, RoomEntry},
     keys::Table,
@@ -37,7 +37,7 @@ pub struct Replay {
     /// Rooms whose edits and reactions are omitted. The client has to reload their history.
     pub missed: Vec<Room>,
     /// Read marks of the user that have moved.
-    pub marks: Vec<(Room, KeptMark)>,
+    pub marks: Vec<(Room, StoredReadMark)>,
     /// Events of application handlers, in order of position.
     pub broadcasts: Vec<(Position, Broadcast)>,
     /// Position of the last broadcast that went to a room of the session, but excluded the session.
@@ -46,7 +46,7 @@ pub struct Replay {
 
 /// Reason for which a replay is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Incomplete {
+pub enum ReplayFailure {
     /// The offset lies above the seam, so it is from another history.
     Future,
     /// Some of the entries were trimmed.
@@ -54,7 +54,7 @@ pub enum Incomplete {
     TooLong,
 }
 
-impl Incomplete {
+impl ReplayFailure {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Future => "future",
@@ -73,28 +73,30 @@ impl State {
         offset: Position,
         seam: Position,
         limit: ReplayLimit,
-    ) -> Result<Replay, Incomplete> {
+    ) -> Result<Replay, ReplayFailure> {
         if offset > seam {
-            return Err(Incomplete::Future);
+            return Err(ReplayFailure::Future);
         }
         let offset = offset.max(session.first);
-        if self.dropped(&session.ns, &session.user).max(session.forgotten) > offset {
-            return Err(Incomplete::Trimmed);
+        if self.dropped_spans_end(&session.ns, &session.user).max(session.forgotten) > offset {
+            return Err(ReplayFailure::Trimmed);
         }
-        let received = self.received(session, offset, seam)?;
-        let mut budget = Budget { limit, entries: 0, bytes: 0 };
+        let received = self.received_ranges(session, offset, seam)?;
+        let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
         let mut replay = Replay::default();
         let (ns, mut changed) = (&session.ns, Vec::new());
         for (room, ranges) in &received {
             let changes = self.room_changes(ns, room);
-            let floor = self.floor(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
+            let floor = self.history_floor(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
             let lists = [Some(Table::History), changes.as_ref().map(|_| Table::Deletions)];
             for (from, upto) in ranges {
                 if floor > *from {
-                    return Err(Incomplete::Trimmed);
+                    return Err(ReplayFailure::Trimmed);
                 }
-                for entry in lists.into_iter().flatten().flat_map(|list| self.entries(list, ns, room, *from, *upto)) {
-                    budget.spend(1, entry.what.message().map_or(0, |said| said.bytes()))?;
+                for entry in
+                    lists.into_iter().flatten().flat_map(|list| self.entries_in_range(list, ns, room, *from, *upto))
+                {
+                    budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
                     replay.entries.push((room.clone(), entry));
                 }
             }
@@ -116,30 +118,30 @@ impl State {
                 None => replay.untold.push(room),
             }
         }
-        replay.marks = self.marks_in(ns, &session.user, offset, seam);
+        replay.marks = self.read_marks_in(ns, &session.user, offset, seam);
         replay.entries.sort_unstable_by_key(|(_, entry)| entry.position);
         Ok(replay)
     }
 
     /// The ranges of positions in which the session was a receiver, for each room.
-    fn received(
+    fn received_ranges(
         &self,
         session: &Session,
         offset: Position,
         seam: Position,
-    ) -> Result<BTreeMap<Room, Vec<PositionRange>>, Incomplete> {
+    ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayFailure> {
         let mut received: BTreeMap<Room, Vec<PositionRange>> = BTreeMap::new();
         for (room, spans) in self.all_spans(&session.ns, &session.user) {
             if spans.dropped > offset {
-                return Err(Incomplete::Trimmed);
+                return Err(ReplayFailure::Trimmed);
             }
             // The entry of the join is included, because it notifies the user's other sessions of the room.
-            let range = |span: &Span| (Position(span.joined.0.saturating_sub(1)), span.left.unwrap_or(seam));
+            let range = |span: &MembershipSpan| (Position(span.joined.0.saturating_sub(1)), span.left.unwrap_or(seam));
             received.entry(room).or_default().extend(spans.spans.iter().map(range));
         }
-        for silence in self.silences(&session.sid) {
+        for silence in self.silenced_ranges(&session.sid) {
             if let Some(ranges) = received.get_mut(&silence.room) {
-                *ranges = ranges.iter().flat_map(|range| without(*range, &silence)).collect();
+                *ranges = ranges.iter().flat_map(|range| subtract_silence(*range, &silence)).collect();
             }
         }
         for (room, entered) in &session.entered {
@@ -149,8 +151,8 @@ impl State {
             received.entry(room.clone()).or_default().push((*entered, *exited));
         }
         for ranges in received.values_mut() {
-            let cut = ranges.iter().map(|(from, upto)| ((*from).max(offset), (*upto).min(seam)));
-            *ranges = merged(cut.collect());
+            let clamped = ranges.iter().map(|(from, upto)| ((*from).max(offset), (*upto).min(seam)));
+            *ranges = merge_ranges(clamped.collect());
         }
         received.retain(|_, ranges| !ranges.is_empty());
         Ok(received)
@@ -164,21 +166,22 @@ impl State {
         room: &Room,
         offset: Position,
         ranges: &[PositionRange],
-        budget: &mut Budget,
+        budget: &mut ReplayBudget,
     ) -> Option<Vec<RoomEntry>> {
-        let Some(record) = self.member_events(&session.ns, room) else { return Some(Vec::new()) };
+        let Some(record) = self.member_event_counts(&session.ns, room) else { return Some(Vec::new()) };
         if record.floor > offset {
             return None;
         }
         let seam = ranges.last().map_or(offset, |range| range.1);
         let is_due = |at: Position| ranges.iter().any(|(from, upto)| *from < at && at <= *upto);
-        let since = self.entries(Table::MemberEvents, &session.ns, room, offset, seam);
+        let since = self.entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = since.partition(|entry| is_due(entry.position));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
         // cannot show that, because they also exclude the times at which the session had silenced the room.
-        let is_known = |at| self.spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
+        let is_known =
+            |at| self.membership_spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
         let is_forgotten = others.iter().any(|entry| entry.user == session.user && !is_known(entry.position));
-        (!is_forgotten && budget.has_room_for(due.len())).then_some(due)
+        (!is_forgotten && budget.try_spend(due.len())).then_some(due)
     }
 }
 
@@ -186,7 +189,7 @@ impl State {
 type PositionRange = (Position, Position);
 
 /// Merges overlapping ranges, so that no position is in two: a session can enter a room that its user has joined.
-fn merged(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
+fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges.retain(|(from, upto)| from < upto);
     ranges.sort_unstable();
     ranges.dedup_by(|next, last| {
@@ -200,30 +203,30 @@ fn merged(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
 }
 
 /// A range without the positions at which the session had silenced the room.
-fn without((from, upto): PositionRange, silence: &Silence) -> impl Iterator<Item = PositionRange> {
+fn subtract_silence((from, upto): PositionRange, silence: &SilencedRange) -> impl Iterator<Item = PositionRange> {
     let behind = silence.until.map(|until| (from.max(until), upto));
     [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Budget {
+pub(super) struct ReplayBudget {
     limit: ReplayLimit,
     entries: usize,
     bytes: usize,
 }
 
-impl Budget {
-    pub(super) fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), Incomplete> {
+impl ReplayBudget {
+    pub(super) fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayFailure> {
         self.entries += entries;
         self.bytes += bytes;
         match self.entries > self.limit.entries || self.bytes > self.limit.bytes {
-            true => Err(Incomplete::TooLong),
+            true => Err(ReplayFailure::TooLong),
             false => Ok(()),
         }
     }
 
     /// Counts this many entries without text if they fit. Returns false otherwise.
-    fn has_room_for(&mut self, entries: usize) -> bool {
+    fn try_spend(&mut self, entries: usize) -> bool {
         let fits = self.entries + entries <= self.limit.entries;
         self.entries += if fits { entries } else { 0 };
         fits

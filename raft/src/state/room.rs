@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{NameSet, Session, State};
 use crate::{
-    command::{Effect, Holder, Namespace, Position, Refusal, Reply, Room, Stamp, User, What},
+    command::{Effect, EntryBody, Namespace, Position, Refusal, Reply, Room, SessionEpoch, Stamp, User},
     keys::{self, Table},
     level,
 };
 
 /// Number of exits that a session's record keeps. A client whose offset lies before a dropped exit cannot be recovered.
-const EXITS_KEPT: usize = 16;
+const EXITS_MAX: usize = 16;
 
 /// Counts of a room, and the start of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,19 +33,19 @@ pub type RoomName = (Namespace, Room);
 
 /// Positions of a join and of the leave after it, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
+pub struct MembershipSpan {
     pub joined: Position,
     pub left: Option<Position>,
 }
 
 /// The times at which a user was a member of a room: the last two spans, and the end of the last one that was dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spans {
-    pub spans: Vec<Span>,
+pub struct MembershipSpans {
+    pub spans: Vec<MembershipSpan>,
     pub dropped: Position,
 }
 
-impl Spans {
+impl MembershipSpans {
     pub fn is_member(&self) -> bool {
         self.spans.last().is_some_and(|span| span.left.is_none())
     }
@@ -57,11 +57,11 @@ impl Spans {
 }
 
 impl State {
-    pub(super) fn join(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        let session = self.held(by)?;
-        self.end_silence(&session, room, effects);
-        match self.may_return(&session, room) {
-            true => self.grant(&session.ns, &session.user, room, effects),
+    pub(super) fn join(&mut self, by: &SessionEpoch, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(by)?;
+        self.unsilence_room(&session, room, effects);
+        match self.has_rejoin_right(&session, room) {
+            true => self.grant_membership(&session.ns, &session.user, room, effects),
             false => self.add_member(&session.ns, &session.user, room, effects),
         }
     }
@@ -74,30 +74,30 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let is_new = match self.conversation(ns, room) {
-            Some(conversation) if !conversation.has(user) => return Err(Refusal::Forbidden),
-            Some(_) => self.list_conversation(ns, user, room, effects),
-            None => self.list_room(ns, user, room)?,
+            Some(conversation) if !conversation.has_user(user) => return Err(Refusal::Forbidden),
+            Some(_) => self.add_user_conversation(ns, user, room, effects),
+            None => self.add_joined_room(ns, user, room)?,
         };
         if !is_new {
             return Ok(Reply::Joined { count: self.room(ns, room).map_or(0, |record| record.members) });
         }
-        let mut spans = self.take_left(ns, user, room);
+        let mut spans = self.take_former_spans(ns, user, room);
         if spans.spans.len() == 2 {
             let first = spans.spans.remove(0);
-            spans.dropped = spans.dropped.max(self.gap_without_span(ns, room, &first));
+            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &first));
         }
-        spans.spans.push(Span { joined: self.position, left: None });
+        spans.spans.push(MembershipSpan { joined: self.position, left: None });
         self.put_new(keys::member(ns, room, user), &spans);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
-        let record = self.change_members(ns, room, user, What::Joined, |record| record.members += 1, effects);
+        let record = self.record_member_event(ns, room, user, EntryBody::Joined, |record| record.members += 1, effects);
         Ok(Reply::Joined { count: record.members })
     }
 
     /// Adds a room to the user's list. Returns false if it was already there.
-    fn list_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
+    fn add_joined_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
         let rooms_max = self.limits.rooms_per_user;
         let listed = self.update(
-            keys::joined(ns, user),
+            keys::joined_rooms(ns, user),
             |_| NameSet::default(),
             |rooms| match rooms.contains(room.as_str()) {
                 true => Err(Ok(false)),
@@ -112,26 +112,29 @@ impl State {
     }
 
     /// Deletes the rows of a user that belong to a membership which ends.
-    pub(super) fn unlist(&mut self, ns: &Namespace, user: &User, room: &Room) {
+    pub(super) fn delete_membership_rows(&mut self, ns: &Namespace, user: &User, room: &Room) {
         if self.conversation(ns, room).is_some() {
-            self.unlist_conversation(ns, user, room);
+            self.remove_user_conversation(ns, user, room);
         } else {
-            self.forget_grant(ns, user, room);
-            let mut rooms = self.joined(ns, user);
+            self.delete_grant(ns, user, room);
+            let mut rooms = self.joined_rooms(ns, user);
             rooms.remove(room.as_str());
-            self.put_or_delete(keys::joined(ns, user), &rooms);
+            self.put_or_delete(keys::joined_rooms(ns, user), &rooms);
         }
-        self.kv.delete(&keys::mark(ns, user, room));
-        self.forget_unused_profile(ns, user);
+        self.kv.delete(&keys::read_mark(ns, user, room));
+        self.delete_unused_profile(ns, user);
     }
 
     /// Removes and returns the record of the user's earlier membership spans in the room.
-    fn take_left(&mut self, ns: &Namespace, user: &User, room: &Room) -> Spans {
+    fn take_former_spans(&mut self, ns: &Namespace, user: &User, room: &Room) -> MembershipSpans {
         let kv = &self.kv;
-        if self.never_left.is_known(keys::left_prefix(ns, user), |rows| kv.scan(rows).next().is_none()) {
-            return Spans::default();
+        if self
+            .never_left_cache
+            .has_never_left(keys::former_member_prefix(ns, user), |rows| kv.scan(rows).next().is_none())
+        {
+            return MembershipSpans::default();
         }
-        let row = keys::left(ns, user, room);
+        let row = keys::former_member(ns, user, room);
         let spans = self.get(&row);
         if spans.is_some() {
             self.kv.delete(&row);
@@ -139,41 +142,51 @@ impl State {
         spans.unwrap_or_default()
     }
 
-    pub(super) fn leave(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        let mut session = self.held(by)?;
+    pub(super) fn leave(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_at_epoch(by)?;
         // Leaving also undoes this session's `Enter` (from level 3 on), because the session should receive nothing more
         // from the room.
-        let exited = self.supports(level::SESSION_ONLY) && self.exit_entered(&mut session, room, effects);
+        let exited = self.supports(level::SESSION_ONLY) && self.exit_if_entered(&mut session, room, effects);
         if !self.is_member(&session.ns, &session.user, room) {
             return if exited { Ok(Reply::Done) } else { Err(Refusal::NotMember) };
         }
-        self.allow_return(&session, room);
+        self.add_rejoin_right(&session, room);
         self.remove_member(&session.ns, &session.user, room, effects);
         Ok(Reply::Done)
     }
 
     pub(super) fn remove_member(&mut self, ns: &Namespace, user: &User, room: &Room, effects: &mut Vec<Effect>) {
         let member = keys::member(ns, room, user);
-        let Some(mut spans) = self.get::<Spans>(&member) else { return };
+        let Some(mut spans) = self.get::<MembershipSpans>(&member) else { return };
         if let Some(span) = spans.spans.last_mut() {
             span.left = Some(self.position);
         }
         self.kv.delete(&member);
-        self.never_left.has_left(&keys::left_prefix(ns, user));
-        self.put(keys::left(ns, user, room), &spans);
-        self.put(keys::past(ns, room, self.position), user);
-        self.unlist(ns, user, room);
-        self.change_members(ns, room, user, What::Left, |record| record.members -= 1, effects);
+        self.never_left_cache.record_leave(&keys::former_member_prefix(ns, user));
+        self.put(keys::former_member(ns, user, room), &spans);
+        self.put(keys::leave_index(ns, room, self.position), user);
+        self.delete_membership_rows(ns, user, room);
+        self.record_member_event(ns, room, user, EntryBody::Left, |record| record.members -= 1, effects);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: false });
     }
 
-    pub(super) fn enter(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        let mut session = self.held(by)?;
+    pub(super) fn enter_room(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_at_epoch(by)?;
         if self.conversation(&session.ns, room).is_some() {
             // Only members receive in a conversation.
             return self.join(by, room, effects).map(|_| Reply::Done);
         }
-        self.end_silence(&session, room, effects);
+        self.unsilence_room(&session, room, effects);
         if session.entered.iter().any(|(entered, _)| entered == room) {
             return Ok(Reply::Done);
         }
@@ -182,43 +195,48 @@ impl State {
         }
         session.entered.push((room.clone(), self.position));
         self.put_session(&session);
-        self.mark(keys::entered(&session.ns, room, &session.sid));
-        self.touch_room(&session.ns, room, |record| record.entered += 1);
+        self.put_marker(keys::entered_session(&session.ns, room, &session.sid));
+        self.update_room(&session.ns, room, |record| record.entered += 1);
         effects.push(Effect::Entered { sid: session.sid, ns: session.ns, room: room.clone(), entered: true });
         Ok(Reply::Done)
     }
 
-    pub(super) fn exit(&mut self, by: &Holder, room: &Room, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        let mut session = self.held(by)?;
-        let exited = self.exit_entered(&mut session, room, effects);
+    pub(super) fn exit_room(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut session = self.session_at_epoch(by)?;
+        let exited = self.exit_if_entered(&mut session, room, effects);
         let (ns, user, sid) = (&session.ns, &session.user, &session.sid);
         let receives =
-            self.supports(level::SESSION_ONLY) && self.is_member(ns, user, room) && !self.is_silent(ns, room, sid);
+            self.supports(level::SESSION_ONLY) && self.is_member(ns, user, room) && !self.is_silenced(ns, room, sid);
         if receives {
-            self.silence(&session, room, effects)?;
+            self.silence_room(&session, room, effects)?;
         }
         if exited || receives { Ok(Reply::Done) } else { Err(Refusal::NotMember) }
     }
 
     /// Undoes [`State::enter_room`]. Returns false if the session had not entered.
-    pub(super) fn exit_entered(&mut self, session: &mut Session, room: &Room, effects: &mut Vec<Effect>) -> bool {
+    pub(super) fn exit_if_entered(&mut self, session: &mut Session, room: &Room, effects: &mut Vec<Effect>) -> bool {
         let Some(nth) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
         let (_, since) = session.entered.remove(nth);
-        if session.exited.len() == EXITS_KEPT {
+        if session.exited.len() == EXITS_MAX {
             let (room, since, until) = session.exited.remove(0);
-            session.forgotten = session.forgotten.max(self.gap_without(&session.ns, &room, since, until));
+            session.forgotten = session.forgotten.max(self.replay_floor_without(&session.ns, &room, since, until));
         }
         session.exited.push((room.clone(), since, self.position));
         self.put_session(session);
-        self.kv.delete(&keys::entered(&session.ns, room, &session.sid));
-        self.touch_room(&session.ns, room, |record| record.entered -= 1);
+        self.kv.delete(&keys::entered_session(&session.ns, room, &session.sid));
+        self.update_room(&session.ns, room, |record| record.entered -= 1);
         let (sid, ns) = (session.sid.clone(), session.ns.clone());
         effects.push(Effect::Entered { sid, ns, room: room.clone(), entered: false });
         true
     }
 
     /// Position of the last trimmed entry among all rooms that were deleted.
-    pub(super) fn swept(&self) -> Position {
+    pub(super) fn deleted_rooms_floor(&self) -> Position {
         self.get(&keys::meta("swept")).unwrap_or_default()
     }
 
@@ -229,11 +247,11 @@ impl State {
     /// Record for a new room. A room of that name may have existed before, so its floor is the last one of all
     /// deleted rooms.
     pub(super) fn new_room(&self) -> RoomRecord {
-        RoomRecord { floor: self.swept(), ..RoomRecord::default() }
+        RoomRecord { floor: self.deleted_rooms_floor(), ..RoomRecord::default() }
     }
 
     /// Changes a room's counts.
-    pub(super) fn touch_room(&mut self, ns: &Namespace, room: &Room, change: impl FnOnce(&mut RoomRecord)) {
+    pub(super) fn update_room(&mut self, ns: &Namespace, room: &Room, change: impl FnOnce(&mut RoomRecord)) {
         let mut record = self.room_or_new(ns, room);
         change(&mut record);
         self.put_room(ns, room, &record);
@@ -242,7 +260,7 @@ impl State {
     /// Stores the record, or deletes a room in which nothing is left. The end of its history is then recorded in one
     /// value for all deleted rooms.
     pub(super) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
-        let has_events = || self.member_events(ns, room).is_some_and(|events| events.entries > 0);
+        let has_events = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
         if record.members + record.entered + record.entries > 0 || has_events() {
             return self.put(keys::room(ns, room), record);
         }
@@ -250,21 +268,21 @@ impl State {
         if changes.deletions > 0 {
             return self.put(keys::room(ns, room), record);
         }
-        self.forget_room(ns, room);
+        self.delete_room_records(ns, room);
         let floor = record.floor.max(changes.floor);
-        if floor > self.swept() {
+        if floor > self.deleted_rooms_floor() {
             self.put(keys::meta("swept"), &floor);
         }
     }
 
     /// Deletes the records of a room whose lists are empty.
-    pub(super) fn forget_room(&mut self, ns: &Namespace, room: &Room) {
-        for table in [Table::Rooms, Table::MemberEventsOf, Table::ChangesOf] {
-            self.kv.delete(&keys::in_room(table, ns, room));
+    pub(super) fn delete_room_records(&mut self, ns: &Namespace, room: &Room) {
+        for table in [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges] {
+            self.kv.delete(&keys::per_room(table, ns, room));
         }
         for table in [Table::History, Table::MemberEvents, Table::Deletions] {
-            self.oldest.forget(&keys::entries(table, ns, room));
+            self.oldest_cache.invalidate(&keys::entries_prefix(table, ns, room));
         }
-        self.forget_conversation(ns, room);
+        self.delete_conversation(ns, room);
     }
 }

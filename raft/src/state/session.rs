@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::{Proposer, State};
 use crate::{
     command::{
-        Attached, Effect, Generation, Holder, Incarnation, Namespace, NodeId, PidHash, Position, Refusal, Reply, Room,
-        Sid, Stamp, Unseated, User,
+        AttachedSession, Effect, Generation, Incarnation, Namespace, NodeId, PidHash, Position, Refusal, Reply, Room,
+        SessionEpoch, Sid, Stamp, UnseatReason, User,
     },
     keys::{self, Table},
     level,
@@ -39,34 +39,34 @@ pub struct Session {
 
 /// Rate limit for taking over a session while it is attached. A client that exceeds it has to open a new session.
 /// Otherwise two clients with one secret (a duplicated tab) would take the session from each other forever.
-struct Takeovers {
+struct TakeoverLimit {
     max: usize,
     /// Length of the window, on the state's clock. That clock may stand still after a leader's clock was ahead. A
     /// takeover may then be refused needlessly: that client gets a new session, and no message is lost.
-    within_ms: Stamp,
+    window_ms: Stamp,
 }
 
 /// Limit below level 2.
-const TAKEOVERS_FIRST: Takeovers = Takeovers { max: 3, within_ms: 10_000 };
+const LEGACY_TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 3, window_ms: 10_000 };
 /// Limit from level 2 on. A client that returns from a killed node takes its own session over, as long as that node
 /// is not declared down. It does so again for each poll that a balancer still sends to the dead node: about three
 /// times a kill. Ten allow for three kills in a row. Two stock clients with one secret reconnect 0.5 to 1.5 s after
 /// each loss, so they reach the limit well within the 20 s.
-const TAKEOVERS: Takeovers = Takeovers { max: 10, within_ms: 20_000 };
+const TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 10, window_ms: 20_000 };
 
 impl Session {
-    pub fn holder(&self) -> Holder {
-        Holder { sid: self.sid.clone(), generation: self.generation }
+    pub fn epoch(&self) -> SessionEpoch {
+        SessionEpoch { sid: self.sid.clone(), generation: self.generation }
     }
 
-    fn unseated(&self, why: Unseated) -> Effect {
-        Effect::Unseated { holder: self.holder(), ns: self.ns.clone(), user: self.user.clone(), why }
+    fn unseated_effect(&self, why: UnseatReason) -> Effect {
+        Effect::Unseated { holder: self.epoch(), ns: self.ns.clone(), user: self.user.clone(), why }
     }
 }
 
 impl State {
     #[allow(clippy::too_many_arguments, reason = "one for each field of the command")]
-    pub(super) fn open(
+    pub(super) fn open_session(
         &mut self,
         by: Proposer,
         sid: &Sid,
@@ -81,10 +81,10 @@ impl State {
             // sessions.
             return Err(Refusal::Moved);
         }
-        if self.ban_of(user).is_some() {
+        if self.active_ban(user).is_some() {
             return Err(Refusal::Banned);
         }
-        self.make_room_for_session(ns, user, effects)?;
+        self.enforce_session_limit(ns, user, effects)?;
         let session = Session {
             sid: sid.clone(),
             ns: ns.clone(),
@@ -101,20 +101,20 @@ impl State {
             lost_at: None,
         };
         self.put(keys::pid(pid), sid);
-        let mut sids = self.of_user(ns, user);
+        let mut sids = self.user_sid_set(ns, user);
         sids.insert(sid.as_str());
-        self.put(keys::of_user(ns, user), &sids);
-        self.put(keys::of_incarnation(by.node, by.incarnation, sid), &session.generation);
+        self.put(keys::user_sessions(ns, user), &sids);
+        self.put(keys::node_session(by.node, by.incarnation, sid), &session.generation);
         self.put_session(&session);
-        self.arrive(ns, user, effects);
-        Ok(self.seat(&session, None, false, effects))
+        self.set_online(ns, user, effects);
+        Ok(self.seat_session(&session, None, false, effects))
     }
 
     /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
     /// attached sessions too, and a new session is refused if none is lost.
-    fn make_room_for_session(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
+    fn enforce_session_limit(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
         let bound = self.limits.sessions_per_user;
-        if self.of_user(ns, user).len() < bound {
+        if self.user_sid_set(ns, user).len() < bound {
             return Ok(());
         }
         let mut lost = self.sessions_of(ns, user);
@@ -125,17 +125,17 @@ impl State {
         match lost.into_iter().min_by_key(|session| (self.lost_since(session), session.first)) {
             Some(oldest) => {
                 // The user stays online, even if this was its only session, because the new one replaces it.
-                self.take_out(&oldest, Unseated::Evicted, effects);
+                self.delete_session_rows(&oldest, UnseatReason::Evicted, effects);
                 Ok(())
             }
             None => Err(Refusal::TooManySessions),
         }
     }
 
-    pub(super) fn resume(
+    pub(super) fn resume_session(
         &mut self,
         by: Proposer,
-        read: &Holder,
+        read: &SessionEpoch,
         ns: &Namespace,
         user: &User,
         pid: &PidHash,
@@ -146,29 +146,34 @@ impl State {
             return Err(Refusal::UnknownSession);
         }
         if session.user != *user {
-            self.end(&session, Unseated::Evicted, effects);
+            self.end_session(&session, UnseatReason::Evicted, effects);
             return Err(Refusal::OtherUser);
         }
         if session.generation != read.generation {
             return Err(Refusal::Moved);
         }
         if self.is_attached(&session) {
-            self.take_over(&session.sid)?;
+            self.record_takeover(&session.sid)?;
         }
         let gap = self.lost_since(&session).map(|lost_at| self.clock.saturating_sub(lost_at));
-        self.deploy_recovers(&session, gap);
-        Ok(self.reseat(by, session, gap, false, effects))
+        self.record_deploy_recovery(&session, gap);
+        Ok(self.reseat_session(by, session, gap, false, effects))
     }
 
     /// Continues a session in the successor process of its node, after an upgrade in place. The client does not notice,
     /// so this counts neither as a takeover nor in the deploy.
-    pub(super) fn keep(&mut self, by: Proposer, holder: &Holder, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        let session = self.held(holder)?;
-        Ok(self.reseat(by, session, None, true, effects))
+    pub(super) fn inherit_session(
+        &mut self,
+        by: Proposer,
+        epoch: &SessionEpoch,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(epoch)?;
+        Ok(self.reseat_session(by, session, None, true, effects))
     }
 
     /// Attaches a session to another process, as its next generation.
-    fn reseat(
+    fn reseat_session(
         &mut self,
         by: Proposer,
         mut session: Session,
@@ -176,17 +181,17 @@ impl State {
         is_kept: bool,
         effects: &mut Vec<Effect>,
     ) -> Reply {
-        effects.push(session.unseated(Unseated::Resumed));
-        self.kv.delete(&keys::of_incarnation(session.node, session.incarnation, &session.sid));
-        self.kv.delete(&keys::lost(&session.sid));
+        effects.push(session.unseated_effect(UnseatReason::Resumed));
+        self.kv.delete(&keys::node_session(session.node, session.incarnation, &session.sid));
+        self.kv.delete(&keys::lost_session(&session.sid));
         session.node = by.node;
         session.incarnation = by.incarnation;
         session.generation += 1;
         session.lost_at = None;
-        self.put(keys::of_incarnation(by.node, by.incarnation, &session.sid), &session.generation);
+        self.put(keys::node_session(by.node, by.incarnation, &session.sid), &session.generation);
         self.put_session(&session);
-        self.arrive(&session.ns, &session.user, effects);
-        let seated = self.seat(&session, gap_ms, is_kept, effects);
+        self.set_online(&session.ns, &session.user, effects);
+        let seated = self.seat_session(&session, gap_ms, is_kept, effects);
         let rooms: Vec<String> = self.socket_rooms(&session.sid).into_keys().collect();
         if !rooms.is_empty() {
             effects.push(Effect::SocketRooms { sid: session.sid, rooms, joined: true });
@@ -195,29 +200,29 @@ impl State {
     }
 
     /// Records a takeover, or refuses it if it exceeds the rate limit.
-    fn take_over(&mut self, sid: &Sid) -> Result<(), Refusal> {
-        let allowed = if self.supports(level::MORE_TAKEOVERS) { TAKEOVERS } else { TAKEOVERS_FIRST };
-        let key = keys::taken(sid);
-        let mut taken: Vec<Stamp> = self.get(&key).unwrap_or_default();
-        taken.retain(|at| self.clock.saturating_sub(*at) < allowed.within_ms);
-        if taken.len() >= allowed.max {
+    fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
+        let allowed = if self.supports(level::MORE_TAKEOVERS) { TAKEOVER_LIMIT } else { LEGACY_TAKEOVER_LIMIT };
+        let key = keys::takeovers(sid);
+        let mut takeovers: Vec<Stamp> = self.get(&key).unwrap_or_default();
+        takeovers.retain(|at| self.clock.saturating_sub(*at) < allowed.window_ms);
+        if takeovers.len() >= allowed.max {
             return Err(Refusal::Contested);
         }
-        taken.push(self.clock);
-        self.put(key, &taken);
+        takeovers.push(self.clock);
+        self.put(key, &takeovers);
         Ok(())
     }
 
-    fn seat(&self, session: &Session, gap_ms: Option<u64>, is_kept: bool, effects: &mut Vec<Effect>) -> Reply {
-        effects.push(Effect::Seated(Attached {
-            holder: session.holder(),
+    fn seat_session(&self, session: &Session, gap_ms: Option<u64>, is_kept: bool, effects: &mut Vec<Effect>) -> Reply {
+        effects.push(Effect::Seated(AttachedSession {
+            holder: session.epoch(),
             node: session.node,
             incarnation: session.incarnation,
             ns: session.ns.clone(),
             user: session.user.clone(),
             rooms: self.rooms_of_user(&session.ns, &session.user),
             entered: session.entered.iter().map(|(room, _)| room.clone()).collect(),
-            silenced: if session.generation > 1 { self.silent_rooms(&session.sid) } else { Vec::new() },
+            silenced: if session.generation > 1 { self.silenced_rooms(&session.sid) } else { Vec::new() },
             granted: self.granted_rooms(&session.ns, &session.user),
             gap_ms,
             is_kept,
@@ -225,47 +230,55 @@ impl State {
         Reply::Seated { generation: session.generation, first: session.first }
     }
 
-    pub(super) fn lose(&mut self, holders: &[Holder], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+    pub(super) fn mark_sessions_lost(
+        &mut self,
+        epochs: &[SessionEpoch],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
         let mut lost = Vec::new();
-        for holder in holders {
-            let Ok(mut session) = self.held(holder) else { continue };
+        for epoch in epochs {
+            let Ok(mut session) = self.session_at_epoch(epoch) else { continue };
             if session.lost_at.is_none() {
                 session.lost_at = Some(self.clock);
-                self.put(keys::lost(&session.sid), &session.generation);
+                self.put(keys::lost_session(&session.sid), &session.generation);
                 self.put_session(&session);
-                effects.push(session.unseated(Unseated::Lost));
+                effects.push(session.unseated_effect(UnseatReason::Lost));
                 lost.push(session);
             }
         }
-        self.deploy_moves(&lost);
+        self.record_deploy_moves(&lost);
         Ok(Reply::Done)
     }
 
-    pub(super) fn close(&mut self, holder: &Holder, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        let session = self.held(holder)?;
-        self.end(&session, Unseated::Closed, effects);
+    pub(super) fn close_session(&mut self, epoch: &SessionEpoch, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
+        let session = self.session_at_epoch(epoch)?;
+        self.end_session(&session, UnseatReason::Closed, effects);
         Ok(Reply::Done)
     }
 
-    pub(super) fn expire(&mut self, holders: &[Holder], effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
-        for holder in holders {
-            let Ok(session) = self.held(holder) else { continue };
+    pub(super) fn expire_sessions(
+        &mut self,
+        epochs: &[SessionEpoch],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        for epoch in epochs {
+            let Ok(session) = self.session_at_epoch(epoch) else { continue };
             if !self.is_attached(&session) {
-                self.end(&session, Unseated::Expired, effects);
+                self.end_session(&session, UnseatReason::Expired, effects);
             }
         }
         Ok(Reply::Done)
     }
 
     /// Ends a session. If it was its user's last one, the user's presence ends too, and a guest leaves its rooms.
-    pub(super) fn end(&mut self, session: &Session, why: Unseated, effects: &mut Vec<Effect>) {
-        self.take_out(session, why, effects);
+    pub(super) fn end_session(&mut self, session: &Session, why: UnseatReason, effects: &mut Vec<Effect>) {
+        self.delete_session_rows(session, why, effects);
         if self.has_sessions(&session.ns, &session.user) {
             return;
         }
-        self.kv.delete(&keys::dropped(&session.ns, &session.user));
-        self.depart(&session.ns, &session.user, self.lost_since(session), effects);
-        self.forget_unused_profile(&session.ns, &session.user);
+        self.kv.delete(&keys::dropped_spans(&session.ns, &session.user));
+        self.set_offline(&session.ns, &session.user, self.lost_since(session), effects);
+        self.delete_unused_profile(&session.ns, &session.user);
         if session.guest {
             self.kv.delete(&keys::per_user(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {
@@ -277,37 +290,37 @@ impl State {
     }
 
     /// Deletes a session's rows from every table.
-    fn take_out(&mut self, session: &Session, why: Unseated, effects: &mut Vec<Effect>) {
-        effects.push(session.unseated(why));
-        self.keep_end(session, why);
-        self.deploy_loses(session);
+    fn delete_session_rows(&mut self, session: &Session, why: UnseatReason, effects: &mut Vec<Effect>) {
+        effects.push(session.unseated_effect(why));
+        self.store_session_end(session, why);
+        self.record_deploy_loss(session);
         for (room, _) in &session.entered {
-            self.kv.delete(&keys::entered(&session.ns, room, &session.sid));
-            self.touch_room(&session.ns, room, |record| record.entered -= 1);
+            self.kv.delete(&keys::entered_session(&session.ns, room, &session.sid));
+            self.update_room(&session.ns, room, |record| record.entered -= 1);
         }
-        self.forget_silences(session);
-        self.forget_returns(session);
-        self.kv.delete(&keys::note(&session.sid));
-        self.kv.delete(&keys::of_incarnation(session.node, session.incarnation, &session.sid));
-        let mut sids = self.of_user(&session.ns, &session.user);
+        self.delete_silences(session);
+        self.delete_rejoin_rights(session);
+        self.kv.delete(&keys::session_note(&session.sid));
+        self.kv.delete(&keys::node_session(session.node, session.incarnation, &session.sid));
+        let mut sids = self.user_sid_set(&session.ns, &session.user);
         sids.remove(session.sid.as_str());
-        self.put_or_delete(keys::of_user(&session.ns, &session.user), &sids);
-        self.kv.delete(&keys::lost(&session.sid));
-        self.kv.delete(&keys::taken(&session.sid));
+        self.put_or_delete(keys::user_sessions(&session.ns, &session.user), &sids);
+        self.kv.delete(&keys::lost_session(&session.sid));
+        self.kv.delete(&keys::takeovers(&session.sid));
         self.kv.delete(&keys::pid(&session.pid));
-        self.decoded.forget(&session.sid);
+        self.session_cache.invalidate(&session.sid);
         self.kv.delete(&keys::session(&session.sid));
-        self.forget_socket(session);
+        self.delete_socket_rows(session);
     }
 
     pub(super) fn put_session(&mut self, session: &Session) {
-        self.decoded.forget(&session.sid);
+        self.session_cache.invalidate(&session.sid);
         self.put(keys::session(&session.sid), session);
     }
 
     /// The session, unless it has been resumed since this epoch. This is the fencing check for commands of a session.
-    pub(super) fn held(&self, holder: &Holder) -> Result<Session, Refusal> {
-        let session = self.session(&holder.sid).filter(|session| session.generation == holder.generation);
+    pub(super) fn session_at_epoch(&self, epoch: &SessionEpoch) -> Result<Session, Refusal> {
+        let session = self.session(&epoch.sid).filter(|session| session.generation == epoch.generation);
         session.ok_or(Refusal::Moved)
     }
 

@@ -6,28 +6,28 @@ use openraft::storage::RaftLogStorage;
 
 use crate::{
     disk::{
-        checkpoint::{Checkpoints, Found},
+        checkpoint::{Checkpoints, LoadedState},
         identity::Identity,
         log::Log,
         snapshot::Snapshots,
-        space::{Bounds, Space},
+        space::{DiskThresholds, SpaceMonitor},
         wal,
     },
     error::{Error, Result},
-    net::clean,
-    observe::Observed,
+    net::remove_stale_snapshots,
+    observe::ObserverHandle,
     raft::LogId,
 };
 
 /// Everything in the data folder.
 pub(crate) struct NodeFiles {
     pub identity: Identity,
-    pub space: Space,
+    pub space: SpaceMonitor,
     pub log: Log,
     pub snapshots: Snapshots,
     pub checkpoints: Checkpoints,
     /// State from which this start continues.
-    pub found: Found,
+    pub initial_state: LoadedState,
 }
 
 impl NodeFiles {
@@ -35,15 +35,15 @@ impl NodeFiles {
     ///
     /// # Errors
     /// `Refused` for a folder that is in use, damaged, foreign or an old copy; `Fatal` when the disk fails.
-    pub async fn open(data: &Path, disk: Bounds, observed: &Observed) -> Result<Self> {
+    pub async fn open(data: &Path, disk: DiskThresholds, observer: &ObserverHandle) -> Result<Self> {
         let identity = Identity::open(data)?;
-        let space = Space::open(data, disk)?;
+        let space = SpaceMonitor::open(data, disk)?;
         let snapshots = Snapshots::open(&data.join("snapshots"))?;
         let folder = data.join("log");
-        if identity.is_used() && !wal::is_there(&folder)? {
-            return Err(log_is_gone(&folder));
+        if identity.is_used() && !wal::exists(&folder)? {
+            return Err(missing_log_error(&folder));
         }
-        let log = Log::open(&folder, observed.syncs(wal::Options::default()))?;
+        let log = Log::open(&folder, observer.measure_syncs(wal::Options::default()))?;
         // Runs on another thread, because opening sled needs most of a stack, and the caller has used part of this one.
         let (folder, files) = (data.join("state"), snapshots.clone());
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&folder, &files));
@@ -52,18 +52,18 @@ impl NodeFiles {
         let checkpoint = applied.map(|id| id.index);
         let reaches = log.last_index().max(checkpoint).unwrap_or_default();
         identity.marker().check_applied(data, identity.node(), reaches)?;
-        let purged = purged(&log, applied).await?;
-        reaches_back_to(purged, checkpoint)?;
-        cover(purged, &snapshots, &checkpoints).await?;
-        skip_to(&log, applied).await?;
-        clean(data, checkpoint.unwrap_or_default())
+        let purged = last_purged_index(&log, applied).await?;
+        check_no_log_gap(purged, checkpoint)?;
+        ensure_covering_snapshot(purged, &snapshots, &checkpoints).await?;
+        skip_log_to_checkpoint(&log, applied).await?;
+        remove_stale_snapshots(data, checkpoint.unwrap_or_default())
             .map_err(|e| Error::fatal(format!("cannot tidy {}: {e}", data.display())))?;
-        Ok(Self { identity, space, log, snapshots, checkpoints, found })
+        Ok(Self { identity, space, log, snapshots, checkpoints, initial_state: found })
     }
 }
 
 /// A node without its log would vote again, and could elect a leader that lacks what this node had acknowledged.
-fn log_is_gone(folder: &Path) -> Error {
+fn missing_log_error(folder: &Path) -> Error {
     Error::refused(format!(
         "the log in {} is gone, and with it what this node voted and acknowledged. Restore it, or move the whole data folder \
          away: then the node joins its cluster as a new one",
@@ -72,14 +72,14 @@ fn log_is_gone(folder: &Path) -> Error {
 }
 
 /// Last entry that the log will not have when Raft starts: purged already, or by [`skip_log_to_checkpoint`].
-async fn purged(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
+async fn last_purged_index(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
     let state = log.clone().get_log_state().await.map_err(Error::fatal)?;
     let purged = if state.last_log_id < applied { applied } else { state.last_purged_log_id };
     Ok(purged.map(|id| id.index))
 }
 
 /// Refuses to start when entries were purged that neither the checkpoint nor the snapshot it was rebuilt from contains.
-fn reaches_back_to(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
+fn check_no_log_gap(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if applied < Some(purged) => Err(Error::refused(format!(
             "neither the checkpoint nor a snapshot is usable, and the log begins after {purged}: \
@@ -91,7 +91,7 @@ fn reaches_back_to(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
 
 /// Writes a snapshot of the checkpoint if no snapshot covers the purged part of the log. Raft relies on one: it sends
 /// the newest snapshot to a node that lacks purged entries, which then continues with the log.
-async fn cover(purged: Option<u64>, snapshots: &Snapshots, checkpoints: &Checkpoints) -> Result<()> {
+async fn ensure_covering_snapshot(purged: Option<u64>, snapshots: &Snapshots, checkpoints: &Checkpoints) -> Result<()> {
     let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
     if newest < purged {
         tracing::warn!(
@@ -107,7 +107,7 @@ async fn cover(purged: Option<u64>, snapshots: &Snapshots, checkpoints: &Checkpo
 /// Continues the log after the checkpoint if the checkpoint is ahead. An entry is applied once a quorum has it, perhaps
 /// before this node's own disk does. So after a power cut the log may be too short, or still hold uncommitted entries
 /// of an earlier leader at those indexes. openraft handles the first case itself, but takes the second for corruption.
-async fn skip_to(log: &Log, applied: Option<LogId>) -> Result<()> {
+async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()> {
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(Error::fatal)?.last_log_id;
     let Some(applied) = applied.filter(|applied| last.as_ref() < Some(applied)) else { return Ok(()) };

@@ -1,14 +1,14 @@
 //! The interface of the store: open it, propose, read, follow the feed, close it.
 
-mod enter;
 pub(crate) mod files;
-mod measure;
+mod gauges;
 mod open;
-mod parking;
 mod snapshot;
+mod startup;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod tunnel_parking;
 
 use std::{
     collections::BTreeSet,
@@ -30,18 +30,18 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-pub use self::measure::Measures;
+pub use self::gauges::StoreGauges;
 use self::tasks::Tasks;
-pub use crate::net::Ask;
+pub use crate::net::CallHandler;
 use crate::{
     cluster::{
         clock::Clock,
         consensus::Consensus,
-        divergence::{Comparison, Divergence},
-        form::Elsewhere,
-        leader::LeaderClient,
+        divergence::{Divergence, DivergenceChecker},
+        formation::ForeignCluster,
+        leader_client::LeaderClient,
         leadership::Leadership,
-        members::Members,
+        members::MembershipManager,
     },
     command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp},
     disk::{checkpoint::SledHealth, identity::ClusterId, log::Log, marker, snapshot::Snapshots, space},
@@ -49,13 +49,13 @@ use crate::{
     level::{self, Level},
     machine::{Play, Replica},
     net::{
-        CallRequest, CallResponse, Certificates, Change, FromLeader, Lane, Local, Member, Peers, REMOVED, Secret,
-        Signs, dial,
+        CallRequest, CallResponse, Certificates, Change, FromLeader, Lane, Liveness, Local, Member, Peers,
+        REMOVED_MESSAGE, Secret, dial,
     },
     observe::Observer,
     propose::{Proposals, Ticket},
     raft::Peer,
-    state::{Applied, State},
+    state::{AppliedCommand, State},
 };
 
 /// Timeout of a linearizable read.
@@ -65,7 +65,7 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a change of the cluster's nodes, including a leadership transfer before it; and the delay before the
 /// change is retried because the leader changed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
-const CHANGE_RETRY: Duration = Duration::from_millis(50);
+const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for the leader's list of the nodes.
 const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -97,7 +97,7 @@ pub struct Config {
     /// entries take.
     pub snapshot_every: u64,
     /// Bounds for the use of the data folder's disk.
-    pub disk: space::Bounds,
+    pub disk: space::DiskThresholds,
 }
 
 /// The cluster as this node knows it now.
@@ -171,24 +171,24 @@ struct StoreInner {
     local: Arc<Local>,
     consensus: Consensus,
     clock: Arc<Clock>,
-    comparison: Arc<Comparison>,
+    divergence: Arc<DivergenceChecker>,
     leader: LeaderClient,
     leadership: Arc<Leadership>,
-    members: Arc<Members>,
+    members: Arc<MembershipManager>,
     peers: Arc<Peers>,
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
     log: Log,
     snapshots: Snapshots,
-    machine_gone: Mutex<Option<oneshot::Receiver<()>>>,
+    machine_dropped: Mutex<Option<oneshot::Receiver<()>>>,
     checkpoints: SledHealth,
     fatal: watch::Sender<Option<Error>>,
-    waiting: watch::Receiver<String>,
-    elsewhere: watch::Receiver<Elsewhere>,
-    entering: watch::Sender<String>,
+    wait_reason: watch::Receiver<String>,
+    foreign_cluster: watch::Receiver<ForeignCluster>,
+    startup_note: watch::Sender<String>,
     started: watch::Receiver<bool>,
-    contact: watch::Receiver<Option<Instant>>,
-    ask: Arc<OnceLock<Ask>>,
+    last_contact: watch::Receiver<Option<Instant>>,
+    request_handler: Arc<OnceLock<CallHandler>>,
     tasks: Tasks,
 }
 
@@ -200,7 +200,7 @@ impl Store {
     }
 
     /// Highest level of commands that this node proposes now. It follows the level of the state within a moment.
-    pub fn proposes_level(&self) -> Level {
+    pub fn proposal_level(&self) -> Level {
         self.0.proposals.level()
     }
 
@@ -210,15 +210,15 @@ impl Store {
     }
 
     /// Proposes a command and waits until this node has played it.
-    pub async fn call(&self, command: Command) -> Result<Applied> {
-        let (tell, told) = oneshot::channel();
-        self.propose(command, Ticket::for_task(tell));
-        told.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
+    pub async fn execute(&self, command: Command) -> Result<AppliedCommand> {
+        let (sender, receiver) = oneshot::channel();
+        self.propose(command, Ticket::for_task(sender));
+        receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
     /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. Below level 2
     /// the command has no such fencing, so one that arrives late also ends a newer token.
-    pub fn undrain(&self, incarnation: Incarnation) -> Command {
+    pub fn undrain_command(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
         match self.supports(level::FENCED_UNDRAIN) {
             true => Command::Undrain { node, incarnation },
@@ -262,8 +262,8 @@ impl Store {
             _ => None,
         };
         loop {
-            let here = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
-            match self.0.leader.ask(READ_TIMEOUT, here, || Ok(CallRequest::ReadIndex), read).await {
+            let local = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
+            match self.0.leader.request(READ_TIMEOUT, local, || Ok(CallRequest::ReadIndex), read).await {
                 Ok(index) => return index,
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
@@ -298,11 +298,11 @@ impl Store {
     }
 
     /// Sends a request to the layers above the store on another node, and returns the response.
-    pub fn ask(&self, node: NodeId, question: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> {
+    pub fn request(&self, node: NodeId, payload: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> {
         async move {
             let peer = self.0.consensus.peer(node).ok_or_else(|| Error::refused("no such node"))?;
-            match self.0.peers.call(node, &peer.addr, &CallRequest::Ask(question), within).await? {
-                CallResponse::Ask(answer) => Ok(answer),
+            match self.0.peers.call(node, &peer.addr, &CallRequest::Ask(payload), within).await? {
+                CallResponse::Ask(response) => Ok(response),
                 _ => Err(Error::unavailable("a response to another request")),
             }
         }
@@ -342,20 +342,20 @@ impl Store {
     }
 
     /// Sets the handler for requests of other nodes. May be called once.
-    pub fn on_ask(&self, ask: Ask) {
-        if self.0.ask.set(ask).is_err() {
+    pub fn set_request_handler(&self, handler: CallHandler) {
+        if self.0.request_handler.set(handler).is_err() {
             tracing::error!("a second request handler was ignored");
         }
     }
 
     /// Sets the observer that receives events for metrics. May be called once.
-    pub fn on_observation(&self, observer: Observer) {
-        self.0.proposals.observed.by(observer);
+    pub fn set_observer(&self, observer: Observer) {
+        self.0.proposals.observer.set(observer);
     }
 
     /// Liveness of another node: the time since anything arrived from it, and since one of its connections ended.
-    pub fn signs(&self, of: NodeId) -> Signs {
-        self.0.local.signs(of)
+    pub fn liveness(&self, of: NodeId) -> Liveness {
+        self.0.local.liveness(of)
     }
 
     /// Number of bus frames that were dropped since the start. A frame to several nodes counts once for each.
@@ -392,12 +392,12 @@ impl Store {
         let metrics = self.0.consensus.metrics();
         let membership = metrics.membership_config.membership();
         let index = |id: Option<crate::raft::LogId>| id.map_or(0, |id| id.index);
-        let disk_full = self.0.consensus.space.full();
+        let disk_full = self.0.consensus.space.full_reason();
         let leads = self.0.consensus.leading_term().is_some();
-        let elsewhere = self.0.elsewhere.borrow().clone();
+        let foreign = self.0.foreign_cluster.borrow().clone();
         // The first contact does not wait for the next tick of the timers, because clients may wait for it after an
         // upgrade.
-        let contact = *self.0.contact.borrow();
+        let contact = *self.0.last_contact.borrow();
         let contact = contact.or_else(|| self.0.consensus.last_contact());
         Status {
             node: self.node(),
@@ -409,44 +409,44 @@ impl Store {
             applied: self.read_at(|_, index| index),
             voters: membership.voter_ids().collect(),
             peers: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
-            waiting: self.0.waiting.borrow().clone(),
-            elsewhere: elsewhere.gives_way,
-            newcomer: Some(elsewhere.warning).filter(|warning| !warning.is_empty()),
-            entering: self.0.entering.borrow().clone(),
+            waiting: self.0.wait_reason.borrow().clone(),
+            elsewhere: foreign.gives_way,
+            newcomer: Some(foreign.warning).filter(|warning| !warning.is_empty()),
+            entering: self.0.startup_note.borrow().clone(),
             // The note is polled from the leader every other second. A node that got a vote meanwhile has none.
             learner: match membership.voter_ids().any(|id| id == self.node()) {
                 true => String::new(),
-                false => self.0.members.state.note.borrow().clone(),
+                false => self.0.members.state.learner_note.borrow().clone(),
             },
-            started: *self.0.started.borrow() && !(leads && self.0.clock.is_late()),
-            refused: self.0.local.refused(),
+            started: *self.0.started.borrow() && !(leads && self.0.clock.awaits_shift()),
+            refused: self.0.local.last_refusal(),
             silent_for: contact.map(|at| at.elapsed()),
             stuck_for: self.0.proposals.stuck_for().filter(|_| disk_full.is_none()),
-            clock_off_ms: self.0.clock.off_ms(),
-            clock_leap: self.0.clock.leap(),
+            clock_off_ms: self.0.clock.skew_ms(),
+            clock_leap: self.0.clock.leap_warning(),
             log_bytes: self.0.log.size_bytes(),
             snapshot: index(metrics.snapshot),
             disk_full,
-            disk_low: self.0.consensus.space.low(),
-            diverged: self.0.comparison.found(),
+            disk_low: self.0.consensus.space.low_warning(),
+            diverged: self.0.divergence.current(),
             level: self.0.replica.read(|state| state.level()),
         }
     }
 
     /// Transfers leadership to the most caught-up voter that may lead, if this node leads. If there is none, this node
     /// stays the leader.
-    pub fn hand_over(&self) -> BoxFuture<'_, ()> {
+    pub fn transfer_leadership(&self) -> BoxFuture<'_, ()> {
         async move {
-            self.0.leadership.hand_over().await;
+            self.0.leadership.transfer_leadership().await;
         }
         .boxed()
     }
 
     /// Transfers leadership to that voter if this node leads and the voter [may lead](Store::check_may_lead). Waits
     /// until another node leads, for at most three seconds.
-    pub fn hand_over_to(&self, to: NodeId) -> BoxFuture<'_, ()> {
+    pub fn transfer_leadership_to(&self, to: NodeId) -> BoxFuture<'_, ()> {
         async move {
-            if let Err(e) = self.0.leadership.hand_over_to(to).await {
+            if let Err(e) = self.0.leadership.transfer_leadership_to(to).await {
                 tracing::warn!("leadership is not transferred: {}", e.why());
             }
         }
@@ -458,8 +458,8 @@ impl Store {
     /// # Errors
     /// `Refused` with the reason: it was removed, its state differs from that of the majority, or its wall clock is
     /// wrong.
-    pub fn may_lead(&self, node: NodeId) -> Result<()> {
-        self.0.leadership.may_lead(node)
+    pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
+        self.0.leadership.check_may_lead(node)
     }
 
     /// Changes the cluster's nodes through the leader. Idempotent: a change that is done already succeeds.
@@ -467,22 +467,22 @@ impl Store {
     /// # Errors
     /// `Refused` with the reason when the change would not be safe, or something else has to be done first.
     /// `Unavailable` when it did not finish in time: it may still finish, and it is safe to retry.
-    pub fn change<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<()>> {
+    pub fn change_members<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<()>> {
         async move {
             let deadline = Instant::now() + CHANGE_TIMEOUT;
             loop {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let why = match self.0.members.ask_to_change(change, left).await {
+                let why = match self.0.members.request_change(change, left).await {
                     Ok(done) => return done.map_err(Error::refused),
                     Err(Error::Unavailable(why)) => Error::Unavailable(why),
                     // The change removed this very node, which was expelled before it got the response.
-                    Err(Error::Refused(_)) if change.takes_out(self.node()) && self.is_removed() => return Ok(()),
+                    Err(Error::Refused(_)) if change.removes(self.node()) && self.is_removed() => return Ok(()),
                     Err(e) => return Err(e),
                 };
                 if Instant::now() >= deadline {
                     return Err(why);
                 }
-                tokio::time::sleep(CHANGE_RETRY).await;
+                tokio::time::sleep(CHANGE_RETRY_DELAY).await;
             }
         }
         .boxed()
@@ -493,12 +493,12 @@ impl Store {
     /// # Errors
     /// `Unavailable` when there is no leader or it does not respond.
     pub fn members(&self) -> BoxFuture<'_, Result<Vec<Member>>> {
-        async move { self.0.members.ask_for_list(MEMBERS_TIMEOUT).await }.boxed()
+        async move { self.0.members.request_list(MEMBERS_TIMEOUT).await }.boxed()
     }
 
     /// Access for tests that leave a change half done.
     #[cfg(test)]
-    pub(crate) fn changes(&self) -> &Members {
+    pub(crate) fn membership_manager(&self) -> &MembershipManager {
         &self.0.members
     }
 
@@ -508,22 +508,22 @@ impl Store {
     }
 
     /// Waits until the node cannot keep its promises any more, and returns the reason. The process has to exit then.
-    pub fn fatal(&self) -> BoxFuture<'_, Error> {
+    pub fn wait_for_fatal(&self) -> BoxFuture<'_, Error> {
         async move {
-            let (mut own, mut apply) = (self.0.fatal.subscribe(), self.0.replica.failed());
+            let (mut raft_error, mut apply) = (self.0.fatal.subscribe(), self.0.replica.failed());
             let (mut expelled, mut superseded) = (self.0.local.expelled(), self.0.local.superseded());
             tokio::select! {
                 biased;
                 // This reason comes before openraft's own report of the same failure.
                 Ok(why) = apply.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
-                e = self.0.log.fatal() => e,
+                e = self.0.log.wait_for_failure() => e,
                 why = self.0.checkpoints.failure() => Error::fatal(why),
                 // The error with which Raft ended. It has a low priority, because after a failure in another part it
                 // only reports that this part is gone. `Refused` is kept, since an operator can act on it.
-                Ok(why) = own.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
-                Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(REMOVED),
+                Ok(why) = raft_error.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
+                Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(REMOVED_MESSAGE),
                 Ok(why) = superseded.wait_for(Option::is_some) => Error::refused(why.as_deref().unwrap_or_default()),
-                why = self.0.consensus.stopped() => Error::fatal(why),
+                why = self.0.consensus.wait_until_stopped() => Error::fatal(why),
             }
         }
         .boxed()
@@ -533,7 +533,7 @@ impl Store {
     pub fn close(&self) -> BoxFuture<'_, Result<()>> {
         async move {
             self.0.proposals.refuse("this node is stopping");
-            self.0.tasks.end().await;
+            self.0.tasks.shutdown().await;
             // Proposals are refused once more, because the node's tasks could still have queued some until now.
             self.0.proposals.close("this node is stopping");
             // openraft panics here if an earlier request was cancelled while it waited for a Raft that had failed. The log must still
@@ -544,7 +544,7 @@ impl Store {
                 Err(_) => tracing::error!("Raft did not stop cleanly: its shutdown has panicked"),
             }
             // openraft drops the state machine in the background, and the last checkpoint is written then.
-            let gone = self.0.machine_gone.lock().take();
+            let gone = self.0.machine_dropped.lock().take();
             if let Some(gone) = gone
                 && timeout(CHECKPOINT_TIMEOUT, gone).await.is_err()
             {
@@ -552,8 +552,8 @@ impl Store {
             }
             self.0.log.close().await?;
             let identity = self.0.local.identity();
-            if let Err(e) = identity.marker().applied(self.node(), *self.0.replica.applied().borrow()) {
-                marker::warn_not_noted(&e);
+            if let Err(e) = identity.marker().record_applied(self.node(), *self.0.replica.applied().borrow()) {
+                marker::warn_update_failed(&e);
             }
             identity.unlock();
             Ok(())

@@ -15,30 +15,30 @@ use tokio_util::sync::CancellationToken;
 use super::{Config, Feeds, Store, StoreInner, files::NodeFiles, tasks::Tasks};
 use crate::{
     cluster::{
+        batch_sender::BatchSender,
         clock::Clock,
         consensus::{self, Consensus},
-        divergence::Comparison,
-        drive::Driver,
-        duties::Duties,
+        divergence::DivergenceChecker,
         failover::Failover,
-        form::{Formation, OwnCluster},
-        leader::LeaderClient,
+        formation::{Formation, LocalCluster},
+        leader_client::LeaderClient,
         leadership::Leadership,
-        limits::LOST_AFTER,
-        members::{Members, Progress},
+        limits::LOST_CLUSTER_TIMEOUT,
+        members::{ChangeState, MembershipManager},
         responder::Responder,
         retention::Retention,
+        timers::Timers,
     },
     disk::{
         checkpoint::SledHealth,
-        identity::folder::becomes_free,
+        identity::folder::wait_until_unlocked,
         log::Log,
         snapshot::{self, Snapshots},
     },
     error::{Error, Result},
     level::{Level, Levels},
     machine::{FEED_ENTRIES, Machine, Play, Replica},
-    net::{ClusterView, Heard, Local, Network, Peers, RaftConsensus, Runtimes, serve},
+    net::{ClusterView, LeaderContact, Local, Network, Peers, RaftConsensus, Runtimes, serve},
     propose::Proposals,
     raft::{NodeId, Peer},
 };
@@ -58,14 +58,15 @@ impl Store {
     /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
     /// fails.
     pub fn open(config: Config, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
-        let above = Handle::try_current().ok();
+        let caller_runtime = Handle::try_current().ok();
         async move {
-            becomes_free(&config.data).await?;
+            wait_until_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), Tasks::default());
-            let files = NodeFiles::open(&config.data, config.disk, &proposals.observed).await?;
+            let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
-            let core = Box::pin(Core::start(&config, above, files, proposals, feed, tasks.stopping())).await?;
+            let core =
+                Box::pin(RaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())).await?;
             Ok(core.run(config, listener, tasks, plays))
         }
         .boxed()
@@ -73,62 +74,84 @@ impl Store {
 }
 
 /// Raft on a node's files.
-struct Core {
+struct RaftParts {
     local: Arc<Local>,
     consensus: Consensus,
-    heard: Heard,
+    leader_contact: LeaderContact,
     network: Network,
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
     log: Log,
     snapshots: Snapshots,
     health: SledHealth,
-    machine_gone: oneshot::Receiver<()>,
+    machine_dropped: oneshot::Receiver<()>,
 }
 
-impl Core {
+impl RaftParts {
     async fn start(
         config: &Config,
-        above: Option<Handle>,
+        caller_runtime: Option<Handle>,
         files: NodeFiles,
         proposals: Arc<Proposals>,
         feed: mpsc::Sender<Play>,
         stop: CancellationToken,
     ) -> Result<Self> {
-        let NodeFiles { identity, space, log, snapshots, checkpoints, found } = files;
+        let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state: found } = files;
         let (node, levels) = (identity.node(), config.info.levels);
         let peer = Peer { name: config.info.name.clone(), addr: config.info.peer.clone() };
         let mut local = Local::new(identity, peer, config.secret.clone());
         local.levels = levels;
         local.certificates = config.certificates.clone();
-        local.runtimes = above.map(Runtimes::new).unwrap_or_default();
+        local.runtimes = caller_runtime.map(Runtimes::new).unwrap_or_default();
         let local = Arc::new(local);
         let machine = Machine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
-        let (machine, machine_gone) = machine?;
+        let (machine, machine_dropped) = machine?;
         let (replica, health) = (machine.replica(), machine.health());
         let network = Network::new(local.clone());
-        let settings = Arc::new(consensus::settings(config.election)?);
+        let settings = Arc::new(consensus::raft_config(config.election)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
-        let heard = Heard::default();
-        let consensus = Consensus::new(raft.clone(), heard.clone(), node, space);
-        local.see(View { replica: replica.clone(), consensus: consensus.clone() });
+        let leader_contact = LeaderContact::default();
+        let consensus = Consensus::new(raft.clone(), leader_contact.clone(), node, space);
+        local.set_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
         raft.run();
-        Ok(Self { local, consensus, heard, network, replica, proposals, log, snapshots, health, machine_gone })
+        Ok(Self {
+            local,
+            consensus,
+            leader_contact,
+            network,
+            replica,
+            proposals,
+            log,
+            snapshots,
+            health,
+            machine_dropped,
+        })
     }
 
     /// Starts all tasks of the node.
     fn run(self, config: Config, listener: TcpListener, tasks: Tasks, plays: mpsc::Receiver<Play>) -> (Store, Feeds) {
-        let Self { local, consensus, heard, network, replica, proposals, log, snapshots, health, machine_gone } = self;
+        let Self {
+            local,
+            consensus,
+            leader_contact,
+            network,
+            replica,
+            proposals,
+            log,
+            snapshots,
+            health,
+            machine_dropped,
+        } = self;
         let node = local.node();
         let peers = Arc::new(Peers::new(local.clone()));
         let leader = LeaderClient { consensus: consensus.clone(), peers: peers.clone() };
         let clock = Arc::new(Clock::new(node, consensus.clone(), peers.clone(), replica.clone()));
-        let comparison = Arc::new(Comparison::new(node, consensus.clone(), peers.clone(), replica.clone()));
+        let divergence = Arc::new(DivergenceChecker::new(node, consensus.clone(), peers.clone(), replica.clone()));
         let leadership = Arc::new(Leadership {
             local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
-            comparison: comparison.clone(),
+            divergence: divergence.clone(),
             replica: replica.clone(),
         });
         let failover = Arc::new(Failover {
@@ -137,27 +160,27 @@ impl Core {
             leadership: leadership.clone(),
             peers: peers.clone(),
         });
-        let members = Arc::new(Members {
+        let members = Arc::new(MembershipManager {
             node,
             consensus: consensus.clone(),
             leader: leader.clone(),
             leadership: leadership.clone(),
             replica: replica.clone(),
             proposals: proposals.clone(),
-            acked: network.acked(),
+            acked: network.follower_acks(),
             replace_after: config.replace_after,
             expect: (config.expect != usize::MAX).then_some(config.expect as u64),
-            state: Progress::default(),
+            state: ChangeState::default(),
         });
-        let receiving = Arc::new(RaftConsensus::new(consensus.raft.clone(), heard, snapshot::check));
-        let former = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
+        let receiving = Arc::new(RaftConsensus::new(consensus.raft.clone(), leader_contact, snapshot::verify_snapshot));
+        let formation = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
         let (started_now, started) = watch::channel(false);
         let (contact_now, contact) = watch::channel(None);
 
         tasks.spawn(consensus.clone().send_heartbeats(config.heartbeat));
         tasks.spawn(consensus.space.clone().run());
         tasks.spawn(clock.clone().run());
-        tasks.spawn(comparison.clone().run());
+        tasks.spawn(divergence.clone().run());
         tasks.spawn(leadership.clone().run());
         tasks.spawn(failover.clone().run());
         tasks.spawn(members.clone().run());
@@ -167,7 +190,7 @@ impl Core {
             tracing::warn!("{}", short.why());
         }
         tasks.spawn(local.secret.clone().watch());
-        tasks.spawn(local.identity().marker().follow(node, replica.applied(), log.clone()));
+        tasks.spawn(local.identity().marker().track_applied(node, replica.applied(), log.clone()));
         let retention = Retention {
             node,
             consensus: consensus.clone(),
@@ -177,7 +200,7 @@ impl Core {
             snapshot_every: config.snapshot_every,
         };
         tasks.spawn(retention.run());
-        let duties = Duties {
+        let timers = Timers {
             local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
@@ -186,32 +209,32 @@ impl Core {
             peers: peers.clone(),
             network,
             started: started.clone(),
-            contact: contact_now,
+            last_contact: contact_now,
             node_timeout: config.node_timeout,
             session_ttl: config.session_ttl,
             presence_grace: config.presence_grace,
             limits: config.limits,
         };
-        tasks.spawn(duties.run());
+        tasks.spawn(timers.run());
 
         let (bus_feed, bus) = mpsc::channel(BUS_FRAMES_MAX);
         let (tunnel_feed, tunnels) = mpsc::channel(TUNNELS_MAX);
-        let ask = Arc::new(OnceLock::new());
+        let request_handler = Arc::new(OnceLock::new());
         let responder = Arc::new(Responder {
             local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
-            former: former.clone(),
+            formation: formation.clone(),
             replica: replica.clone(),
             members: members.clone(),
             failover,
             bus: bus_feed,
             tunnels: tunnel_feed,
-            ask: ask.clone(),
+            request_handler: request_handler.clone(),
         });
-        tasks.spawn_whole(serve(listener, local.clone(), receiving, responder, tasks.stopping()));
+        tasks.spawn_graceful(serve(listener, local.clone(), receiving, responder, tasks.stop_token()));
 
-        let driver = Driver {
+        let sender = BatchSender {
             local: local.clone(),
             leader: leader.clone(),
             clock: clock.clone(),
@@ -226,19 +249,19 @@ impl Core {
         let is_member = |addr: &String| known.iter().any(|(_, peer)| peer.addr == *addr);
         let others = config.join.iter().filter(|addr| !is_member(addr)).cloned().collect();
         let (of_cluster, state) = (consensus.clone(), replica.clone());
-        let own = move || OwnCluster {
+        let local_cluster = move || LocalCluster {
             is_alone: of_cluster.members().len() == 1,
             predecessors: state
                 .read(|state| state.predecessors().iter().map(|before| before.cluster.clone()).collect()),
         };
-        tasks.spawn(former.clone().look_elsewhere(others, own));
+        tasks.spawn(formation.clone().watch_foreign_cluster(others, local_cluster));
         let store = Store(Arc::new(StoreInner {
-            waiting: former.waiting(),
-            elsewhere: former.elsewhere(),
+            wait_reason: formation.waiting(),
+            foreign_cluster: formation.foreign_cluster(),
             local,
             consensus,
             clock,
-            comparison,
+            divergence,
             leader,
             leadership,
             members,
@@ -247,27 +270,27 @@ impl Core {
             proposals,
             log,
             snapshots,
-            machine_gone: Mutex::new(Some(machine_gone)),
+            machine_dropped: Mutex::new(Some(machine_dropped)),
             checkpoints: health,
             fatal: watch::channel(None).0,
-            entering: watch::Sender::default(),
+            startup_note: watch::Sender::default(),
             started,
-            contact,
-            ask,
+            last_contact: contact,
+            request_handler,
             tasks,
         }));
-        store.0.tasks.spawn(store.clone().live(former, config.join, driver));
+        store.0.tasks.spawn(store.clone().run_node(formation, config.join, sender));
         (store, Feeds { plays, bus, tunnels })
     }
 }
 
 /// The cluster as this node's connections see it.
-struct View {
+struct PeerClusterView {
     replica: Arc<Replica>,
     consensus: Consensus,
 }
 
-impl ClusterView for View {
+impl ClusterView for PeerClusterView {
     fn level(&self) -> Option<Level> {
         self.replica.read(|state| state.level())
     }
@@ -282,7 +305,7 @@ impl ClusterView for View {
 
     /// A removed voter is still needed until a configuration without it is committed.
     fn is_removed(&self, node: NodeId) -> bool {
-        self.replica.read(|state| state.is_removed(node)) && self.consensus.does_without(node)
+        self.replica.read(|state| state.is_removed(node)) && self.consensus.is_committed_out(node)
     }
 
     fn succeeds(&self, cluster: &str) -> Option<bool> {
@@ -296,6 +319,6 @@ impl ClusterView for View {
     }
 
     fn has_quorum(&self) -> bool {
-        self.consensus.last_contact().is_some_and(|at| at.elapsed() < LOST_AFTER)
+        self.consensus.last_contact().is_some_and(|at| at.elapsed() < LOST_CLUSTER_TIMEOUT)
     }
 }

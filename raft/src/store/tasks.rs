@@ -4,7 +4,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 #[derive(Default)]
 pub(super) struct Tasks {
-    all: TaskTracker,
+    tracker: TaskTracker,
     stop: CancellationToken,
 }
 
@@ -12,23 +12,23 @@ impl Tasks {
     /// Runs a task until it ends or the store closes. If the store closes, the task is cancelled at its current
     /// `.await`.
     pub fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
-        self.all.spawn(self.stop.clone().run_until_cancelled_owned(task));
+        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
     /// Runs a task that ends gracefully by itself once [`Tasks::stop_token`] is cancelled.
-    pub fn spawn_whole(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
-        self.all.spawn(task);
+    pub fn spawn_graceful(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
+        self.tracker.spawn(task);
     }
 
     /// Token that is cancelled when the store closes.
-    pub fn stopping(&self) -> CancellationToken {
+    pub fn stop_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
     /// Stops all tasks and waits until they have ended.
-    pub async fn end(&self) {
+    pub async fn shutdown(&self) {
         self.stop.cancel();
-        self.all.close();
-        self.all.wait().await;
+        self.tracker.close();
+        self.tracker.wait().await;
     }
 }

@@ -2,11 +2,11 @@
 
 use super::text;
 
-const BEGIN: &str = "-----BEGIN ";
-const END: &str = "-----END ";
+const BEGIN_MARKER: &str = "-----BEGIN ";
+const END_MARKER: &str = "-----END ";
 const DASHES: &str = "-----";
 /// `-----BEGIN` in base 64, as `kubectl get secret -o yaml` shows a key.
-const ENCODED: &str = "LS0tLS1CRUdJTi";
+const BASE64_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
 
 /// Returns all blocks of PEM in a file in their usual form, and nothing else. Returns an empty text if there are none.
 ///
@@ -16,22 +16,22 @@ const ENCODED: &str = "LS0tLS1CRUdJTi";
 /// The same as for [`text`]. Text beside the blocks may have any encoding, because programs write names of certificates there.
 pub fn pem(content: &[u8]) -> Result<String, String> {
     let text = match text(content) {
-        Err(_) if contains(content, BEGIN.as_bytes()) => String::from_utf8_lossy(content).into_owned(),
+        Err(_) if contains(content, BEGIN_MARKER.as_bytes()) => String::from_utf8_lossy(content).into_owned(),
         text => text?,
     };
-    if text.trim_start_matches(['"', '\'']).trim_start().starts_with(ENCODED) {
+    if text.trim_start_matches(['"', '\'']).trim_start().starts_with(BASE64_BEGIN_MARKER) {
         return Err("it is PEM in base 64: \"base64 -d FILE > NEW\" decodes it".to_owned());
     }
     let text = text.replace("\\r", "").replace("\\n", "\n").replace("\\/", "/");
     let mut clean = String::new();
     let mut rest = text.as_str();
-    while let Some((mark, at)) = next(rest) {
+    while let Some((mark, at)) = next_marker(rest) {
         let (label, after) = rest[at + mark.len()..].split_once(DASHES).unwrap_or((&rest[at + mark.len()..], ""));
         clean.extend([mark, label, DASHES, "\n"]);
         rest = after;
-        if mark == BEGIN {
-            let end = next(rest).map_or(rest.len(), |(_, at)| at);
-            body(&rest[..end], &mut clean);
+        if mark == BEGIN_MARKER {
+            let end = next_marker(rest).map_or(rest.len(), |(_, at)| at);
+            append_body(&rest[..end], &mut clean);
             rest = &rest[end..];
         }
     }
@@ -39,12 +39,12 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
 }
 
 /// The first marker in a text, and its position.
-fn next(text: &str) -> Option<(&'static str, usize)> {
-    [BEGIN, END].into_iter().filter_map(|mark| Some((mark, text.find(mark)?))).min_by_key(|(_, at)| *at)
+fn next_marker(text: &str) -> Option<(&'static str, usize)> {
+    [BEGIN_MARKER, END_MARKER].into_iter().filter_map(|mark| Some((mark, text.find(mark)?))).min_by_key(|(_, at)| *at)
 }
 
 /// Appends the lines between two markers. Those of an encrypted key begin with headers, and an empty line after them.
-fn body(text: &str, clean: &mut String) {
+fn append_body(text: &str, clean: &mut String) {
     if text.contains(": ") {
         text.trim().lines().for_each(|line| clean.extend([line.trim(), "\n"]));
     } else {

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_several_files_is_logged_only_if_it_lasts_or_a_signal_asks() {
+    fn an_error_of_several_files_is_debounced_except_on_sighup() {
         let mut watcher = watcher_of(2);
         let polls = [["b", "a"], ["b", "b"], ["a", "b"], ["a", "b"], ["a", "b"]];
         let errors = polls.map(|texts| poll(&mut watcher, &texts, false).1);

@@ -11,59 +11,64 @@ use std::{
 
 use moim_raft::{
     Error,
-    backup::{Backup, Counts, restore},
+    backup::{Backup, BackupCounts, restore},
     command::{Command, Position, Reply, Room, User},
 };
 
-use crate::cluster::{Cluster, Node, lobby, ns, say, sid, texts, until};
+use crate::harness::{Cluster, Node, lobby, lobby_texts, ns, publish, sid, wait_until};
 
-const MESSAGES: usize = 40;
+const MESSAGE_COUNT: usize = 40;
 
 fn user(name: &str) -> User {
     User::new(name).unwrap()
 }
 
-fn text(n: usize) -> String {
+fn message_text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
 /// Creates two members and a guest in the lobby, a session that is alone in another room, a ban, and messages.
-async fn fill(node: &Node) {
+async fn fill_state(node: &Node) {
     let ann = node.open_in_lobby("ann").await;
     node.open_in_lobby("bob").await;
     let guest = Command::Open { sid: sid("guest"), ns: ns(), user: user("guest-1"), guest: true, pid: [9; 32] };
     node.call(guest).await;
-    let guest = moim_raft::command::Holder { sid: sid("guest"), generation: 1 };
+    let guest = moim_raft::command::SessionEpoch { sid: sid("guest"), generation: 1 };
     node.call(Command::Join { by: guest, room: lobby() }).await;
     node.call(Command::Enter { by: ann.clone(), room: Room::new("alone").unwrap() }).await;
     node.call(Command::Ban { user: user("eve"), for_ms: None, reason: "spam".to_owned() }).await;
-    for n in 0..MESSAGES {
-        node.call(Command::Publish { by: ann.clone(), room: lobby(), text: text(n), mid: Some(format!("mid {n}")) })
-            .await;
+    for n in 0..MESSAGE_COUNT {
+        node.call(Command::Publish {
+            by: ann.clone(),
+            room: lobby(),
+            text: message_text(n),
+            mid: Some(format!("mid {n}")),
+        })
+        .await;
     }
 }
 
-async fn back_up(node: &Node, file: &Path) {
+async fn write_backup(node: &Node, file: &Path) {
     let taken = node.store.backup("0.1.0").await.unwrap();
     taken.write(fs::File::create(file).unwrap()).unwrap();
 }
 
 /// Restarts node `i` on a folder that is restored from `file`.
-async fn restored(c: &mut Cluster, i: usize, file: &Path) {
+async fn restore_node(c: &mut Cluster, i: usize, file: &Path) {
     c.stop(i).await;
-    fs::remove_dir_all(c.data(i)).unwrap();
-    restore(file, &c.data(i), &[]).await.unwrap();
+    fs::remove_dir_all(c.data_dir(i)).unwrap();
+    restore(file, &c.data_dir(i), &[]).await.unwrap();
     c.reopen(i).await;
-    c.all_started().await;
+    c.wait_started().await;
 }
 
-fn is_complete(node: &Node) {
+fn assert_restored_state(node: &Node) {
     node.store.read(|state| {
-        assert_eq!(texts(state), (0..MESSAGES).map(text).collect::<Vec<_>>());
+        assert_eq!(lobby_texts(state), (0..MESSAGE_COUNT).map(message_text).collect::<Vec<_>>());
         assert_eq!(state.members(&ns(), &lobby(), None, 9), ["ann", "bob"].map(user));
         assert_eq!(state.room(&ns(), &lobby()).unwrap().members, 2);
         assert_eq!(state.rooms_after(&ns(), "", None).count(), 1, "nobody is left in the other room");
-        assert_eq!(state.ban_of(&user("eve")).unwrap().reason, "spam");
+        assert_eq!(state.active_ban(&user("eve")).unwrap().reason, "spam");
         assert_eq!(state.sessions_after(None).count(), 0);
         assert!(!state.is_online(&ns(), &user("ann")));
     });
@@ -73,61 +78,74 @@ fn is_complete(node: &Node) {
 async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = Cluster::of(1, 1).await;
-    until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
-    fill(c.node(0)).await;
-    back_up(c.node(0), &file).await;
-    let ann = moim_raft::command::Holder { sid: sid("ann"), generation: 1 };
-    let later = c.node(0).call(say(&ann, "\"after the backup\"")).await.position;
+    let mut c = Cluster::with_voters(1, 1).await;
+    wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
+    fill_state(c.node(0)).await;
+    write_backup(c.node(0), &file).await;
+    let ann = moim_raft::command::SessionEpoch { sid: sid("ann"), generation: 1 };
+    let later = c.node(0).call(publish(&ann, "\"after the backup\"")).await.position;
     let old = c.store(0).cluster();
 
     let about = Backup::open(&file).unwrap().about;
-    assert_eq!(about.counts, Counts { rooms: 1, members: 2, messages: MESSAGES as u64, bans: 1, sessions: 3 });
+    assert_eq!(
+        about.counts,
+        BackupCounts { rooms: 1, members: 2, messages: MESSAGE_COUNT as u64, bans: 1, sessions: 3 }
+    );
     assert_eq!((Some(about.cluster), about.version.as_str()), (old.clone(), "0.1.0"));
-    restored(&mut c, 0, &file).await;
-    is_complete(c.node(0));
+    restore_node(&mut c, 0, &file).await;
+    assert_restored_state(c.node(0));
     assert_ne!(c.store(0).cluster(), old);
 
     // A retry of a message from before the backup is recognised, and new ids are above all ids of the old cluster.
-    let ann = c.node(0).open("ann2", "ann").await;
-    let retry = Command::Publish { by: ann.clone(), room: lobby(), text: text(7), mid: Some("mid 7".to_owned()) };
+    let ann = c.node(0).open_session("ann2", "ann").await;
+    let retry =
+        Command::Publish { by: ann.clone(), room: lobby(), text: message_text(7), mid: Some("mid 7".to_owned()) };
     assert!(
         matches!(c.node(0).call(retry).await.reply, Reply::Published { position, .. } if position < about.position)
     );
-    let new = c.node(0).call(say(&ann, "\"new\"")).await.position;
+    let new = c.node(0).call(publish(&ann, "\"new\"")).await.position;
     c.store(0).read(|state| {
-        assert!(state.is_left_out(later) && !state.is_left_out(about.position) && !state.is_left_out(new));
+        assert!(
+            state.is_skipped_position(later)
+                && !state.is_skipped_position(about.position)
+                && !state.is_skipped_position(new)
+        );
         assert!(new > Position(later.0 + (1 << 32)));
     });
 
-    c.expect = 3;
+    c.expected_voters = 3;
     for name in ["b", "c"] {
-        c.add(name).await;
+        c.add_node(name).await;
     }
-    c.all_started().await;
+    c.wait_started().await;
     let all: Vec<u64> = c.running().map(|node| node.store.node()).collect();
     c.stop(0).await;
     c.reopen(0).await;
-    c.all_started().await;
-    c.voters_are(all).await;
-    c.agree().await;
+    c.wait_started().await;
+    c.wait_for_voters(all).await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() {
-    use moim_raft::command::{DirectMessage, Holder, Mark};
+    use moim_raft::command::{DirectMessage, ReadMark, SessionEpoch};
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = Cluster::of(1, 1).await;
-    until(|| c.store(0).proposes_level() == moim_raft::level::KNOWN.max).await;
-    fill(c.node(0)).await;
-    let [ann, guest] = ["ann", "guest"].map(|name| Holder { sid: sid(name), generation: 1 });
+    let mut c = Cluster::with_voters(1, 1).await;
+    wait_until(|| c.store(0).proposal_level() == moim_raft::level::KNOWN.max).await;
+    fill_state(c.node(0)).await;
+    let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: sid(name), generation: 1 });
     let (message, talk) = (c.store(0).read(|state| state.position()), Room::new("moim:talk").unwrap());
-    let direct =
-        DirectMessage { to: user("ann"), name: Some(talk.clone()), text: text(0), fields: String::new(), mid: None };
-    let mark = |name| Mark { ns: ns(), user: user(name), room: lobby(), message };
+    let direct = DirectMessage {
+        to: user("ann"),
+        name: Some(talk.clone()),
+        text: message_text(0),
+        fields: String::new(),
+        mid: None,
+    };
+    let mark = |name| ReadMark { ns: ns(), user: user(name), room: lobby(), message };
     for command in [
-        Command::Edit { by: ann.clone(), room: lobby(), message, text: text(99), fields: String::new() },
+        Command::Edit { by: ann.clone(), room: lobby(), message, text: message_text(99), fields: String::new() },
         Command::React { by: ann.clone(), room: lobby(), message, emoji: "x".to_owned(), remove: false },
         Command::Read(vec![mark("bob"), mark("guest-1")]),
         Command::Direct { by: guest.clone(), message: Box::new(direct) },
@@ -136,38 +154,38 @@ async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() 
     ] {
         assert!(!matches!(c.node(0).call(command).await.reply, Reply::Refused(_)));
     }
-    back_up(c.node(0), &file).await;
-    restored(&mut c, 0, &file).await;
+    write_backup(c.node(0), &file).await;
+    restore_node(&mut c, 0, &file).await;
     c.store(0).read(|state| {
         let changed = state.message(&ns(), &lobby(), message).unwrap();
-        assert_eq!(changed.what.message().unwrap().text, text(99));
+        assert_eq!(changed.what.message().unwrap().text, message_text(99));
         assert_eq!(state.reactions(&ns(), &lobby(), &changed, Some(&user("ann"))).mine.unwrap(), ["x"]);
-        assert_eq!(["bob", "guest-1"].map(|name| state.mark_of(&ns(), &user(name), &lobby())), [Some(message), None]);
+        assert_eq!(["bob", "guest-1"].map(|name| state.read_mark(&ns(), &user(name), &lobby())), [Some(message), None]);
         assert_eq!(["ann", "guest-1"].map(|name| state.rooms_of_user(&ns(), &user(name)).len()), [2, 0]);
-        assert_eq!(["ann", "guest-1"].map(|name| state.blocks_of(&ns(), &user(name)).len()), [1, 0]);
+        assert_eq!(["ann", "guest-1"].map(|name| state.blocked_users(&ns(), &user(name)).len()), [1, 0]);
         assert_eq!(state.members(&ns(), &talk, None, 9), [user("ann")]);
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_that_is_not_whole_is_refused_and_nothing_is_written() {
+async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     let temp = tempfile::tempdir().unwrap();
     let (file, data) = (temp.path().join("backup"), temp.path().join("n1"));
-    let whole = fs::read(golden()).unwrap();
+    let intact = fs::read(golden_path()).unwrap();
     let must_refuse = async || {
         let Err(Error::Refused(why)) = restore(&file, &data, &[]).await else { panic!("must be refused") };
         assert!(!data.exists() && !temp.path().join("n1.cluster").exists());
         why
     };
     // The file is changed in place, because a file system may sync a file that is rewritten.
-    fs::write(&file, &whole).unwrap();
+    fs::write(&file, &intact).unwrap();
     let open = fs::File::options().write(true).open(&file).unwrap();
-    for (at, byte) in whole.iter().enumerate() {
+    for (at, byte) in intact.iter().enumerate() {
         open.write_all_at(&[byte ^ 1], at as u64).unwrap();
         must_refuse().await;
         open.write_all_at(&[*byte], at as u64).unwrap();
     }
-    for length in (0..whole.len()).rev() {
+    for length in (0..intact.len()).rev() {
         open.set_len(length as u64).unwrap();
         must_refuse().await;
     }
@@ -175,9 +193,9 @@ async fn a_backup_that_is_not_whole_is_refused_and_nothing_is_written() {
         fs::write(&file, bytes).unwrap();
         must_refuse().await
     };
-    assert!(refused(&whole[..whole.len() - 1]).await.contains("is cut short. Copy the backup again"));
-    assert!(refused(&[&whole[..], b"x"].concat()).await.contains("is damaged"));
-    let newer = [b"moim backup 2\n", &whole[14..]].concat();
+    assert!(refused(&intact[..intact.len() - 1]).await.contains("is cut short. Copy the backup again"));
+    assert!(refused(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
+    let newer = [b"moim backup 2\n", &intact[14..]].concat();
     assert!(refused(&newer).await.contains("was written by a newer version of moim: its format is 2"));
     for other in [&b""[..], b"\x1f\x8b\x08", b"{\"sids\":{}}", b"moim backup", &[0; 4096]] {
         assert!(refused(other).await.contains("is no backup of moim"));
@@ -185,16 +203,16 @@ async fn a_backup_that_is_not_whole_is_refused_and_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_with_something_in_it_is_refused() {
+async fn a_restore_into_a_non_empty_folder_is_refused() {
     let temp = tempfile::tempdir().unwrap();
-    let refused = async |data: &Path| match restore(&golden(), data, &[]).await {
+    let refused = async |data: &Path| match restore(&golden_path(), data, &[]).await {
         Err(Error::Refused(why)) => why,
         other => panic!("must be refused: {other:?}"),
     };
     fs::write(temp.path().join("letter"), "dear").unwrap();
     assert!(refused(temp.path()).await.contains("is not empty: it holds letter"));
-    let mut c = Cluster::of(1, 1).await;
-    assert!(refused(&c.data(0)).await.contains("is not empty: it holds the data of a node"));
+    let mut c = Cluster::with_voters(1, 1).await;
+    assert!(refused(&c.data_dir(0)).await.contains("is not empty: it holds the data of a node"));
     let before = c.store(0).cluster();
     c.stop(0).await;
     c.reopen(0).await;
@@ -202,34 +220,34 @@ async fn a_folder_with_something_in_it_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_backup_is_restored_beside_a_node_that_runs_or_hangs() {
+async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
-    let refused = async |address: String| match restore(&golden(), &data, &[address]).await {
+    let refused = async |address: String| match restore(&golden_path(), &data, &[address]).await {
         Err(Error::Refused(why)) if !data.exists() => why,
         other => panic!("must be refused: {other:?}"),
     };
-    let mut c = Cluster::of(1, 1).await;
-    restored(&mut c, 0, &golden()).await;
+    let mut c = Cluster::with_voters(1, 1).await;
+    restore_node(&mut c, 0, &golden_path()).await;
     assert!(refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"), "it was restored before");
     // The kernel accepts connections to this listener, and nothing reads them.
     let hangs = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = hangs.local_addr().unwrap().to_string();
     assert!(refused(address.clone()).await.contains("takes connections and does not answer"));
     drop(hangs);
-    restore(&golden(), &data, &[address]).await.unwrap();
+    restore(&golden_path(), &data, &[address]).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_a_backup_is_marked_and_an_old_node_is_told_of_the_restored_cluster() {
+async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its_restore() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
     let mut c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("ann").await;
-    c.node(0).call(say(&by, "\"hello\"")).await;
+    c.node(0).call(publish(&by, "\"hello\"")).await;
     c.stop(1).await;
     c.stop(2).await;
-    until(|| c.store(0).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
+    wait_until(|| c.store(0).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
     assert!(matches!(c.store(0).backup("0.1.0").await, Err(Error::Unavailable(_))));
     let taken = c.store(0).stale_backup("0.1.0").await.unwrap();
     taken.write(fs::File::create(&file).unwrap()).unwrap();
@@ -237,29 +255,29 @@ async fn without_a_quorum_a_backup_is_marked_and_an_old_node_is_told_of_the_rest
     assert!(about.is_stale() && about.counts.messages == 1, "{about:?}");
 
     c.stop(0).await;
-    fs::remove_dir_all(c.data(0)).unwrap();
-    restore(&file, &c.data(0), &c.addrs).await.unwrap();
+    fs::remove_dir_all(c.data_dir(0)).unwrap();
+    restore(&file, &c.data_dir(0), &c.addrs).await.unwrap();
     c.reopen(0).await;
-    c.all_started().await;
-    until(|| c.data(0).join("identity.served").exists()).await;
+    c.wait_started().await;
+    wait_until(|| c.data_dir(0).join("identity.served").exists()).await;
     c.reopen(1).await;
-    until(|| c.store(1).status().entering.contains("was restored from a backup as cluster")).await;
-    until(|| c.store(0).status().newcomer.is_some()).await;
+    wait_until(|| c.store(1).status().entering.contains("was restored from a backup as cluster")).await;
+    wait_until(|| c.store(0).status().newcomer.is_some()).await;
     assert_eq!(c.store(0).status().elsewhere, "", "it serves, and the old node cannot");
 }
 
-fn golden() -> PathBuf {
+fn golden_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/backup-1")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_the_first_format_is_restored() {
-    let mut c = Cluster::of(1, 1).await;
+    let mut c = Cluster::with_voters(1, 1).await;
     if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
-        until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
-        fill(c.node(0)).await;
-        back_up(c.node(0), &golden()).await;
+        wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
+        fill_state(c.node(0)).await;
+        write_backup(c.node(0), &golden_path()).await;
     }
-    restored(&mut c, 0, &golden()).await;
-    is_complete(c.node(0));
+    restore_node(&mut c, 0, &golden_path()).await;
+    assert_restored_state(c.node(0));
 }

@@ -5,21 +5,21 @@ use std::{fs, path::Path, sync::mpsc, thread};
 
 use moim_raft::{
     Error,
-    checkpoint::{Checkpoints, Found, Point},
+    checkpoint::{AppliedPoint, Checkpoints, LoadedState},
     kv::Kv,
     snapshot::Snapshots,
     wire::{WireMembership, WireStoredMembership},
 };
 
-use crate::cluster::{Cluster, PATIENCE, SNAPSHOT_EVERY, say, until};
+use crate::harness::{Cluster, ENTRIES_PER_SNAPSHOT, WAIT_TIMEOUT, publish, wait_until};
 use crate::mount::Mount;
 
 /// Enough space for an empty checkpoint and little more.
-const DISK: &str = "1m";
-const PAIRS: u64 = 2000;
+const DISK_SIZE: &str = "1m";
+const PAIR_COUNT: u64 = 2000;
 
 /// Bytes that do not compress.
-fn noise(seed: u64) -> Vec<u8> {
+fn random_bytes(seed: u64) -> Vec<u8> {
     let step = |state: &mut u64| {
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         Some((*state >> 33) as u8)
@@ -28,41 +28,41 @@ fn noise(seed: u64) -> Vec<u8> {
 }
 
 /// A state with many pairs that no checkpoint contains, and their point.
-fn filled(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, Point) {
-    let (checkpoints, Found { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
-    (0..PAIRS).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), noise(n).into()));
+fn filled_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
+    let (checkpoints, LoadedState { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
+    (0..PAIR_COUNT).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(n).into()));
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
-    let point = Point { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
+    let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
     (checkpoints, kv, point)
 }
 
 #[tokio::test]
-async fn a_checkpoint_without_room_says_so_in_one_line() {
+async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), DISK) {
+    let disk = match Mount::tmpfs(dir.path().join("small"), DISK_SIZE) {
         Ok(disk) => disk,
         Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
     };
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-    let (mut checkpoints, mut kv, point) = filled(&disk.path.join("state"), &snapshots);
+    let (mut checkpoints, mut kv, point) = filled_state(&disk.path.join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point);
-    let why = checkpoints.idle().await.unwrap_err().to_string();
+    let why = checkpoints.wait_idle().await.unwrap_err().to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint"), "{why}");
     assert!(why.contains("os error 28") && why.contains("Make room"), "{why}");
     assert!(!why.contains(".rs") && !why.contains('\n'), "{why}");
 }
 
 #[tokio::test]
-async fn a_start_without_room_says_so_and_leaves_the_checkpoint_as_it_is() {
+async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match Mount::tmpfs(dir.path().join("small"), "8m") {
         Ok(disk) => disk,
         Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
     };
     let (state, snapshots) = (disk.path.join("state"), Snapshots::open(&dir.path().join("snapshots")).unwrap());
-    let (mut checkpoints, mut kv, point) = filled(&state, &snapshots);
+    let (mut checkpoints, mut kv, point) = filled_state(&state, &snapshots);
     checkpoints.checkpoint(kv.freeze(), point.clone());
-    checkpoints.idle().await.unwrap();
+    checkpoints.wait_idle().await.unwrap();
     drop((checkpoints, kv));
     let ballast = disk.path.join("ballast");
     fs::write(&ballast, vec![1; 16 << 20]).unwrap_err();
@@ -78,33 +78,33 @@ async fn a_start_without_room_says_so_and_leaves_the_checkpoint_as_it_is() {
 }
 
 #[test]
-fn a_checkpoint_that_finds_no_room_while_it_is_rebuilt_ends_the_start() {
+fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), DISK) {
+    let disk = match Mount::tmpfs(dir.path().join("small"), DISK_SIZE) {
         Ok(disk) => disk,
         Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
     };
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-    let (mut checkpoints, mut kv, point) = filled(&dir.path().join("state"), &snapshots);
+    let (mut checkpoints, mut kv, point) = filled_state(&dir.path().join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point);
     checkpoints.snapshot().blocking_recv().unwrap().expect("there is free space");
 
-    let (state, (tell, told)) = (disk.path.join("state"), mpsc::channel());
-    let start = thread::spawn(move || tell.send(Checkpoints::open(&state, &snapshots).err()));
-    let why = told.recv_timeout(PATIENCE).expect("it ends").expect("the disk is full").to_string();
+    let (state, (sender, receiver)) = (disk.path.join("state"), mpsc::channel());
+    let start = thread::spawn(move || sender.send(Checkpoints::open(&state, &snapshots).err()));
+    let why = receiver.recv_timeout(WAIT_TIMEOUT).expect("it ends").expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains("os error 28"), "{why}");
     start.join().unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_snapshot_without_room_leaves_nothing_behind_and_comes_when_there_is_some() {
+async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), DISK) {
+    let disk = match Mount::tmpfs(dir.path().join("small"), DISK_SIZE) {
         Ok(disk) => disk,
         Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
     };
     let snapshots = Snapshots::open(&disk.path).unwrap();
-    let (mut checkpoints, mut kv, point) = filled(&dir.path().join("state"), &snapshots);
+    let (mut checkpoints, mut kv, point) = filled_state(&dir.path().join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point.clone());
     let refused = checkpoints.snapshot().await.unwrap();
     assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("os error 28")), "{refused:?}");
@@ -116,22 +116,22 @@ async fn a_snapshot_without_room_leaves_nothing_behind_and_comes_when_there_is_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_room_for_a_snapshot_goes_on_and_writes_it_when_there_is_some() {
+async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
     let mut c = Cluster::new(1).await;
     let by = c.node(0).open_in_lobby("client").await;
     c.stop(0).await;
-    let snapshots = c.data(0).join("snapshots");
+    let snapshots = c.data_dir(0).join("snapshots");
     let disk = match Mount::tmpfs(snapshots.clone(), "168k") {
         Ok(disk) => disk,
         Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
     };
     c.reopen(0).await;
-    c.all_started().await;
-    for n in 0..SNAPSHOT_EVERY * 3 {
-        c.node(0).call(say(&by, format!("{n} {}", "x".repeat(1000)))).await;
+    c.wait_started().await;
+    for n in 0..ENTRIES_PER_SNAPSHOT * 3 {
+        c.node(0).call(publish(&by, format!("{n} {}", "x".repeat(1000)))).await;
     }
     assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "one was begun");
     disk.resize("128m");
-    until(|| fs::read_dir(&snapshots).unwrap().count() > 0).await;
+    wait_until(|| fs::read_dir(&snapshots).unwrap().count() > 0).await;
     c.stop(0).await;
 }

@@ -17,29 +17,29 @@ use openraft::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, PATIENCE, lobby, say, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, lobby, publish, wait_until};
 
 /// There are four nodes with three voters. The learner is there to replace a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_another_state_is_named_by_all_and_does_not_lead() {
+async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let mut c = Cluster::with_lease(4, 3).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(say(&by, "true")).await;
-    c.agree().await;
+    c.node(0).call(publish(&by, "true")).await;
+    c.assert_converged().await;
     let leader = c.leader().await;
     let voters = c.store(leader).status().voters;
     let learner = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
-    let odd = (0..4).find(|i| ![leader, learner].contains(i)).unwrap();
-    let id = c.store(odd).node();
-    c.stop(odd).await;
+    let diverged = (0..4).find(|i| ![leader, learner].contains(i)).unwrap();
+    let id = c.store(diverged).node();
+    c.stop(diverged).await;
     // The log differs in one word. No checksum is wrong, and no file is damaged.
-    fs::remove_dir_all(c.data(odd).join("state")).unwrap();
-    forge(&c.data(odd).join("log"), "true", "lies").await;
-    c.reopen(odd).await;
-    c.all_started().await;
-    assert_eq!(c.node(odd).texts(), ["lies"]);
+    fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
+    forge_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
+    c.reopen(diverged).await;
+    c.wait_started().await;
+    assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
 
-    until(|| {
+    wait_until(|| {
         c.running().all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
     })
     .await;
@@ -49,36 +49,36 @@ async fn a_node_with_another_state_is_named_by_all_and_does_not_lead() {
     let ring: Vec<NodeId> = voters.range(id..).chain(voters.range(..id)).copied().collect();
     let [second, first] = [1, 2].map(|at| (0..4).find(|i| c.store(*i).node() == ring[at]).unwrap());
     if c.leader().await == second {
-        c.store(second).hand_over_to(ring[2]).await;
+        c.store(second).transfer_leadership_to(ring[2]).await;
     }
-    let why = c.store(first).may_lead(id).unwrap_err().to_string();
+    let why = c.store(first).check_may_lead(id).unwrap_err().to_string();
     assert!(why.contains("its state differs from that of the majority"), "{why}");
-    c.store(first).hand_over_to(id).await;
+    c.store(first).transfer_leadership_to(id).await;
     assert_eq!(c.leader().await, first, "not even by name");
-    c.store(first).hand_over().await;
+    c.store(first).transfer_leadership().await;
     assert_eq!(c.leader().await, second);
-    c.store(second).hand_over_to(ring[2]).await;
+    c.store(second).transfer_leadership_to(ring[2]).await;
     assert_eq!(c.leader().await, first);
     let replace = Change::Replace { old: ring[2], new: c.store(learner).node() };
-    let led = leaders_during(&c, &c.store(second), &replace).await;
+    let led = leaders_during_change(&c, &c.store(second), &replace).await;
     assert_eq!(led, BTreeSet::from([ring[2], ring[1]]), "{id} has the other state");
 
     // Nodes that do not respond are left out of the comparison.
     c.stop(first).await;
-    c.stop(odd).await;
-    until(|| c.running().all(|node| node.store.status().diverged.is_none())).await;
+    c.stop(diverged).await;
+    wait_until(|| c.running().all(|node| node.store.status().diverged.is_none())).await;
 }
 
 /// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
-async fn leaders_during(c: &Cluster, by: &Store, change: &Change) -> BTreeSet<NodeId> {
+async fn leaders_during_change(c: &Cluster, by: &Store, change: &Change) -> BTreeSet<NodeId> {
     let (mut led, text) = (BTreeSet::new(), Cell::new(None));
     let changed = async {
-        while let Err(why) = by.change(change).await {
+        while let Err(why) = by.change_members(change).await {
             text.set(Some(why));
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let mut changed = pin!(timeout(PATIENCE, changed));
+    let mut changed = pin!(timeout(WAIT_TIMEOUT, changed));
     loop {
         led.extend(c.running().filter_map(|node| node.store.status().leader));
         if let Ok(done) = timeout(Duration::from_millis(5), &mut changed).await {
@@ -89,12 +89,13 @@ async fn leaders_during(c: &Cluster, by: &Store, change: &Change) -> BTreeSet<No
 }
 
 /// Replaces a text in one of the log's messages by another of the same length.
-async fn forge(dir: &Path, text: &str, other: &str) {
+async fn forge_message(dir: &Path, text: &str, other: &str) {
     let mut log = Log::open(dir, Options::default()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();
-    let at = entries.iter().position(|entry| messages(entry).contains(&text.to_owned())).expect("it is in the log");
+    let at =
+        entries.iter().position(|entry| message_texts(entry).contains(&text.to_owned())).expect("it is in the log");
     let mut rest = entries[at..].to_vec();
-    let mut batch = batch(&rest[0]).unwrap();
+    let mut batch = decode_batch(&rest[0]).unwrap();
     for command in &mut batch.commands {
         if let Command::Publish { room, text, .. } = command {
             assert_eq!(*room, lobby());
@@ -107,15 +108,15 @@ async fn forge(dir: &Path, text: &str, other: &str) {
     log.close().await.unwrap();
 }
 
-fn batch(entry: &Entry) -> Option<Batch> {
+fn decode_batch(entry: &Entry) -> Option<Batch> {
     match &entry.payload {
         EntryPayload::Normal(Payload(bytes)) => Some(codec::decode(Kind::Batch, bytes).unwrap()),
         _ => None,
     }
 }
 
-fn messages(entry: &Entry) -> Vec<String> {
-    let commands = batch(entry).map(|batch| batch.commands).unwrap_or_default();
+fn message_texts(entry: &Entry) -> Vec<String> {
+    let commands = decode_batch(entry).map(|batch| batch.commands).unwrap_or_default();
     let text = |command| match command {
         Command::Publish { text, .. } => Some(text),
         _ => None,

@@ -4,74 +4,74 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, say, until};
-use crate::linked::behind_links;
-use crate::proxy::Mode;
+use crate::fault_proxy::LinkMode;
+use crate::harness::{Cluster, publish, wait_until};
+use crate::linked_cluster::linked_cluster;
 
 /// A time that is longer than the lease of a leader in these clusters.
-const LEASE: Duration = Duration::from_secs(2);
+const LONGER_THAN_LEASE: Duration = Duration::from_secs(2);
 
 /// Heartbeat responses still count if they take longer than the heartbeat interval.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_are_far_apart_write_after_a_pause() {
-    let (c, links) = behind_links(3).await;
+async fn nodes_with_high_latency_keep_their_leader_while_idle() {
+    let (c, links) = linked_cluster(3).await;
     let by = c.node(0).open_in_lobby("one").await;
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
-        links.lengthen(a, b, Duration::from_millis(80));
+        links.set_delay(a, b, Duration::from_millis(80));
     }
     let term = c.store(0).status().term;
     for text in ["one", "two"] {
-        sleep(LEASE).await;
-        c.node(0).call(say(&by, text)).await;
+        sleep(LONGER_THAN_LEASE).await;
+        c.node(0).call(publish(&by, text)).await;
     }
     assert_eq!(c.store(0).status().term, term, "nobody stood for election");
-    c.agree().await;
+    c.assert_converged().await;
 }
 
 /// One node of five is down. The leader reaches only one of the other three, and these reach each other, so they can
 /// elect a new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
-    let (mut c, links) = behind_links(5).await;
+    let (mut c, links) = linked_cluster(5).await;
     let leader = c.leader().await;
-    let [hears, one, two, gone] = [1, 2, 3, 4].map(|nth| (leader + nth) % 5);
+    let [reachable, one, two, gone] = [1, 2, 3, 4].map(|nth| (leader + nth) % 5);
     let by = c.node(one).open_in_lobby("one").await;
     c.stop(gone).await;
     assert_eq!(c.leader().await, leader);
-    links.set_both(leader, one, Mode::Hold);
-    links.set_both(leader, two, Mode::Hold);
-    c.node(one).call(say(&by, "without the old leader")).await;
-    c.node(hears).open("two", "two").await;
+    links.set_both(leader, one, LinkMode::Hold);
+    links.set_both(leader, two, LinkMode::Hold);
+    c.node(one).call(publish(&by, "without the old leader")).await;
+    c.node(reachable).open_session("two", "two").await;
     links.heal();
-    c.agree().await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
     let mut c = Cluster::new(3).await;
-    let leader = c.with_endless_lease().await;
+    let leader = c.restart_with_endless_lease().await;
     let follower = (leader + 1) % 3;
     let by = c.node(follower).open_in_lobby("one").await;
     // No entry is in flight, so the voters agree on the order in which they stand for election.
-    c.agree().await;
+    c.assert_converged().await;
     let term = c.store(follower).status().term;
     c.stop(leader).await;
-    c.node(follower).call(say(&by, "under a new leader")).await;
+    c.node(follower).call(publish(&by, "under a new leader")).await;
     assert_eq!(c.store(follower).status().term, term + 1);
-    c.agree().await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
-    let (mut c, links) = behind_links(3).await;
-    let leader = c.with_endless_lease().await;
+    let (mut c, links) = linked_cluster(3).await;
+    let leader = c.restart_with_endless_lease().await;
     let [behind_firewall, other] = [1, 2].map(|nth| (leader + nth) % 3);
     let by = c.node(other).open_in_lobby("one").await;
     let (id, term) = (c.store(leader).node(), c.store(leader).status().term);
-    links.set_both(leader, behind_firewall, Mode::Reset);
-    until(|| c.store(behind_firewall).signs(id).is_gone()).await;
-    c.node(other).write(&by, 30).await;
+    links.set_both(leader, behind_firewall, LinkMode::Reset);
+    wait_until(|| c.store(behind_firewall).liveness(id).is_gone()).await;
+    c.node(other).write_entries(&by, 30).await;
     links.heal();
-    c.agree().await;
+    c.assert_converged().await;
     assert!(c.running().all(|node| node.store.status().term == term), "nobody stood for election");
 }

@@ -18,13 +18,13 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use crate::cluster::{Node, PATIENCE, lobby, ns, ports, say, until};
+use crate::harness::{Node, WAIT_TIMEOUT, lobby, ns, ports, publish, wait_until};
 
 /// Number of messages, each in its own entry: enough that the log is purged behind a snapshot.
-const MESSAGES: usize = 40;
+const MESSAGE_COUNT: usize = 40;
 
-async fn open(data: &Path) -> Node {
-    let listener = TcpListener::bind(ports::address()).await.unwrap();
+async fn open_node(data: &Path) -> Node {
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let info = NodeInfo { name: "n1".to_owned(), peer: "127.0.0.1:3200".to_owned(), ..NodeInfo::default() };
     let config = Config {
         data: data.to_owned(),
@@ -46,72 +46,72 @@ async fn open(data: &Path) -> Node {
     let (store, feeds) = Store::open(config, listener).await.expect("the folder opens");
     let node = Node::new(store, feeds);
     let mut started = node.store.started();
-    timeout(PATIENCE, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
+    timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
     node
 }
 
-fn golden() -> PathBuf {
+fn golden_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/folder-1")
 }
 
-fn text(n: usize) -> String {
+fn message_text(n: usize) -> String {
     format!("\"message {n}\"")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_folder_of_the_first_version_opens_with_what_it_held() {
+async fn the_data_folder_of_the_first_version_opens_with_its_contents() {
     if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
-        write().await;
+        write_golden().await;
     }
-    let known = fs::read_to_string(golden().join("known")).unwrap();
+    let known = fs::read_to_string(golden_path().join("known")).unwrap();
     let (index, hash) = known.trim().split_once(' ').expect("an index and a hash");
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
-    copy(&golden().join("data"), &data);
-    let node = open(&data).await;
+    copy_dir(&golden_path().join("data"), &data);
+    let node = open_node(&data).await;
     let found = node.store.hash_at(Some(index.parse().unwrap())).expect("it came by that index");
     assert_eq!(format!("{:032x}", found.1), hash);
-    assert_eq!(node.texts(), (0..MESSAGES).map(text).collect::<Vec<_>>());
+    assert_eq!(node.lobby_texts(), (0..MESSAGE_COUNT).map(message_text).collect::<Vec<_>>());
     node.store.read(|state| {
         assert_eq!(state.members(&ns(), &lobby(), None, 9), [User::new("bob").unwrap()]);
         assert!(state.level() >= Some(1));
     });
     // The node does not only read the folder. It also continues from there, like any node of this version.
-    until(|| node.store.status().level == Some(KNOWN.max)).await;
+    wait_until(|| node.store.status().level == Some(KNOWN.max)).await;
     let by = node.open_in_lobby("carol").await;
-    node.call(say(&by, "\"after\"")).await;
+    node.call(publish(&by, "\"after\"")).await;
     node.store.close().await.unwrap();
 }
 
-async fn write() {
+async fn write_golden() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
-    let node = open(&data).await;
+    let node = open_node(&data).await;
     let (ann, bob) = (node.open_in_lobby("ann").await, node.open_in_lobby("bob").await);
-    for n in 0..MESSAGES {
+    for n in 0..MESSAGE_COUNT {
         let mid = Some(format!("mid {n}"));
-        let publish = Command::Publish { by: ann.clone(), room: lobby(), text: text(n), mid };
+        let publish = Command::Publish { by: ann.clone(), room: lobby(), text: message_text(n), mid };
         assert!(matches!(node.call(publish).await.reply, Reply::Published { .. }));
     }
     node.call(Command::Enter { by: bob.clone(), room: lobby() }).await;
     node.call(Command::Leave { by: ann.clone(), room: lobby() }).await;
     node.call(Command::Lost(vec![ann])).await;
     let snapshots = || fs::read_dir(data.join("snapshots")).unwrap().count();
-    until(|| snapshots() > 0).await;
+    wait_until(|| snapshots() > 0).await;
     node.store.close().await.unwrap();
     let (index, hash) = node.store.hash_at(None).unwrap();
-    _ = fs::remove_dir_all(golden());
-    copy(&data, &golden().join("data"));
+    _ = fs::remove_dir_all(golden_path());
+    copy_dir(&data, &golden_path().join("data"));
     // The checkpoint is derived from the rest, and built again.
-    _ = fs::remove_dir_all(golden().join("data/state"));
-    _ = fs::remove_file(golden().join("data/reserve"));
-    fs::write(golden().join("known"), format!("{index} {hash:032x}\n")).unwrap();
+    _ = fs::remove_dir_all(golden_path().join("data/state"));
+    _ = fs::remove_file(golden_path().join("data/reserve"));
+    fs::write(golden_path().join("known"), format!("{index} {hash:032x}\n")).unwrap();
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(|file| file.unwrap().path()) {
         let to = to.join(file.file_name().unwrap());
-        if file.is_dir() { copy(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
+        if file.is_dir() { copy_dir(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
     }
 }

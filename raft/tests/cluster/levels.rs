@@ -13,113 +13,116 @@ use moim_raft::{
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use tokio::{net::TcpListener, time::timeout};
 
-use crate::cluster::{Cluster, Node, PATIENCE, lobby, ports, say, until};
+use crate::harness::{Cluster, Node, WAIT_TIMEOUT, lobby, ports, publish, wait_until};
 
-const FIRST: Levels = Levels { min: 1, max: 1 };
-const OLD: Levels = KNOWN;
-const NEW: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
+const FIRST_LEVELS: Levels = Levels { min: 1, max: 1 };
+const OLD_LEVELS: Levels = KNOWN;
+const NEW_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
 
 fn level(node: &Node) -> Option<Level> {
     node.store.status().level
 }
 
-async fn restart(c: &mut Cluster, i: usize, levels: Levels) {
+async fn restart_with_levels(c: &mut Cluster, i: usize, levels: Levels) {
     c.stop(i).await;
     c.levels[i] = levels;
     c.reopen(i).await;
-    c.all_started().await;
+    c.wait_started().await;
 }
 
 /// Waits until the leader has compared the levels and its decision has been applied. The limits serve as a probe: each
 /// check of the leader first restores its configured limits, if the cluster has others.
-async fn leader_has_looked(c: &Cluster) {
+async fn wait_for_level_check(c: &Cluster) {
     let node = c.running().next().expect("a node that runs");
     let ours = node.store.read(|state| state.limits().clone());
     for _ in 0..2 {
         let others = Limits { history_size: ours.history_size + 1, ..ours.clone() };
         node.call(Command::SetLimits(others)).await;
-        until(|| node.store.read(|state| *state.limits() == ours)).await;
+        wait_until(|| node.store.read(|state| *state.limits() == ours)).await;
     }
 }
 
-async fn all_at(c: &Cluster, wanted: Level) {
-    until(|| c.running().all(|node| level(node) == Some(wanted))).await;
+async fn wait_for_level(c: &Cluster, wanted: Level) {
+    wait_until(|| c.running().all(|node| level(node) == Some(wanted))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of_it() {
     let mut c = Cluster::new(3).await;
-    all_at(&c, OLD.max).await;
+    wait_for_level(&c, OLD_LEVELS.max).await;
     for i in 0..2 {
-        restart(&mut c, i, NEW).await;
-        leader_has_looked(&c).await;
-        assert!(c.running().all(|node| level(node) == Some(OLD.max)), "one node does not know the next level yet");
+        restart_with_levels(&mut c, i, NEW_LEVELS).await;
+        wait_for_level_check(&c).await;
+        assert!(
+            c.running().all(|node| level(node) == Some(OLD_LEVELS.max)),
+            "one node does not know the next level yet"
+        );
     }
     // Each node can go back to the old version until the last one has the new one.
-    restart(&mut c, 0, OLD).await;
-    restart(&mut c, 0, NEW).await;
-    restart(&mut c, 2, NEW).await;
-    all_at(&c, NEW.max).await;
+    restart_with_levels(&mut c, 0, OLD_LEVELS).await;
+    restart_with_levels(&mut c, 0, NEW_LEVELS).await;
+    restart_with_levels(&mut c, 2, NEW_LEVELS).await;
+    wait_for_level(&c, NEW_LEVELS.max).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(1).call(say(&by, "after")).await;
-    c.agree().await;
+    c.node(1).call(publish(&by, "after")).await;
+    c.assert_converged().await;
 
     // Now no node can go back. The old version refuses its own folder.
     c.stop(2).await;
-    c.levels[2] = OLD;
-    let listener = ports::listen(&c.listens[2]).await;
+    c.levels[2] = OLD_LEVELS;
+    let listener = ports::listen(&c.listen_addrs[2]).await;
     let Err(Error::Refused(why)) = c.try_open(2, listener).await else { panic!("must be refused") };
     assert!(why.contains("at level 7, but this node knows levels 1 to 6 only: it needs a newer version"), "{why}");
 
     // The old version cannot join with an empty folder either.
-    let listener = TcpListener::bind(ports::address()).await.unwrap();
-    c.listens.push(listener.local_addr().unwrap().to_string());
-    c.addrs.push(c.listens[3].clone());
-    c.levels.push(OLD);
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
+    c.addrs.push(c.listen_addrs[3].clone());
+    c.levels.push(OLD_LEVELS);
     c.names.push("n3".to_owned());
     let late = c.try_open(3, listener).await.expect("it searches for its cluster");
-    until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
+    wait_until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
     assert!(c.running().all(|node| node.store.status().peers.len() == 3));
     late.store.close().await.unwrap();
     drop(late);
 
     // The new version starts on the same folders.
-    c.levels = vec![NEW; 4];
+    c.levels = vec![NEW_LEVELS; 4];
     c.nodes.push(None);
     for i in [2, 3] {
         c.reopen(i).await;
     }
-    c.all_started().await;
-    all_at(&c, NEW.max).await;
-    c.agree().await;
+    c.wait_started().await;
+    wait_for_level(&c, NEW_LEVELS.max).await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_knows_less_holds_the_level_back() {
     let mut c = Cluster::new(2).await;
-    let listener = TcpListener::bind(ports::address()).await.unwrap();
-    c.listens.push(listener.local_addr().unwrap().to_string());
-    c.addrs.push(c.listens[2].clone());
-    c.levels.push(OLD);
+    let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    c.listen_addrs.push(listener.local_addr().unwrap().to_string());
+    c.addrs.push(c.listen_addrs[2].clone());
+    c.levels.push(OLD_LEVELS);
     c.names.push("n2".to_owned());
     let learner = c.try_open(2, listener).await.expect("it joins");
     c.nodes.push(Some(learner));
-    c.all_started().await;
+    c.wait_started().await;
     for i in 0..2 {
-        restart(&mut c, i, NEW).await;
+        restart_with_levels(&mut c, i, NEW_LEVELS).await;
     }
-    leader_has_looked(&c).await;
-    assert!(c.running().all(|node| level(node) == Some(OLD.max)));
-    restart(&mut c, 2, NEW).await;
-    all_at(&c, NEW.max).await;
+    wait_for_level_check(&c).await;
+    assert!(c.running().all(|node| level(node) == Some(OLD_LEVELS.max)));
+    restart_with_levels(&mut c, 2, NEW_LEVELS).await;
+    wait_for_level(&c, NEW_LEVELS.max).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_came_with_level_2_is_proposed_from_there_on() {
-    let mut c = Cluster::knowing(FIRST, 2, 2).await;
+async fn level_2_commands_are_proposed_only_from_level_2_on() {
+    let mut c = Cluster::with_levels(FIRST_LEVELS, 2, 2).await;
     c.limits.mid_window_ms = 300;
-    restart(&mut c, 0, FIRST).await;
-    restart(&mut c, 1, KNOWN).await;
+    restart_with_levels(&mut c, 0, FIRST_LEVELS).await;
+    restart_with_levels(&mut c, 1, KNOWN).await;
     let by = c.node(0).open_in_lobby("client").await;
     let mid = Some("mid".to_owned());
     c.node(0).call(Command::Publish { by: by.clone(), room: lobby(), text: "once".to_owned(), mid }).await;
@@ -127,46 +130,46 @@ async fn what_came_with_level_2_is_proposed_from_there_on() {
     let ages = async {
         while old(&c) == 0 {
             // Each message advances the state's clock.
-            c.node(0).call(say(&by, "and no more")).await;
+            c.node(0).call(publish(&by, "and no more")).await;
         }
     };
-    timeout(PATIENCE, ages).await.expect("the `mid` grows old");
-    leader_has_looked(&c).await;
+    timeout(WAIT_TIMEOUT, ages).await.expect("the `mid` grows old");
+    wait_for_level_check(&c).await;
     assert_eq!((level(c.node(1)), old(&c)), (Some(1), 1), "a cluster at level 1 must not forget it");
     let node = c.store(1).node();
-    assert_eq!(c.store(1).undrain(1), Command::EndDrain { node });
-    restart(&mut c, 0, KNOWN).await;
-    all_at(&c, KNOWN.max).await;
-    until(|| old(&c) == 0).await;
-    until(|| c.store(1).undrain(1) == Command::Undrain { node, incarnation: 1 }).await;
-    c.agree().await;
+    assert_eq!(c.store(1).undrain_command(1), Command::EndDrain { node });
+    restart_with_levels(&mut c, 0, KNOWN).await;
+    wait_for_level(&c, KNOWN.max).await;
+    wait_until(|| old(&c) == 0).await;
+    wait_until(|| c.store(1).undrain_command(1) == Command::Undrain { node, incarnation: 1 }).await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_meets_a_level_above_its_own_stops_and_says_what_to_do() {
+async fn a_node_that_applies_an_unknown_level_stops_with_an_explanation() {
     let c = Cluster::new(1).await;
-    let _ = c.store(0).call(Command::SetLevel(NEW.max)).await;
-    let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot continue").to_string();
+    let _ = c.store(0).execute(Command::SetLevel(NEW_LEVELS.max)).await;
+    let why = timeout(WAIT_TIMEOUT, c.store(0).wait_for_fatal()).await.expect("it cannot continue").to_string();
     assert!(why.starts_with("fatal: the cluster is at level 7, but this node knows levels 1 to 6 only"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_meets_a_command_it_does_not_know_stops_and_says_what_to_do() {
+async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
     let mut c = Cluster::new(1).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(say(&by, "before")).await;
+    c.node(0).call(publish(&by, "before")).await;
     c.stop(0).await;
-    let index = append_unknown(&c).await;
+    let index = append_unknown_command(&c).await;
     c.reopen(0).await;
-    let why = timeout(PATIENCE, c.store(0).fatal()).await.expect("it cannot continue").to_string();
+    let why = timeout(WAIT_TIMEOUT, c.store(0).wait_for_fatal()).await.expect("it cannot continue").to_string();
     let expected = format!("fatal: entry {index} of the log was made by a newer version of moim");
     assert!(why.starts_with(&expected) && why.contains("Start that version on this data folder"), "{why}");
-    assert_eq!(c.node(0).texts(), ["before"]);
+    assert_eq!(c.node(0).lobby_texts(), ["before"]);
 }
 
 /// Appends an entry to the log of the one stopped node, as a later version would write it. Returns its index.
-async fn append_unknown(c: &Cluster) -> u64 {
-    let mut log = Log::open(&c.data(0).join("log"), Options::default()).unwrap();
+async fn append_unknown_command(c: &Cluster) -> u64 {
+    let mut log = Log::open(&c.data_dir(0).join("log"), Options::default()).unwrap();
     let last = WireLogId::from(&log.get_log_state().await.unwrap().last_log_id.expect("it has entries"));
     // A batch with one command of an unknown number.
     let batch = codec::encode(Kind::Batch, &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice())).unwrap();

@@ -9,16 +9,16 @@ use std::{
 use moim_raft::{Change, Error, NodeId, Store, command::Command};
 use tokio::time::timeout;
 
-use crate::cluster::{self, Cluster, PATIENCE, REPLACE_AFTER, say, sid, until};
-use crate::linked::behind_links;
-use crate::proxy::Mode;
+use crate::fault_proxy::LinkMode;
+use crate::harness::{self, Cluster, REPLACE_DELAY, WAIT_TIMEOUT, publish, sid, wait_until};
+use crate::linked_cluster::linked_cluster;
 
-fn ids(c: &Cluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
+fn node_ids(c: &Cluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
     nodes.into_iter().map(|i| c.store(i).node()).collect()
 }
 
-async fn change(by: &Store, change: Change) -> Result<(), String> {
-    match by.change(&change).await {
+async fn try_change(by: &Store, change: Change) -> Result<(), String> {
+    match by.change_members(&change).await {
         Ok(()) => Ok(()),
         Err(Error::Refused(why)) => Err(why),
         Err(e) => panic!("{change:?}: {e}"),
@@ -26,19 +26,19 @@ async fn change(by: &Store, change: Change) -> Result<(), String> {
 }
 
 /// Retries a change until it succeeds, because a node that has just started has not caught up yet.
-async fn changed(by: &Store, wanted: Change) {
+async fn change_with_retry(by: &Store, wanted: Change) {
     let done = async {
-        while change(by, wanted.clone()).await.is_err() {
+        while try_change(by, wanted.clone()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let text = change(by, wanted.clone()).await;
-    assert!(timeout(PATIENCE, done).await.is_ok(), "{wanted:?}: {text:?}");
+    let text = try_change(by, wanted.clone()).await;
+    assert!(timeout(WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {text:?}");
 }
 
 /// Waits until the store reports that its node was removed.
-async fn says_removed(store: &Store) {
-    let why = timeout(PATIENCE, store.fatal()).await.expect("it cannot continue");
+async fn wait_until_removed(store: &Store) {
+    let why = timeout(WAIT_TIMEOUT, store.wait_for_fatal()).await.expect("it cannot continue");
     assert!(matches!(&why, Error::Refused(text) if text.contains("removed") && text.contains("folder")), "{why}");
     assert!(store.is_removed());
 }
@@ -54,50 +54,50 @@ fn voters(c: &Cluster) -> Vec<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_is_promoted_by_itself_only_up_to_the_expected_voters() {
-    let mut c = Cluster::of(5, 3).await;
+async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
+    let mut c = Cluster::with_voters(5, 3).await;
     assert_eq!(learners(&c).len(), 2, "more nodes than expected, and the rest learn");
-    until(|| learners(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
+    wait_until(|| learners(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
     let leader = c.leader().await;
     let gone = voters(&c).into_iter().find(|i| *i != leader).unwrap();
     let spare = learners(&c);
-    change(&c.store(spare[0]), Change::Remove { node: c.store(gone).node() }).await.unwrap();
-    says_removed(&c.store(gone)).await;
+    try_change(&c.store(spare[0]), Change::Remove { node: c.store(gone).node() }).await.unwrap();
+    wait_until_removed(&c.store(gone)).await;
     c.stop(gone).await;
     let promoted = async {
         while voters(&c).len() < 3 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, promoted).await.expect("a learner takes the free voter slot");
+    timeout(WAIT_TIMEOUT, promoted).await.expect("a learner takes the free voter slot");
     let left = learners(&c);
     assert_eq!(left.len(), 1);
     // Only an operator adds voters beyond the expected number.
-    change(&c.store(left[0]), Change::Promote { node: c.store(left[0]).node() }).await.unwrap();
-    c.voters_are(ids(&c, (0..5).filter(|i| *i != gone))).await;
-    until(|| c.store(left[0]).status().learner.is_empty()).await;
-    c.agree().await;
+    try_change(&c.store(left[0]), Change::Promote { node: c.store(left[0]).node() }).await.unwrap();
+    c.wait_for_voters(node_ids(&c, (0..5).filter(|i| *i != gone))).await;
+    wait_until(|| c.store(left[0]).status().learner.is_empty()).await;
+    c.assert_converged().await;
 }
 
 /// A learner that is far behind must not become a voter, because it would delay every commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for_a_while() {
-    let mut c = Cluster::of(4, 3).await;
+async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
+    let mut c = Cluster::with_voters(4, 3).await;
     let (leader, learner) = (c.leader().await, learners(&c)[0]);
     let by = c.node(leader).open_in_lobby("client").await;
     let (id, store) = (c.store(learner).node(), c.store(leader));
     c.stop(learner).await;
     // One at a time, so that each is an entry of its own.
     for n in 0..1100 {
-        c.node(leader).call(say(&by, n.to_string())).await;
+        c.node(leader).call(publish(&by, n.to_string())).await;
     }
-    let promote = || change(&store, Change::Promote { node: id });
+    let promote = || try_change(&store, Change::Promote { node: id });
     let missed = async {
         while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard of")) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, missed).await.expect("the leader misses it");
+    timeout(WAIT_TIMEOUT, missed).await.expect("the leader misses it");
     let back = Instant::now();
     let mut refusals = Vec::new();
     let promoted = async {
@@ -107,23 +107,23 @@ async fn a_learner_that_is_far_behind_is_promoted_only_when_it_has_been_near_for
         }
     };
     // The requests run while the learner starts, because a slow start may end after the learner has caught up.
-    tokio::join!(c.reopen(learner), timeout(PATIENCE, promoted)).1.expect("promoted in the end");
+    tokio::join!(c.reopen(learner), timeout(WAIT_TIMEOUT, promoted)).1.expect("promoted in the end");
     // The reason depends on what takes longest: the start, the entries, or the time for which it has to keep up.
     let is_right = |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
     assert!(refusals.iter().any(is_right), "{:?}", refusals.last());
     assert!(back.elapsed() >= Duration::from_secs(3), "after {:?}", back.elapsed());
-    c.voters_are(ids(&c, 0..4)).await;
+    c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
 /// A node that lost its disk cannot keep its id. With the same name and an empty disk it is a new node, and reports why
 /// it is a learner. The test wipes the disk twice in a row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_disk_with_the_old_name_is_a_new_id_a_learner_and_says_why_twice_in_a_row() {
+async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
     let mut c = Cluster::new(3).await;
     let lost = (c.leader().await + 1) % 3;
     let keeps = (lost + 1) % 3;
     let by = c.node(keeps).open_in_lobby("client").await;
-    c.node(keeps).call(say(&by, "before")).await;
+    c.node(keeps).call(publish(&by, "before")).await;
     for round in 0..2 {
         let old = c.store(lost).node();
         let down = Instant::now();
@@ -131,33 +131,33 @@ async fn a_wiped_disk_with_the_old_name_is_a_new_id_a_learner_and_says_why_twice
         let new = c.store(lost).node();
         assert_ne!(old, new);
         // The dead id is still a voter.
-        until(|| {
+        wait_until(|| {
             let status = c.store(lost).status();
             status.learner.contains("moim node replace") && status.voters.contains(&old)
         })
         .await;
         let why = c.store(lost).status().learner;
         assert!(why.contains(&format!("n{lost}")) && why.contains(&old.to_string()), "{why}");
-        c.voters_are([c.store(lost).node(), c.store(keeps).node(), c.store((lost + 2) % 3).node()]).await;
-        assert!(down.elapsed() >= REPLACE_AFTER, "replaced after {:?}", down.elapsed());
+        c.wait_for_voters([c.store(lost).node(), c.store(keeps).node(), c.store((lost + 2) % 3).node()]).await;
+        assert!(down.elapsed() >= REPLACE_DELAY, "replaced after {:?}", down.elapsed());
         for node in c.running() {
-            until(|| node.store.read(|state| state.is_removed(old))).await;
+            wait_until(|| node.store.read(|state| state.is_removed(old))).await;
         }
-        until(|| c.store(lost).status().learner.is_empty()).await;
-        c.node(keeps).call(say(&by, format!("after {round}"))).await;
-        c.agree().await;
+        wait_until(|| c.store(lost).status().learner.is_empty()).await;
+        c.node(keeps).call(publish(&by, format!("after {round}"))).await;
+        c.assert_converged().await;
     }
-    assert_eq!(c.node(lost).texts(), ["before", "after 0", "after 1"]);
+    assert_eq!(c.node(lost).lobby_texts(), ["before", "after 0", "after 1"]);
     // The new voter counts: the cluster works with any one of the others gone.
     let gone = c.leader().await;
     let gone = if gone == lost { keeps } else { gone };
     c.stop(gone).await;
     let other = (0..3).find(|i| *i != gone && *i != lost).unwrap();
-    c.node(other).open("after", "after").await;
+    c.node(other).open_session("after", "after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operators_word_replaces_a_dead_id_at_once() {
+async fn an_operator_can_replace_a_dead_node_at_once() {
     let mut c = Cluster::new(3).await;
     // The automatic replacement would come only after an hour.
     c.replace_after = Duration::from_secs(3600);
@@ -165,58 +165,58 @@ async fn an_operators_word_replaces_a_dead_id_at_once() {
         c.stop(i).await;
         c.reopen(i).await;
     }
-    c.all_started().await;
+    c.wait_started().await;
     let lost = (c.leader().await + 1) % 3;
     let keeps = (lost + 1) % 3;
     let old = c.store(lost).node();
     c.wipe(lost).await;
-    c.all_started().await;
+    c.wait_started().await;
     let new = c.store(lost).node();
-    changed(&c.store(keeps), Change::Replace { old, new }).await;
-    c.voters_are(ids(&c, 0..3)).await;
+    change_with_retry(&c.store(keeps), Change::Replace { old, new }).await;
+    c.wait_for_voters(node_ids(&c, 0..3)).await;
     assert!(c.store(keeps).status().peers.iter().all(|(id, _)| *id != old));
     assert_eq!(
-        change(&c.store(keeps), Change::Replace { old, new }).await,
+        try_change(&c.store(keeps), Change::Replace { old, new }).await,
         Ok(()),
         "a second request succeeds at once"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removing_the_leader_hands_over_first() {
+async fn removing_the_leader_transfers_leadership_first() {
     let c = Cluster::new(3).await;
     let leader = c.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    c.node(leader).open("client", "client").await;
+    c.node(leader).open_session("client", "client").await;
     let attached =
         |i: usize| c.store(i).read(|state| state.session(&sid("client")).map(|session| state.is_attached(&session)));
     assert_eq!(attached(leader), Some(true));
     let before = c.store(leader).status().term;
-    change(&c.store(others[0]), Change::Remove { node: c.store(leader).node() }).await.unwrap();
-    says_removed(&c.store(leader)).await;
-    let two = ids(&c, others);
+    try_change(&c.store(others[0]), Change::Remove { node: c.store(leader).node() }).await.unwrap();
+    wait_until_removed(&c.store(leader)).await;
+    let two = node_ids(&c, others);
     for i in others {
-        until(|| c.store(i).status().voters.iter().all(|id| two.contains(id))).await;
+        wait_until(|| c.store(i).status().voters.iter().all(|id| two.contains(id))).await;
         // The sessions of the removed node expire like those of a node that is down.
-        until(|| attached(i) == Some(false)).await;
+        wait_until(|| attached(i) == Some(false)).await;
     }
     assert!(c.store(others[0]).status().term > before);
     // There is one voter less, and both that are left are needed.
-    let why = change(&c.store(others[0]), Change::Remove { node: 1 }).await.unwrap_err();
+    let why = try_change(&c.store(others[0]), Change::Remove { node: 1 }).await.unwrap_err();
     assert!(why.contains("no such node"), "{why}");
-    c.node(others[1]).open("another", "another").await;
+    c.node(others[1]).open_session("another", "another").await;
 }
 
 /// The next leader has to observe for itself that the learner keeps up, before it can promote it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_word_is_enough_to_replace_the_leader() {
-    let c = Cluster::of(4, 3).await;
+async fn one_request_is_enough_to_replace_the_leader() {
+    let c = Cluster::with_voters(4, 3).await;
     let (leader, learner) = (c.leader().await, learners(&c)[0]);
-    until(|| c.store(learner).status().learner.contains("3 were expected")).await;
+    wait_until(|| c.store(learner).status().learner.contains("3 were expected")).await;
     let (old, new) = (c.store(leader).node(), c.store(learner).node());
-    assert_eq!(change(&c.store(learner), Change::Replace { old, new }).await, Ok(()));
-    says_removed(&c.store(leader)).await;
-    until(|| c.store(learner).status().voters.contains(&new)).await;
+    assert_eq!(try_change(&c.store(learner), Change::Replace { old, new }).await, Ok(()));
+    wait_until_removed(&c.store(leader)).await;
+    wait_until(|| c.store(learner).status().voters.contains(&new)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,17 +224,17 @@ async fn two_voters_become_one_although_the_one_that_leaves_must_agree() {
     let c = Cluster::new(2).await;
     let leader = c.leader().await;
     let other = 1 - leader;
-    change(&c.store(other), Change::Remove { node: c.store(other).node() }).await.unwrap();
-    says_removed(&c.store(other)).await;
+    try_change(&c.store(other), Change::Remove { node: c.store(other).node() }).await.unwrap();
+    wait_until_removed(&c.store(other)).await;
     let only = c.store(leader).node();
-    until(|| c.store(leader).status().voters.iter().eq([&only])).await;
-    c.node(leader).open("client", "client").await;
-    let why = change(&c.store(leader), Change::Remove { node: only }).await.unwrap_err();
+    wait_until(|| c.store(leader).status().voters.iter().eq([&only])).await;
+    c.node(leader).open_session("client", "client").await;
+    let why = try_change(&c.store(leader), Change::Remove { node: only }).await.unwrap_err();
     assert!(why.contains("only voter"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_would_lose_the_quorum_is_refused_unless_it_is_the_dead_one_that_goes() {
+async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_be_removed() {
     let mut c = Cluster::new(3).await;
     let leader = c.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -242,19 +242,19 @@ async fn a_change_that_would_lose_the_quorum_is_refused_unless_it_is_the_dead_on
     c.stop(dead).await;
     let store = c.store(alive);
     let why = loop {
-        match change(&store, Change::Remove { node: 0 }).await {
+        match try_change(&store, Change::Remove { node: 0 }).await {
             Err(_) => {}
             Ok(()) => panic!("nobody has that id"),
         }
         let members = store.members().await.expect("there is a leader");
         if members.iter().any(|member| member.node == dead_id && member.silent_ms > 1000) {
-            break change(&store, Change::Remove { node: store.node() }).await.unwrap_err();
+            break try_change(&store, Change::Remove { node: store.node() }).await.unwrap_err();
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert!(why.contains("1 of 2 voters would be up, and 2 are needed"), "{why}");
-    change(&store, Change::Remove { node: dead_id }).await.unwrap();
-    c.voters_are(ids(&c, [leader, alive])).await;
+    try_change(&store, Change::Remove { node: dead_id }).await.unwrap();
+    c.wait_for_voters(node_ids(&c, [leader, alive])).await;
     assert!(c.store(leader).read(|state| state.is_removed(dead_id)));
 }
 
@@ -266,104 +266,104 @@ async fn the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_n
     let gone = (leader + 1) % 3;
     let old = c.store(gone).node();
     c.stop(gone).await; // It misses its removal.
-    changed(&c.store(leader), Change::Remove { node: old }).await;
+    change_with_retry(&c.store(leader), Change::Remove { node: old }).await;
     let before = c.store(leader).status().term;
     c.reopen(gone).await;
-    says_removed(&c.store(gone)).await;
+    wait_until_removed(&c.store(gone)).await;
     c.stop(gone).await;
     let peers = c.store(leader).status().peers;
     assert!(peers.len() == 2 && peers.iter().all(|(id, _)| *id != old));
-    fs::remove_dir_all(c.data(gone)).unwrap();
+    fs::remove_dir_all(c.data_dir(gone)).unwrap();
     c.reopen(gone).await;
-    c.all_started().await;
+    c.wait_started().await;
     assert_ne!(c.store(gone).node(), old);
     // A voter slot is free, so the node is promoted automatically.
-    c.voters_are(ids(&c, 0..3)).await;
+    c.wait_for_voters(node_ids(&c, 0..3)).await;
     assert_eq!(c.store(leader).status().term, before, "nobody's election was disturbed");
 }
 
 /// A removed node that was cut off keeps requesting votes. It is notified of its removal, and disturbs no other node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is_back() {
-    let (c, links) = behind_links(3).await;
+    let (c, links) = linked_cluster(3).await;
     let leader = c.leader().await;
     let away = (leader + 1) % 3;
     let id = c.store(away).node();
-    links.set_all_of(away, Mode::Hold);
-    changed(&c.store(leader), Change::Remove { node: id }).await;
+    links.set_all_of(away, LinkMode::Hold);
+    change_with_retry(&c.store(leader), Change::Remove { node: id }).await;
     let term = c.store(leader).status().term;
     // The removed node keeps requesting votes while it has no contact with a leader. That must not disturb the others
     // later.
-    until(|| c.store(away).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
+    wait_until(|| c.store(away).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
     links.heal();
-    says_removed(&c.store(away)).await;
+    wait_until_removed(&c.store(away)).await;
     let other = (leader + 2) % 3;
     for i in [leader, other] {
         let status = c.store(i).status();
         assert_eq!((status.term, status.leader), (term, Some(c.store(leader).node())));
     }
-    assert!(c.store(away).call(Command::EndDrain { node: 0 }).await.is_err());
-    c.node(other).open("client", "client").await;
+    assert!(c.store(away).execute(Command::EndDrain { node: 0 }).await.is_err());
+    c.node(other).open_session("client", "client").await;
 }
 
 /// The second of two concurrent changes waits for the first, and is validated against its result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removals_at_once_are_done_one_after_another() {
-    let c = Cluster::of(5, 5).await;
+async fn concurrent_removals_are_serialized() {
+    let c = Cluster::with_voters(5, 5).await;
     let leader = c.leader().await;
     let gone = [(leader + 1) % 5, (leader + 2) % 5];
     let (one, two) = (c.store(gone[0]).node(), c.store(gone[1]).node());
     // The two changes are requested at different nodes.
     let (a, b) = (c.store(leader), c.store((leader + 3) % 5));
     let (first, second) =
-        tokio::join!(change(&a, Change::Remove { node: one }), change(&b, Change::Remove { node: two }));
+        tokio::join!(try_change(&a, Change::Remove { node: one }), try_change(&b, Change::Remove { node: two }));
     assert_eq!((first, second), (Ok(()), Ok(())));
     for i in gone {
-        says_removed(&c.store(i)).await;
+        wait_until_removed(&c.store(i)).await;
     }
     let left: Vec<usize> = (0..5).filter(|i| !gone.contains(i)).collect();
-    let wanted = ids(&c, left.clone());
+    let wanted = node_ids(&c, left.clone());
     for i in left {
-        until(|| c.store(i).status().voters.iter().all(|id| wanted.contains(id))).await;
+        wait_until(|| c.store(i).status().voters.iter().all(|id| wanted.contains(id))).await;
         assert_eq!(c.store(i).read(|state| state.expected_voters()), Some(5));
     }
 }
 
 /// The nodes listen at each other's addresses. Both ends of a connection check which node they have reached.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn swapped_ports_replicate_nothing_and_say_so() {
+async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
     let mut c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(say(&by, "before")).await;
-    let right = c.listens.clone();
-    for turned in [1, 0] {
+    c.node(0).call(publish(&by, "before")).await;
+    let right = c.listen_addrs.clone();
+    for rotation in [1, 0] {
         for i in 0..3 {
             c.stop(i).await;
         }
-        c.listens = right.clone();
-        c.listens.rotate_left(turned);
+        c.listen_addrs = right.clone();
+        c.listen_addrs.rotate_left(rotation);
         for i in 0..3 {
             c.reopen(i).await;
         }
-        if turned == 0 {
+        if rotation == 0 {
             break;
         }
         // Node 0 listens at the address of node 1.
-        until(|| c.store(2).status().peers.len() == 3).await;
+        wait_until(|| c.store(2).status().peers.len() == 3).await;
         let (wanted, here) = (c.store(1).node(), c.store(0).node());
-        let asked = c.store(2).ask(wanted, bytes::Bytes::new(), PATIENCE).await;
-        let why = asked.unwrap_err().to_string();
+        let response = c.store(2).request(wanted, bytes::Bytes::new(), WAIT_TIMEOUT).await;
+        let why = response.unwrap_err().to_string();
         assert!(why.contains(&format!("node {wanted:016x} is wanted, but node {here:016x} is here")), "{why}");
-        until(|| c.running().all(|node| node.store.status().refused.is_some())).await;
+        wait_until(|| c.running().all(|node| node.store.status().refused.is_some())).await;
         for node in c.running() {
             let status = node.store.status();
             assert!(status.silent_for.is_none() && !status.started, "{status:?}");
             assert!(node.store.linearizable().await.is_err());
         }
     }
-    c.all_started().await;
-    c.agree().await;
-    assert_eq!(c.node(2).texts(), ["before"]);
+    c.wait_started().await;
+    c.assert_converged().await;
+    assert_eq!(c.node(2).lobby_texts(), ["before"]);
 }
 
 /// A restarted node must not serve an older state: everything that was acknowledged to it is there when it serves
@@ -373,31 +373,31 @@ async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
     let mut c = Cluster::new(3).await;
     for i in 0..3 {
         let by = c.node(i).open_in_lobby(&format!("client{i}")).await;
-        c.node(i).call(say(&by, format!("mine {i}"))).await;
+        c.node(i).call(publish(&by, format!("mine {i}"))).await;
         let served = c.store(i).read(|state| state.position());
         c.stop(i).await;
         c.reopen(i).await;
         let mut started = c.store(i).started();
-        timeout(PATIENCE, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
+        timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
         // This is the first read that the node can serve.
-        let (position, texts) = c.store(i).read(|state| (state.position(), cluster::texts(state)));
+        let (position, texts) = c.store(i).read(|state| (state.position(), harness::lobby_texts(state)));
         assert!(position > served && texts.contains(&format!("mine {i}")), "{position} after {served}: {texts:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_node_of_a_name_waits_until_the_first_is_gone_and_says_so() {
+async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_gone() {
     let mut c = Cluster::new(3).await;
     let taken = (c.leader().await + 1) % 3;
-    let second = c.add(&format!("n{taken}")).await;
-    until(|| c.store(second).status().waiting.contains(&format!("has the name n{taken}"))).await;
+    let second = c.add_node(&format!("n{taken}")).await;
+    wait_until(|| c.store(second).status().waiting.contains(&format!("has the name n{taken}"))).await;
     let why = c.store(second).status().waiting;
     assert!(why.contains(&c.store(taken).node().to_string()) && why.contains("--name"), "{why}");
     assert_eq!(c.store(taken).status().peers.len(), 3);
     // The old node is stopped, as the message recommends.
     c.stop(taken).await;
-    c.all_started().await;
-    until(|| c.store(second).status().learner.contains("moim node replace")).await;
+    c.wait_started().await;
+    wait_until(|| c.store(second).status().learner.contains("moim node replace")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -409,19 +409,19 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
         let moved = (c.leader().await + round) % 3;
         c.stop(moved).await;
         c.names[moved] = format!("moved{round}");
-        c.reopen_elsewhere(&[moved]).await;
-        c.all_started().await;
+        c.reopen_at_new_addrs(&[moved]).await;
+        c.wait_started().await;
         let (node, addr) = (c.store(moved).node(), c.addrs[moved].clone());
         for node_of in c.running() {
-            until(|| {
+            wait_until(|| {
                 let peers = node_of.store.status().peers;
                 peers.iter().any(|(id, peer)| *id == node && peer.addr == addr && peer.name == format!("moved{round}"))
             })
             .await;
         }
         assert_eq!(c.store(moved).status().voters.len(), 3);
-        c.node((moved + 1) % 3).call(say(&by, format!("after {round}"))).await;
-        c.agree().await;
+        c.node((moved + 1) % 3).call(publish(&by, format!("after {round}"))).await;
+        c.assert_converged().await;
     }
     // A node cannot take the name of another one that is up.
     let renamed = (c.leader().await + 1) % 3;
@@ -429,18 +429,18 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
     let (before, taken) = (c.names[renamed].clone(), c.names[(renamed + 1) % 3].clone());
     c.names[renamed] = taken;
     c.reopen(renamed).await;
-    until(|| c.store(renamed).status().entering.contains("a node that is up has the name")).await;
+    wait_until(|| c.store(renamed).status().entering.contains("a node that is up has the name")).await;
     c.stop(renamed).await;
     c.names[renamed] = before;
     c.reopen(renamed).await;
-    c.all_started().await;
-    c.agree().await;
+    c.wait_started().await;
+    c.assert_converged().await;
 }
 
 /// The new addresses cannot be stored while there is no leader. The nodes find each other because each announces its
 /// own address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_that_moved_at_once_finds_each_other() {
+async fn a_majority_that_changes_addresses_at_once_reconnects() {
     let mut c = Cluster::new(3).await;
     // Cases: all three nodes move; two move, and one of them led; one moves while another is down.
     for (moved, down) in [(3, 0), (2, 0), (1, 1)] {
@@ -449,29 +449,29 @@ async fn a_majority_that_moved_at_once_finds_each_other() {
         for i in &stopped {
             c.stop(*i).await;
         }
-        c.reopen_elsewhere(&stopped[..moved]).await;
-        c.all_started().await;
+        c.reopen_at_new_addrs(&stopped[..moved]).await;
+        c.wait_started().await;
         let wrote = c.running().next().expect("most run");
         wrote.open_in_lobby(&format!("client{moved}")).await;
         for i in &stopped[moved..] {
             c.reopen(*i).await;
         }
-        c.all_started().await;
+        c.wait_started().await;
         for node in c.running() {
             let known = || node.store.status().peers.into_iter().map(|(_, peer)| peer.addr).collect::<BTreeSet<_>>();
-            until(|| known() == c.addrs.iter().cloned().collect()).await;
+            wait_until(|| known() == c.addrs.iter().cloned().collect()).await;
         }
-        c.agree().await;
+        c.assert_converged().await;
     }
 }
 
 /// The leader has moved, or was never in the `join` list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_joins_also_when_it_was_not_told_where_the_leader_is() {
+async fn a_node_joins_without_knowing_the_leaders_address() {
     let mut c = Cluster::new(3).await;
     let leader = c.leader().await;
     let addr = std::mem::replace(&mut c.addrs[leader], "127.0.0.1:1".to_owned());
-    let new = c.add("n3").await;
-    until(|| c.store(new).status().started).await;
+    let new = c.add_node("n3").await;
+    wait_until(|| c.store(new).status().started).await;
     assert!(c.store(new).status().peers.iter().any(|(_, peer)| peer.addr == addr));
 }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use moim_raft::{Store, Ticket, command::Holder};
+use moim_raft::{Store, Ticket, command::SessionEpoch};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -16,28 +16,28 @@ use tokio::{
     time::timeout,
 };
 
-use crate::cluster::{Cluster, SNAPSHOT_EVERY, ports, say, until};
+use crate::harness::{Cluster, ENTRIES_PER_SNAPSHOT, ports, publish, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_away_for_a_short_while_catches_up_from_the_log() {
+async fn a_briefly_absent_node_catches_up_from_the_log() {
     let mut c = Cluster::new(3).await;
     let leader = c.leader().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;
     // There are snapshots, and the beginning of the log is purged.
-    c.node(leader).write(&by, SNAPSHOT_EVERY * 3).await;
+    c.node(leader).write_entries(&by, ENTRIES_PER_SNAPSHOT * 3).await;
     for _ in 0..3 {
         c.stop(away).await;
-        c.node(leader).write(&by, SNAPSHOT_EVERY / 2).await;
+        c.node(leader).write_entries(&by, ENTRIES_PER_SNAPSHOT / 2).await;
         c.reopen(away).await;
-        c.all_started().await;
-        c.agree().await;
-        assert_eq!(c.node(away).installed.load(Ordering::SeqCst), 0);
+        c.wait_started().await;
+        c.assert_converged().await;
+        assert_eq!(c.node(away).installed_snapshots.load(Ordering::SeqCst), 0);
     }
 }
 
 /// Runs a TCP proxy that throttles snapshots until `open` is true, and forwards everything else at full speed.
-async fn slow_bulk(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, open: watch::Receiver<bool>) {
+async fn throttle_snapshots(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, open: watch::Receiver<bool>) {
     loop {
         let (mut dialer, _) = listener.accept().await.unwrap();
         let (to, bulk, mut open) = (to.clone(), bulk.clone(), open.clone());
@@ -46,14 +46,14 @@ async fn slow_bulk(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, op
             // Magic and versions, the header of a frame, the kind of the handshake step, and its first field, the lane.
             let mut first = [0; 12 + 10 + 2];
             let Ok(_) = dialer.read_exact(&mut first).await else { return };
-            const BULK: u8 = 3;
-            if first[23] != BULK || node.write_all(&first).await.is_err() {
+            const BULK_LANE: u8 = 3;
+            if first[23] != BULK_LANE || node.write_all(&first).await.is_err() {
                 _ = node.write_all(&first).await;
                 _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await;
                 return;
             }
             bulk.fetch_add(1, Ordering::SeqCst);
-            let ((mut from, mut back), (mut answers, mut there)) = (dialer.into_split(), node.into_split());
+            let ((mut from, mut back), (mut responses, mut there)) = (dialer.into_split(), node.into_split());
             let slowly = async {
                 let mut bytes = vec![0; 16 << 10];
                 while let Ok(n @ 1..) = from.read(&mut bytes).await {
@@ -66,20 +66,20 @@ async fn slow_bulk(listener: TcpListener, to: String, bulk: Arc<AtomicUsize>, op
             };
             tokio::select! {
                 () = slowly => {}
-                _ = tokio::io::copy(&mut answers, &mut back) => {}
+                _ = tokio::io::copy(&mut responses, &mut back) => {}
             }
         });
     }
 }
 
 /// Proposes messages until it is stopped, with up to four in flight.
-async fn load(store: Store, by: Holder, go: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
+async fn generate_load(store: Store, by: SessionEpoch, keep_running: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
     let window = Arc::new(tokio::sync::Semaphore::new(4));
-    while go.load(Ordering::SeqCst) {
+    while keep_running.load(Ordering::SeqCst) {
         let permit = window.clone().acquire_owned().await.unwrap();
         let count = count.clone();
         store.propose(
-            say(&by, "load"),
+            publish(&by, "load"),
             Ticket::new(move |outcome| {
                 count.fetch_add(usize::from(outcome.is_ok()), Ordering::SeqCst);
                 drop(permit);
@@ -94,37 +94,41 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     let (open, opened) = watch::channel(false);
     let (mut listeners, mut addrs) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        let behind = TcpListener::bind(ports::address()).await.unwrap();
-        let before = TcpListener::bind(ports::address()).await.unwrap();
+        let behind = TcpListener::bind(ports::reserve_address()).await.unwrap();
+        let before = TcpListener::bind(ports::reserve_address()).await.unwrap();
         addrs.push(before.local_addr().unwrap().to_string());
         let behind_at = behind.local_addr().unwrap().to_string();
-        tokio::spawn(slow_bulk(before, behind_at, bulk.clone(), opened.clone()));
+        tokio::spawn(throttle_snapshots(before, behind_at, bulk.clone(), opened.clone()));
         listeners.push(behind);
     }
-    let mut c = Cluster::with(listeners, addrs, 3).await;
+    let mut c = Cluster::with_listeners(listeners, addrs, 3).await;
     let leader = c.leader().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;
     c.stop(away).await;
-    c.node(leader).write(&by, SNAPSHOT_EVERY * 4).await;
+    c.node(leader).write_entries(&by, ENTRIES_PER_SNAPSHOT * 4).await;
     c.replace_leader(leader).await;
     let leader = c.leader().await;
     let term = c.store(leader).status().term;
     c.reopen(away).await;
-    until(|| bulk.load(Ordering::SeqCst) > 0).await;
+    wait_until(|| bulk.load(Ordering::SeqCst) > 0).await;
 
-    let (go, count) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
-    let loading = tokio::spawn(load(c.store(leader), by, go.clone(), count.clone()));
-    until(|| count.load(Ordering::SeqCst) as u64 > SNAPSHOT_EVERY * 2).await;
-    assert_eq!(c.node(away).installed.load(Ordering::SeqCst), 0, "the load came while the snapshot was on its way");
+    let (keep_running, count) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
+    let loading = tokio::spawn(generate_load(c.store(leader), by, keep_running.clone(), count.clone()));
+    wait_until(|| count.load(Ordering::SeqCst) as u64 > ENTRIES_PER_SNAPSHOT * 2).await;
+    assert_eq!(
+        c.node(away).installed_snapshots.load(Ordering::SeqCst),
+        0,
+        "the load came while the snapshot was on its way"
+    );
     open.send_replace(true);
-    until(|| c.node(away).installed.load(Ordering::SeqCst) > 0).await;
+    wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) > 0).await;
     // The node catches up while the load continues.
-    c.all_started().await;
-    go.store(false, Ordering::SeqCst);
+    c.wait_started().await;
+    keep_running.store(false, Ordering::SeqCst);
     loading.await.unwrap();
-    c.agree().await;
+    c.assert_converged().await;
     assert_eq!(bulk.load(Ordering::SeqCst), 1, "one snapshot was sent");
-    assert_eq!(c.node(away).installed.load(Ordering::SeqCst), 1);
+    assert_eq!(c.node(away).installed_snapshots.load(Ordering::SeqCst), 1);
     assert_eq!(c.store(leader).status().term, term, "nobody was missed");
 }

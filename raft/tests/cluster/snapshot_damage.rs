@@ -8,7 +8,7 @@ use std::{
 };
 
 use moim_raft::{
-    command::Holder,
+    command::SessionEpoch,
     log::Log,
     snapshot::SnapshotReader,
     wal::Options,
@@ -17,10 +17,10 @@ use moim_raft::{
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, Node, PATIENCE, SNAPSHOT_EVERY, until};
+use crate::harness::{Cluster, ENTRIES_PER_SNAPSHOT, Node, WAIT_TIMEOUT, wait_until};
 
 /// Complete snapshot files, newest first.
-fn snapshots(data: &Path) -> Vec<PathBuf> {
+fn snapshot_files(data: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data.join("snapshots")).unwrap().map(|file| file.unwrap().path());
     let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|e| e == "moim")).collect();
     // The names sort like the indexes that they cover.
@@ -28,23 +28,24 @@ fn snapshots(data: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn covers(snapshot: &Path) -> u64 {
+fn snapshot_index(snapshot: &Path) -> u64 {
     SnapshotReader::open(snapshot).unwrap().point().index().unwrap()
 }
 
 /// Writes enough entries for another snapshot, and some more, so that the log alone does not reach back to the one
 /// before it.
-async fn another_snapshot(node: &Node, by: &Holder, data: &Path) -> PathBuf {
-    let before = snapshots(data).first().cloned();
-    node.write(by, SNAPSHOT_EVERY + 50).await;
+async fn write_next_snapshot(node: &Node, by: &SessionEpoch, data: &Path) -> PathBuf {
+    let before = snapshot_files(data).first().cloned();
+    node.write_entries(by, ENTRIES_PER_SNAPSHOT + 50).await;
     // No further snapshot is being written once the newest covers all but the last entries.
-    let is_last = |newest: &PathBuf| covers(newest) + SNAPSHOT_EVERY > node.store.status().applied;
-    until(|| snapshots(data).first().is_some_and(|newest| Some(newest) > before.as_ref() && is_last(newest))).await;
-    snapshots(data).remove(0)
+    let is_last = |newest: &PathBuf| snapshot_index(newest) + ENTRIES_PER_SNAPSHOT > node.store.status().applied;
+    wait_until(|| snapshot_files(data).first().is_some_and(|newest| Some(newest) > before.as_ref() && is_last(newest)))
+        .await;
+    snapshot_files(data).remove(0)
 }
 
 /// Indexes of the first and the last entry in the log of a stopped node.
-async fn ends_of_log(data: &Path) -> (u64, u64) {
+async fn log_bounds(data: &Path) -> (u64, u64) {
     let log = Log::open(&data.join("log"), Options::default()).unwrap();
     let (last, entries) = (log.last_index().unwrap(), log.counts().1 as u64);
     log.close().await.unwrap();
@@ -52,7 +53,7 @@ async fn ends_of_log(data: &Path) -> (u64, u64) {
 }
 
 /// Replaces all entries of a stopped node by those of an earlier leader, and adds some more.
-async fn go_back_to_an_earlier_leader(data: &Path) {
+async fn write_stale_entries(data: &Path) {
     let mut log = Log::open(&data.join("log"), Options::default()).unwrap();
     let id = |index| WireLogId { term: 0, node: 1, index };
     let entry = |index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap();
@@ -63,7 +64,7 @@ async fn go_back_to_an_earlier_leader(data: &Path) {
 }
 
 /// Changes one byte in the middle.
-fn damage(file: &Path) {
+fn corrupt_file(file: &Path) {
     let mut bytes = fs::read(file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -71,44 +72,47 @@ fn damage(file: &Path) {
 }
 
 /// Adds a node, which must get the state of the others.
-async fn one_more_arrives(c: &mut Cluster) {
-    let new = c.add("new").await;
-    c.all_started().await;
-    c.agree().await;
-    assert!(c.node(new).installed.load(Ordering::SeqCst) > 0, "the log was purged, so the state came as a snapshot");
+async fn assert_joins_by_snapshot(c: &mut Cluster) {
+    let new = c.add_node("new").await;
+    c.wait_started().await;
+    c.assert_converged().await;
+    assert!(
+        c.node(new).installed_snapshots.load(Ordering::SeqCst) > 0,
+        "the log was purged, so the state came as a snapshot"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_the_log_begins_after_the_newest_readable_snapshot_a_start_writes_another() {
+async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_one() {
     let mut c = Cluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data(0));
-    let first = another_snapshot(c.node(0), &by, &data).await;
+    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
+    let first = write_next_snapshot(c.node(0), &by, &data).await;
     let kept = data.join("kept");
     fs::copy(&first, &kept).unwrap();
     // The log is purged in the background, some time after each snapshot.
     loop {
-        another_snapshot(c.node(0), &by, &data).await;
+        write_next_snapshot(c.node(0), &by, &data).await;
         c.stop(0).await;
-        if covers(&kept) + 1 < ends_of_log(&data).await.0 {
+        if snapshot_index(&kept) + 1 < log_bounds(&data).await.0 {
             break;
         }
         c.reopen(0).await;
-        c.all_started().await;
+        c.wait_started().await;
     }
-    snapshots(&data).iter().for_each(|newer| fs::remove_file(newer).unwrap());
+    snapshot_files(&data).iter().for_each(|newer| fs::remove_file(newer).unwrap());
     fs::rename(&kept, &first).unwrap();
 
     c.reopen(0).await;
-    c.all_started().await;
-    one_more_arrives(&mut c).await;
+    c.wait_started().await;
+    assert_joins_by_snapshot(&mut c).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_a_checkpoint_is_ahead_of_the_log_a_start_writes_a_snapshot_of_it() {
+async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     let mut c = Cluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data(0));
-    let snapshot = another_snapshot(c.node(0), &by, &data).await;
-    c.node(0).write(&by, 10).await;
+    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
+    let snapshot = write_next_snapshot(c.node(0), &by, &data).await;
+    c.node(0).write_entries(&by, 10).await;
     c.stop(0).await;
     let before = data.join("before");
     fs::create_dir(&before).unwrap();
@@ -116,83 +120,83 @@ async fn where_a_checkpoint_is_ahead_of_the_log_a_start_writes_a_snapshot_of_it(
         fs::copy(file.path(), before.join(file.file_name())).unwrap();
     }
     c.reopen(0).await;
-    c.all_started().await;
-    c.node(0).write(&by, 10).await;
+    c.wait_started().await;
+    c.node(0).write_entries(&by, 10).await;
     c.stop(0).await;
     // This simulates a power cut that lost everything that was not synced.
     fs::remove_dir_all(data.join("log")).unwrap();
     fs::rename(&before, data.join("log")).unwrap();
-    assert_eq!(snapshots(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
-    assert!(covers(&snapshot) < ends_of_log(&data).await.1);
+    assert_eq!(snapshot_files(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
+    assert!(snapshot_index(&snapshot) < log_bounds(&data).await.1);
 
     c.reopen(0).await;
-    c.all_started().await;
-    one_more_arrives(&mut c).await;
+    c.wait_started().await;
+    assert_joins_by_snapshot(&mut c).await;
 }
 
 /// The log has lost unsynced entries after a power cut, and still has the older ones that they replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_the_log_has_other_entries_than_were_applied_a_start_goes_on_from_the_checkpoint() {
+async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
     let mut c = Cluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data(0));
-    c.node(0).write(&by, 10).await;
-    let texts = c.node(0).texts();
+    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
+    c.node(0).write_entries(&by, 10).await;
+    let texts = c.node(0).lobby_texts();
     c.stop(0).await;
-    go_back_to_an_earlier_leader(&data).await;
+    write_stale_entries(&data).await;
 
     c.reopen(0).await;
-    c.all_started().await;
-    assert_eq!(c.node(0).texts(), texts);
-    one_more_arrives(&mut c).await;
+    c.wait_started().await;
+    assert_eq!(c.node(0).lobby_texts(), texts);
+    assert_joins_by_snapshot(&mut c).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_snapshot_is_damaged_writes_another_for_who_needs_it() {
+async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     // A single voter leads for as long as it runs, so no other node can send its snapshot instead.
     let mut c = Cluster::new(1).await;
-    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data(0));
+    let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
     for _ in 0..3 {
-        another_snapshot(c.node(0), &by, &data).await;
+        write_next_snapshot(c.node(0), &by, &data).await;
     }
-    let newest = snapshots(&data).remove(0);
-    damage(&newest);
+    let newest = snapshot_files(&data).remove(0);
+    corrupt_file(&newest);
     let damaged = fs::read(&newest).unwrap();
 
-    one_more_arrives(&mut c).await;
-    assert!(snapshots(&data).iter().all(|file| fs::read(file).unwrap() != damaged), "it is still there");
+    assert_joins_by_snapshot(&mut c).await;
+    assert!(snapshot_files(&data).iter().all(|file| fs::read(file).unwrap() != damaged), "it is still there");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_start_without_checkpoint_and_newest_snapshot_goes_on_from_the_one_before() {
+async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previous_one() {
     // While there is only one snapshot, the state before it is the beginning of the log.
     for count in [1, 2] {
         let mut c = Cluster::new(1).await;
-        let (by, data) = (c.node(0).open_in_lobby("client").await, c.data(0));
+        let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
         for _ in 0..count {
-            another_snapshot(c.node(0), &by, &data).await;
+            write_next_snapshot(c.node(0), &by, &data).await;
         }
         // The log is purged in the background, some time after the second snapshot. Only a stopped node shows it.
         let purged = async {
             loop {
                 c.stop(0).await;
-                let first = ends_of_log(&data).await.0;
+                let first = log_bounds(&data).await.0;
                 c.reopen(0).await;
-                c.all_started().await;
+                c.wait_started().await;
                 if count == 1 || first > 0 {
                     break;
                 }
             }
         };
-        timeout(PATIENCE, purged).await.expect("the log is purged up to the first snapshot");
-        c.node(0).write(&by, 10).await;
+        timeout(WAIT_TIMEOUT, purged).await.expect("the log is purged up to the first snapshot");
+        c.node(0).write_entries(&by, 10).await;
         let (index, hash) = c.store(0).hash_at(None).unwrap();
         c.stop(0).await;
-        let newest = snapshots(&data).remove(0);
-        damage(&newest);
+        let newest = snapshot_files(&data).remove(0);
+        corrupt_file(&newest);
         fs::write(data.join("state").join("CURRENT"), "damaged").unwrap();
 
         c.reopen(0).await;
-        c.all_started().await;
+        c.wait_started().await;
         assert_eq!(c.store(0).hash_at(Some(index)), Ok((index, hash)));
         assert!(!newest.exists(), "it is not moved aside");
     }

@@ -13,14 +13,17 @@ use std::{
 
 use moim_raft::{
     Error, Store, Ticket,
-    command::{Command, Effect, Holder, Limits, Position, Reply, Sid, Unseated, User},
+    command::{Command, Effect, Limits, Position, Reply, SessionEpoch, Sid, UnseatReason, User},
     marker,
-    state::Applied,
+    state::AppliedCommand,
 };
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, GRACE, Node, PATIENCE, SNAPSHOT_EVERY, lobby, ns, ports, say, sid, texts, until};
-use crate::size::size;
+use crate::harness::{
+    Cluster, ENTRIES_PER_SNAPSHOT, Node, PRESENCE_GRACE, WAIT_TIMEOUT, lobby, lobby_texts, ns, ports, publish, sid,
+    wait_until,
+};
+use crate::test_size::test_size;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_one_cluster_and_play_one_order() {
@@ -32,28 +35,29 @@ async fn three_nodes_form_one_cluster_and_play_one_order() {
     for i in 0..3 {
         clients.push(c.node(i).open_in_lobby(&format!("client{i}")).await);
     }
-    let start = c.node(2).call(say(&clients[2], "go")).await.position;
+    let start = c.node(2).call(publish(&clients[2], "go")).await.position;
     let proposers = (0..3).map(|i| {
         let (store, by) = (c.store(i), clients[i].clone());
         tokio::spawn(async move {
             for n in 0..20 {
-                let done = store.call(say(&by, format!("{i}:{n}"))).await.expect("a quorum is there");
+                let done = store.execute(publish(&by, format!("{i}:{n}"))).await.expect("a quorum is there");
                 assert!(matches!(done.reply, Reply::Published { position, .. } if position == done.position));
                 // The proposer reads its own writes.
-                assert!(store.read(texts).contains(&format!("{i}:{n}")));
+                assert!(store.read(lobby_texts).contains(&format!("{i}:{n}")));
             }
         })
     });
     for proposer in proposers.collect::<Vec<_>>() {
         proposer.await.unwrap();
     }
-    c.agree().await;
+    c.assert_converged().await;
     let end = c.store(0).read(|state| state.position());
     let played = |i: usize| {
         let played = c.node(i).played.lock().unwrap();
         played.iter().filter(|a| a.position >= start).map(|a| format!("{a:?}")).collect::<Vec<_>>()
     };
-    until(|| (0..3).all(|i| c.node(i).played.lock().unwrap().last().is_some_and(|last| last.position >= end))).await;
+    wait_until(|| (0..3).all(|i| c.node(i).played.lock().unwrap().last().is_some_and(|last| last.position >= end)))
+        .await;
     assert!(played(0).len() > 60);
     assert!(played(0) == played(1) && played(1) == played(2));
 }
@@ -61,11 +65,11 @@ async fn three_nodes_form_one_cluster_and_play_one_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_leader_stores_the_limits_also_when_they_are_the_defaults() {
     let c = Cluster::new(3).await;
-    until(|| (0..3).all(|i| c.store(i).read(|state| *state.limits() == Limits::default()))).await;
+    wait_until(|| (0..3).all(|i| c.store(i).read(|state| *state.limits() == Limits::default()))).await;
 }
 
 /// Presence changes that a node has played, in order: the user, and whether it is online.
-fn told(node: &Node) -> Vec<(String, bool)> {
+fn presence_events(node: &Node) -> Vec<(String, bool)> {
     let played = node.played.lock().unwrap();
     let effects = played.iter().flat_map(|applied| &applied.effects);
     let presence = effects.filter_map(|effect| match effect {
@@ -76,7 +80,7 @@ fn told(node: &Node) -> Vec<(String, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_user_is_offline_after_its_grace_and_a_restarted_nodes_users_never_were() {
+async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_restart() {
     let mut c = Cluster::new(3).await;
     let leader = c.leader().await;
     let (stays, restarted) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -84,45 +88,45 @@ async fn a_lost_user_is_offline_after_its_grace_and_a_restarted_nodes_users_neve
     let gone = c.node(stays).open_in_lobby("gone").await;
     c.stop(restarted).await;
     c.reopen(restarted).await;
-    c.all_started().await;
-    let resume = c.node(restarted).resume(&back, "back");
+    c.wait_started().await;
+    let resume = c.node(restarted).resume_command(&back, "back");
     assert!(matches!(c.node(restarted).call(resume).await.reply, Reply::Seated { generation: 2, .. }));
     let lost = Instant::now();
     c.node(stays).call(Command::Lost(vec![gone])).await;
-    until(|| c.running().all(|node| !told(node).is_empty())).await;
-    assert!(lost.elapsed() >= GRACE);
+    wait_until(|| c.running().all(|node| !presence_events(node).is_empty())).await;
+    assert!(lost.elapsed() >= PRESENCE_GRACE);
     let online = |name: &str| c.store(0).read(|state| state.is_online(&ns(), &User::new(name).unwrap()));
-    until(|| !online("gone")).await;
+    wait_until(|| !online("gone")).await;
     assert!(online("back"));
     // This took longer than the leader needs for a user that was lost with its node.
-    assert!(c.running().all(|node| told(node) == [("gone".to_owned(), false)]));
+    assert!(c.running().all(|node| presence_events(node) == [("gone".to_owned(), false)]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ticket_is_answered_once_when_the_player_comes_to_it() {
+async fn a_ticket_completes_once_when_its_command_is_played() {
     let c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     let node = c.node(0);
     node.playing.send_replace(false);
-    let answers = Arc::new(AtomicUsize::new(0));
+    let completions = Arc::new(AtomicUsize::new(0));
     for n in 0..20 {
-        let answers = answers.clone();
+        let completions = completions.clone();
         let ticket = Ticket::new(move |outcome| {
             assert!(outcome.is_ok());
-            answers.fetch_add(1, Ordering::SeqCst);
+            completions.fetch_add(1, Ordering::SeqCst);
         });
-        node.store.propose(say(&by, n.to_string()), ticket);
+        node.store.propose(publish(&by, n.to_string()), ticket);
     }
-    until(|| node.texts().len() == 20).await;
-    assert_eq!(answers.load(Ordering::SeqCst), 0, "applied is not played");
+    wait_until(|| node.lobby_texts().len() == 20).await;
+    assert_eq!(completions.load(Ordering::SeqCst), 0, "applied is not played");
     node.playing.send_replace(true);
-    until(|| answers.load(Ordering::SeqCst) == 20).await;
-    node.call(say(&by, "after")).await;
-    assert_eq!(answers.load(Ordering::SeqCst), 20);
+    wait_until(|| completions.load(Ordering::SeqCst) == 20).await;
+    node.call(publish(&by, "after")).await;
+    assert_eq!(completions.load(Ordering::SeqCst), 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_feed_that_is_not_worked_off_holds_apply_back_and_loses_nothing() {
+async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
     let c = Cluster::new(3).await;
     let leader = c.leader().await;
     let slow = (leader + 1) % 3;
@@ -130,15 +134,15 @@ async fn a_feed_that_is_not_worked_off_holds_apply_back_and_loses_nothing() {
     let start = c.node(slow).call(Command::EndDrain { node: 0 }).await.position;
     c.node(slow).playing.send_replace(false);
     for n in 0..400 {
-        c.store(leader).call(say(&by, n.to_string())).await.expect("the other two are a quorum");
+        c.store(leader).execute(publish(&by, n.to_string())).await.expect("the other two are a quorum");
     }
-    let applied = c.node(slow).texts().len();
+    let applied = c.node(slow).lobby_texts().len();
     assert!((1..=300).contains(&applied), "{applied} of 400 were applied without a player");
     c.node(slow).playing.send_replace(true);
-    until(|| c.node(slow).texts().len() == 400).await;
-    c.agree().await;
+    wait_until(|| c.node(slow).lobby_texts().len() == 400).await;
+    c.assert_converged().await;
     let end = c.store(slow).read(|state| state.position());
-    until(|| c.node(slow).played.lock().unwrap().last().unwrap().position >= end).await;
+    wait_until(|| c.node(slow).played.lock().unwrap().last().unwrap().position >= end).await;
     let played: Vec<u64> = c.node(slow).played.lock().unwrap().iter().map(|a| a.position.0).collect();
     let since: Vec<u64> = played.into_iter().filter(|p| *p >= start.0).collect();
     assert_eq!(since, (start.0..=end.0).collect::<Vec<_>>());
@@ -149,23 +153,23 @@ async fn a_batch_that_waits_for_a_player_is_in_the_log_once() {
     let c = Cluster::new(3).await;
     let leader = c.leader().await;
     let slow = (leader + 1) % 3;
-    let (by, own) = (c.node(leader).open_in_lobby("client").await, c.node(slow).open_in_lobby("own").await);
+    let (by, local_session) = (c.node(leader).open_in_lobby("client").await, c.node(slow).open_in_lobby("own").await);
     c.node(slow).playing.send_replace(false);
     for n in 0..300 {
-        c.store(leader).call(say(&by, n.to_string())).await.expect("the other two are a quorum");
+        c.store(leader).execute(publish(&by, n.to_string())).await.expect("the other two are a quorum");
     }
-    let answered = Arc::new(AtomicUsize::new(0));
-    let (store, told) = (c.store(slow), answered.clone());
-    store.propose(say(&own, "mine"), Ticket::new(move |_| _ = told.fetch_add(1, Ordering::SeqCst)));
-    until(|| c.node(leader).texts().last().is_some_and(|last| last == "mine")).await;
+    let outcomes = Arc::new(AtomicUsize::new(0));
+    let (store, captured) = (c.store(slow), outcomes.clone());
+    store.propose(publish(&local_session, "mine"), Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)));
+    wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == "mine")).await;
     let before = c.store(leader).status().committed;
     // This is longer than the timeout for a leader's response.
     tokio::time::sleep(Duration::from_millis(4500)).await;
     assert_eq!(c.store(leader).status().committed, before);
     c.node(slow).playing.send_replace(true);
-    until(|| answered.load(Ordering::SeqCst) == 1).await;
-    c.node(slow).call(say(&own, "after")).await;
-    c.agree().await;
+    wait_until(|| outcomes.load(Ordering::SeqCst) == 1).await;
+    c.node(slow).call(publish(&local_session, "after")).await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,9 +178,9 @@ async fn the_leader_sweeps_rooms_that_everybody_left() {
     c.limits.history_ttl_ms = 300;
     c.stop(0).await;
     c.reopen(0).await;
-    c.all_started().await;
+    c.wait_started().await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(say(&by, "last words")).await;
+    c.node(0).call(publish(&by, "last words")).await;
     c.node(0).call(Command::Leave { by, room: lobby() }).await;
     assert!(c.store(0).read(|state| state.room(&ns(), &lobby()).is_some()));
     let swept = async {
@@ -185,12 +189,12 @@ async fn the_leader_sweeps_rooms_that_everybody_left() {
             c.node(0).call(Command::EndDrain { node: 0 }).await;
         }
     };
-    timeout(PATIENCE, swept).await.expect("nobody can read it any more");
+    timeout(WAIT_TIMEOUT, swept).await.expect("nobody can read it any more");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command() {
-    let sessions: usize = size(3000, 6000);
+    let sessions: usize = test_size(3000, 6000);
     let c = Cluster::new(1).await;
     let sid = |n: usize| Sid::parse(&format!("{n:020}")).unwrap();
     let opened = (0..sessions).map(|n| {
@@ -200,42 +204,42 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
         c.node(0).call(Command::Open { sid: sid(n), ns: ns(), user, guest: false, pid })
     });
     futures_util::future::join_all(opened).await;
-    let lost = (0..sessions).map(|n| Holder { sid: sid(n), generation: 1 }).collect();
+    let lost = (0..sessions).map(|n| SessionEpoch { sid: sid(n), generation: 1 }).collect();
     c.node(0).call(Command::Lost(lost)).await;
-    let expired = |applied: &Applied| {
-        let ends = applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: Unseated::Expired, .. }));
+    let expired = |applied: &AppliedCommand| {
+        let ends = applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: UnseatReason::Expired, .. }));
         Some(ends.count()).filter(|ends| *ends > 0)
     };
     let played = || c.node(0).played.lock().unwrap().iter().filter_map(expired).collect::<Vec<_>>();
-    until(|| played().iter().sum::<usize>() == sessions).await;
+    wait_until(|| played().iter().sum::<usize>() == sessions).await;
     assert_eq!(played(), vec![1000; sessions / 1000]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_closes_although_nobody_works_its_feed_off() {
+async fn a_node_closes_although_nobody_reads_its_feed() {
     let mut c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     c.node(1).playing.send_replace(false);
     for n in 0..400 {
-        c.node(0).call(say(&by, n.to_string())).await;
+        c.node(0).call(publish(&by, n.to_string())).await;
     }
     let waiting = tokio::spawn({
         let (store, by) = (c.store(1), by.clone());
-        async move { store.call(say(&by, "mine")).await.map(|_| ()) }
+        async move { store.execute(publish(&by, "mine")).await.map(|_| ()) }
     });
     let (store, playing) = (c.store(1), c.node(1).playing.clone());
-    timeout(PATIENCE, store.close()).await.expect("closes in time").unwrap();
+    timeout(WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
     drop(store);
     playing.send_replace(true);
-    assert!(timeout(PATIENCE, waiting).await.expect("the ticket completes").unwrap().is_err());
+    assert!(timeout(WAIT_TIMEOUT, waiting).await.expect("the ticket completes").unwrap().is_err());
     c.nodes[1] = None;
     c.reopen(1).await;
-    c.all_started().await;
-    until(|| c.node(1).texts() == c.node(0).texts()).await;
+    c.wait_started().await;
+    wait_until(|| c.node(1).lobby_texts() == c.node(0).lobby_texts()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_without_one_node_and_it_catches_up() {
+async fn writes_continue_without_one_node_and_it_catches_up() {
     let mut c = Cluster::new(3).await;
     for stopped in [c.leader().await, (c.leader().await + 1) % 3] {
         let other = (stopped + 1) % 3;
@@ -243,15 +247,15 @@ async fn writes_go_on_without_one_node_and_it_catches_up() {
         c.node(stopped).call(Command::EndDrain { node: 0 }).await;
         c.stop(stopped).await;
         for n in 0..10 {
-            c.node(other).call(say(&by, n.to_string())).await;
+            c.node(other).call(publish(&by, n.to_string())).await;
         }
         c.store(other).linearizable().await.expect("two are a quorum");
         let end = c.store(other).read(|state| state.position());
         c.reopen(stopped).await;
-        c.all_started().await;
+        c.wait_started().await;
         assert!(c.store(stopped).read(|state| state.position()) > end, "started after it had caught up");
-        c.agree().await;
-        assert_eq!(c.node(stopped).texts(), c.node(other).texts());
+        c.assert_converged().await;
+        assert_eq!(c.node(stopped).lobby_texts(), c.node(other).lobby_texts());
         let first = c.node(stopped).played.lock().unwrap().first().map(|applied| applied.position);
         assert!(first.is_none_or(|first| first > end), "what was applied before the start is not played");
     }
@@ -268,50 +272,53 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     }
     let store = c.store(alone);
     for n in 0..3 {
-        let heard = store.call(say(&by, format!("lost {n}"))).await;
-        assert!(matches!(heard, Err(Error::Unavailable(_))), "{heard:?}");
+        let result = store.execute(publish(&by, format!("lost {n}"))).await;
+        assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
     }
     assert!(store.linearizable().await.is_err());
     // The node knows by now that there is no quorum, so no proposal waits for a response.
     let refused = async {
-        while !matches!(store.call(say(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
+        while !matches!(store.execute(publish(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
         {
         }
     };
-    timeout(PATIENCE, refused).await.expect("refused at once");
+    timeout(WAIT_TIMEOUT, refused).await.expect("refused at once");
     let back = (0..3).find(|i| c.nodes[*i].is_none()).unwrap();
     c.reopen(back).await;
-    c.all_started().await;
+    c.wait_started().await;
     let node = c.node(back);
     node.open_in_lobby("another").await;
-    until(|| *store.started().borrow()).await;
-    assert!(timeout(PATIENCE, async { while store.linearizable().await.is_err() {} }).await.is_ok());
+    wait_until(|| *store.started().borrow()).await;
+    assert!(timeout(WAIT_TIMEOUT, async { while store.linearizable().await.is_err() {} }).await.is_ok());
     c.node(alone).call(Command::EndDrain { node: 0 }).await;
-    c.agree().await;
+    c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_stop_of_all_the_state_is_there_and_nothing_is_played_again() {
+async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
     let mut c = Cluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     for n in 0..50 {
-        c.node(0).call(say(&by, n.to_string())).await;
+        c.node(0).call(publish(&by, n.to_string())).await;
     }
-    c.agree().await;
-    let (incarnations, before) = (c.running().map(|n| n.store.incarnation()).collect::<Vec<_>>(), c.node(0).texts());
-    for damage in [Damage::None, Damage::Removed, Damage::Current, Damage::Files] {
+    c.assert_converged().await;
+    let (incarnations, before) =
+        (c.running().map(|n| n.store.incarnation()).collect::<Vec<_>>(), c.node(0).lobby_texts());
+    for damage in
+        [CheckpointDamage::None, CheckpointDamage::Removed, CheckpointDamage::CurrentFile, CheckpointDamage::DataFiles]
+    {
         let end = (0..3).map(|i| c.store(i).read(|state| state.position())).max().unwrap();
         for i in 0..3 {
             c.stop(i).await;
         }
-        damage.inflict(&c.data(1).join("state"));
+        damage.inflict(&c.data_dir(1).join("state"));
         for i in 0..3 {
             c.reopen(i).await;
         }
-        c.all_started().await;
-        c.agree().await;
+        c.wait_started().await;
+        c.assert_converged().await;
         for node in c.running() {
-            assert_eq!(node.texts(), before);
+            assert_eq!(node.lobby_texts(), before);
             let attached = node.store.read(|state| state.session(&sid("client")).map(|s| state.is_attached(&s)));
             assert!(!attached.unwrap_or(false), "its node's incarnation is over");
             let played = node.played.lock().unwrap();
@@ -323,20 +330,20 @@ async fn after_a_stop_of_all_the_state_is_there_and_nothing_is_played_again() {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Damage {
+enum CheckpointDamage {
     None,
     Removed,
-    Current,
-    Files,
+    CurrentFile,
+    DataFiles,
 }
 
-impl Damage {
+impl CheckpointDamage {
     fn inflict(self, dir: &std::path::Path) {
         match self {
             Self::None => {}
             Self::Removed => fs::remove_dir_all(dir).unwrap(),
-            Self::Current => fs::write(dir.join("CURRENT"), b"\xff\xfe").unwrap(),
-            Self::Files => {
+            Self::CurrentFile => fs::write(dir.join("CURRENT"), b"\xff\xfe").unwrap(),
+            Self::DataFiles => {
                 let number = fs::read_to_string(dir.join("CURRENT")).unwrap();
                 let mut files = files_below(&dir.join(number.trim()));
                 assert!(!files.is_empty());
@@ -358,19 +365,19 @@ fn files_below(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_changes() {
-    const EACH: usize = 667;
+    const PROPOSALS_PER_NODE: usize = 667;
     let c = Cluster::new(3).await;
-    let answered: Answered = Arc::default();
+    let outcomes: Outcomes = Arc::default();
     let mut proposers = Vec::new();
     for i in 0..3 {
         let by = c.node(i).open_in_lobby(&format!("client{i}")).await;
-        let (store, answered) = (c.store(i), answered.clone());
-        proposers.push(tokio::spawn(propose_numbered(store, by, i, EACH, answered)));
+        let (store, outcomes) = (c.store(i), outcomes.clone());
+        proposers.push(tokio::spawn(propose_numbered(store, by, i, PROPOSALS_PER_NODE, outcomes)));
     }
     for _ in 0..2 {
         let leader = c.leader().await;
-        until(|| answered.lock().unwrap().len() > 300).await;
-        c.store(leader).hand_over().await;
+        wait_until(|| outcomes.lock().unwrap().len() > 300).await;
+        c.store(leader).transfer_leadership().await;
         let status: Vec<_> = c
             .running()
             .map(|n| {
@@ -379,43 +386,46 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
             })
             .collect();
         assert_ne!(c.leader().await, leader, "{status:?}");
-        eprintln!("{} outcomes when {leader} had transferred leadership {status:?}", answered.lock().unwrap().len());
+        eprintln!("{} outcomes when {leader} had transferred leadership {status:?}", outcomes.lock().unwrap().len());
     }
     for proposer in proposers {
         proposer.await.unwrap();
     }
-    c.agree().await;
+    c.assert_converged().await;
     // The history keeps the last 1,000 messages, and the players have recorded all.
     for i in 0..3 {
         let end = c.store(i).read(|state| state.position());
-        until(|| c.node(i).played.lock().unwrap().last().unwrap().position >= end).await;
+        wait_until(|| c.node(i).played.lock().unwrap().last().unwrap().position >= end).await;
     }
     let played = c.node(0).played.lock().unwrap();
-    let messages: Vec<(Position, String)> = played.iter().flat_map(|a| &a.effects).filter_map(message).collect();
-    let answered = answered.lock().unwrap();
-    for (_, why) in answered.iter().filter_map(|(text, answer)| Some((text, answer.as_ref().err()?))) {
+    let messages: Vec<(Position, String)> = played.iter().flat_map(|a| &a.effects).filter_map(lobby_message).collect();
+    let outcomes = outcomes.lock().unwrap();
+    for (_, why) in outcomes.iter().filter_map(|(text, result)| Some((text, result.as_ref().err()?))) {
         // A planned change of leader is no reason to refuse a proposal, but a machine may be too busy for a quorum.
         assert!(["quorum", "declared down", "outcome is not known"].iter().any(|busy| why.contains(busy)), "{why}");
     }
     // A proposal that was refused may still have taken effect.
-    let has_effect = |text: &String| answered[text].is_ok() || messages.iter().any(|(_, said)| said == text);
+    let has_effect = |text: &String| outcomes[text].is_ok() || messages.iter().any(|(_, published)| published == text);
     for i in 0..3 {
         let mine = messages.iter().map(|(_, text)| text).filter(|text| text.starts_with(&format!("{i}:")));
-        let expected = (0..EACH).map(|n| format!("{i}:{n}")).filter(has_effect);
+        let expected = (0..PROPOSALS_PER_NODE).map(|n| format!("{i}:{n}")).filter(has_effect);
         assert_eq!(mine.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     }
-    let is_there = |(position, text): &(Position, String)| answered[text].as_ref().is_ok_and(|at| at == position);
-    assert!(messages.iter().all(|said| answered[&said.1].is_err() || is_there(said)), "the ack names the position");
+    let is_there = |(position, text): &(Position, String)| outcomes[text].as_ref().is_ok_and(|at| at == position);
+    assert!(
+        messages.iter().all(|published| outcomes[&published.1].is_err() || is_there(published)),
+        "the ack names the position"
+    );
 }
 
 /// The outcome of each proposal by its text: its position, or the reason why it was refused.
-type Answered = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
+type Outcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
 
-fn message(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
-    use moim_raft::command::{Effect, What};
+fn lobby_message(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
+    use moim_raft::command::{Effect, EntryBody};
     match effect {
         Effect::Entry { entry, room, .. } if *room == lobby() => match &entry.what {
-            What::Message { text, .. } => Some((entry.position, text.clone())),
+            EntryBody::Message { text, .. } => Some((entry.position, text.clone())),
             _ => None,
         },
         _ => None,
@@ -423,20 +433,26 @@ fn message(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
 }
 
 /// Proposes numbered messages, with up to 32 in flight.
-async fn propose_numbered(store: Store, by: moim_raft::command::Holder, i: usize, count: usize, answered: Answered) {
+async fn propose_numbered(
+    store: Store,
+    by: moim_raft::command::SessionEpoch,
+    i: usize,
+    count: usize,
+    outcomes: Outcomes,
+) {
     let window = Arc::new(tokio::sync::Semaphore::new(32));
     for n in 0..count {
         let permit = window.clone().acquire_owned().await.unwrap();
-        let (text, answered) = (format!("{i}:{n}"), answered.clone());
-        let told = text.clone();
+        let (text, outcomes) = (format!("{i}:{n}"), outcomes.clone());
+        let captured = text.clone();
         let ticket = Ticket::new(move |outcome| {
-            let answer = outcome.map(|applied| applied.position).map_err(|why| why.to_string());
-            answered.lock().unwrap().insert(told, answer);
+            let result = outcome.map(|applied| applied.position).map_err(|why| why.to_string());
+            outcomes.lock().unwrap().insert(captured, result);
             drop(permit);
         });
-        store.propose(say(&by, text), ticket);
+        store.propose(publish(&by, text), ticket);
     }
-    drop(timeout(PATIENCE, window.acquire_many(32)).await.expect("all tickets complete"));
+    drop(timeout(WAIT_TIMEOUT, window.acquire_many(32)).await.expect("all tickets complete"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -446,40 +462,40 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;
     c.stop(away).await;
-    for n in 0..SNAPSHOT_EVERY * 4 {
+    for n in 0..ENTRIES_PER_SNAPSHOT * 4 {
         // One at a time, so that each is an entry of its own.
-        c.node(leader).call(say(&by, n.to_string())).await;
+        c.node(leader).call(publish(&by, n.to_string())).await;
     }
     // A leader keeps the entries that a node still needs, if it had contact with that node a moment ago. A follower has
     // purged them already.
     c.replace_leader(leader).await;
     c.reopen(away).await;
-    c.all_started().await;
-    c.agree().await;
+    c.wait_started().await;
+    c.assert_converged().await;
     // The log alone was not enough to catch up. The player learns of the snapshot after apply.
-    until(|| c.node(away).installed.load(Ordering::SeqCst) == 1).await;
-    assert_eq!(c.node(away).texts(), c.node(leader).texts());
+    wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) == 1).await;
+    assert_eq!(c.node(away).lobby_texts(), c.node(leader).lobby_texts());
     // The node works on the installed snapshot: its proposals take effect, and its next start continues from there.
-    let own = c.node(away).open_in_lobby("own").await;
-    c.node(away).call(say(&own, "after")).await;
+    let local_session = c.node(away).open_in_lobby("own").await;
+    c.node(away).call(publish(&local_session, "after")).await;
     c.stop(away).await;
     c.reopen(away).await;
-    c.all_started().await;
-    c.agree().await;
-    assert_eq!(c.node(away).installed.load(Ordering::SeqCst), 0);
-    assert!(c.node(away).texts().contains(&"after".to_owned()));
+    c.wait_started().await;
+    c.assert_converged().await;
+    assert_eq!(c.node(away).installed_snapshots.load(Ordering::SeqCst), 0);
+    assert!(c.node(away).lobby_texts().contains(&"after".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_says_so_and_proposes_nothing_more() {
+async fn a_removed_node_reports_it_and_proposes_nothing_more() {
     let c = Cluster::new(3).await;
     let removed = (c.leader().await + 1) % 3;
     let (store, other) = (c.store(removed), c.node((removed + 1) % 3));
-    c.node(removed).open("client", "client").await;
+    c.node(removed).open_session("client", "client").await;
     other.call(Command::Removed { node: store.node() }).await;
-    let why = store.call(Command::EndDrain { node: 0 }).await;
+    let why = store.execute(Command::EndDrain { node: 0 }).await;
     assert!(why.is_err(), "{why:?}");
-    let why = timeout(PATIENCE, store.fatal()).await.expect("it cannot continue");
+    let why = timeout(WAIT_TIMEOUT, store.wait_for_fatal()).await.expect("it cannot continue");
     assert!(why.to_string().contains("removed"), "{why}");
     assert_eq!(other.store.read(|state| state.nodes().len()), 2);
     let attached = other.store.read(|state| state.session(&sid("client")).map(|s| state.is_attached(&s)));
@@ -489,15 +505,15 @@ async fn a_removed_node_says_so_and_proposes_nothing_more() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     let mut cluster = Cluster::new(1).await;
-    cluster.all_started().await;
+    cluster.wait_started().await;
     cluster.stop(0).await;
-    let (log, aside) = (cluster.data(0).join("log"), cluster.data(0).with_extension("aside"));
+    let (log, aside) = (cluster.data_dir(0).join("log"), cluster.data_dir(0).with_extension("aside"));
     std::fs::rename(&log, &aside).unwrap();
     for emptied in [false, true] {
         if emptied {
             std::fs::create_dir(&log).unwrap();
         }
-        let listener = tokio::net::TcpListener::bind(ports::address()).await.unwrap();
+        let listener = tokio::net::TcpListener::bind(ports::reserve_address()).await.unwrap();
         let Err(why) = cluster.try_open(0, listener).await else { panic!("it votes again") };
         let why = why.to_string();
         assert!(why.starts_with("refused: the log in ") && why.contains("move the whole data folder away"), "{why}");
@@ -505,44 +521,44 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     std::fs::remove_dir(&log).unwrap();
     std::fs::rename(&aside, &log).unwrap();
     cluster.reopen(0).await;
-    cluster.all_started().await;
+    cluster.wait_started().await;
 }
 
 /// The node's next incarnation number was used before, by a start that its folder does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_identity_was_put_back_starts_under_a_number_that_is_free() {
+async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     let mut cluster = Cluster::new(3).await;
-    cluster.all_started().await;
-    let identity = cluster.data(0).join("identity");
+    cluster.wait_started().await;
+    let identity = cluster.data_dir(0).join("identity");
     let old = std::fs::read(&identity).unwrap();
     cluster.stop(0).await;
     cluster.reopen(0).await;
-    cluster.all_started().await;
+    cluster.wait_started().await;
     cluster.stop(0).await;
     let before = cluster.store(1).status().applied;
     std::fs::write(&identity, old).unwrap();
-    std::fs::remove_file(marker::path(&cluster.data(0))).unwrap();
+    std::fs::remove_file(marker::path(&cluster.data_dir(0))).unwrap();
     cluster.reopen(0).await;
-    cluster.all_started().await;
+    cluster.wait_started().await;
     assert_eq!(cluster.store(0).incarnation(), 3);
     let entries = cluster.store(1).status().applied - before;
     assert!(entries < 100, "{entries} entries for one start");
-    cluster.agree().await;
+    cluster.assert_converged().await;
 }
 
 /// Copies a folder, and replaces the target if it exists.
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let file = file.unwrap().path();
         let to = to.join(file.file_name().unwrap());
-        if file.is_dir() { copy(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
+        if file.is_dir() { copy_dir(&file, &to) } else { _ = fs::copy(&file, &to).unwrap() }
     }
 }
 
-async fn refusal(cluster: &Cluster, i: usize) -> String {
-    let listener = ports::listen(&cluster.listens[i]).await;
+async fn open_error(cluster: &Cluster, i: usize) -> String {
+    let listener = ports::listen(&cluster.listen_addrs[i]).await;
     match cluster.try_open(i, listener).await {
         Ok(_) => panic!("it votes with less than it acknowledged"),
         Err(why) => why.to_string(),
@@ -553,71 +569,71 @@ async fn refusal(cluster: &Cluster, i: usize) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_data_folder_does_not_start() {
     let mut c = Cluster::new(1).await;
-    let data = c.data(0);
+    let data = c.data_dir(0);
     let [early, running, last] = ["early", "running", "last"].map(|name| data.with_extension(name));
     c.stop(0).await;
-    copy(&data, &early);
+    copy_dir(&data, &early);
     c.reopen(0).await;
     let by = c.node(0).open_in_lobby("client").await;
-    copy(&data, &running);
+    copy_dir(&data, &running);
     for n in 0..10 {
-        c.node(0).call(say(&by, format!("acknowledged {n}"))).await;
+        c.node(0).call(publish(&by, format!("acknowledged {n}"))).await;
     }
     c.stop(0).await;
-    copy(&data, &last);
-    copy(&early, &data);
-    let why = refusal(&c, 0).await;
+    copy_dir(&data, &last);
+    copy_dir(&early, &data);
+    let why = open_error(&c, 0).await;
     assert!(why.starts_with("refused: ") && why.contains("it was started 1 times, the node 2 times"), "{why}");
-    copy(&running, &data);
-    let why = refusal(&c, 0).await;
+    copy_dir(&running, &data);
+    let why = open_error(&c, 0).await;
     assert!(why.contains("its log ends at") && why.contains("moim node replace") && why.contains(".cluster"), "{why}");
-    copy(&last, &data);
+    copy_dir(&last, &data);
     c.reopen(0).await;
-    c.all_started().await;
-    assert_eq!(c.node(0).texts().len(), 10);
+    c.wait_started().await;
+    assert_eq!(c.node(0).lobby_texts().len(), 10);
     c.stop(0).await;
     // An operator can still start the copy by deleting the marker.
-    copy(&running, &data);
+    copy_dir(&running, &data);
     fs::remove_file(marker::path(&data)).unwrap();
     c.reopen(0).await;
-    c.all_started().await;
-    assert!(c.node(0).texts().is_empty());
+    c.wait_started().await;
+    assert!(c.node(0).lobby_texts().is_empty());
 }
 
 /// The leader notices the old copy if there is no marker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_log_went_back_is_told_so_and_starts_again_with_the_right_one() {
+async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_restored() {
     let mut c = Cluster::new(3).await;
     let leader = c.leader().await;
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let data = c.data(follower);
+    let data = c.data_dir(follower);
     let [old, new] = ["old", "new"].map(|name| data.with_extension(name));
     let by = c.node(leader).open_in_lobby("client").await;
-    c.agree().await;
+    c.assert_converged().await;
     c.stop(follower).await;
-    copy(&data, &old);
+    copy_dir(&data, &old);
     c.reopen(follower).await;
-    c.all_started().await;
+    c.wait_started().await;
     for n in 0..10 {
-        c.node(leader).call(say(&by, format!("acknowledged {n}"))).await;
+        c.node(leader).call(publish(&by, format!("acknowledged {n}"))).await;
     }
-    c.agree().await;
+    c.assert_converged().await;
     c.stop(follower).await;
-    copy(&data, &new);
-    copy(&old, &data);
+    copy_dir(&data, &new);
+    copy_dir(&old, &data);
     fs::remove_file(marker::path(&data)).unwrap();
     c.reopen(follower).await;
-    until(|| c.store(follower).status().entering.contains("its log went back")).await;
+    wait_until(|| c.store(follower).status().entering.contains("its log went back")).await;
     assert!(!c.store(follower).status().started);
     assert_eq!(c.store(leader).status().leader, Some(c.store(leader).node()), "it still leads");
     let members = c.store(other).members().await.unwrap();
     let note = members.into_iter().find(|member| member.node == c.store(follower).node()).unwrap().note.unwrap();
     assert!(note.contains("had acknowledged") && note.contains("moim node replace"), "{note}");
-    c.node(other).call(say(&by, "the others continue")).await;
+    c.node(other).call(publish(&by, "the others continue")).await;
     c.stop(follower).await;
-    copy(&new, &data);
+    copy_dir(&new, &data);
     c.reopen(follower).await;
-    c.all_started().await;
-    c.agree().await;
+    c.wait_started().await;
+    c.assert_converged().await;
     assert!(c.store(leader).members().await.unwrap().iter().all(|member| member.note.is_none()));
 }

@@ -22,22 +22,22 @@ use tokio::{
 };
 
 /// Sockets that keep the addresses reserved until the program exits.
-static HELD: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
+static RESERVED_SOCKETS: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
 /// Reserves a port together with the ports at these offsets from it, and returns the former.
-pub fn port_with(distances: &[u16]) -> u16 {
+pub fn reserve_port_group(offsets: &[u16]) -> u16 {
     loop {
-        let port = address().port();
-        let others = distances.iter().map(|distance| hold(port.checked_add(*distance)?));
+        let port = reserve_address().port();
+        let others = offsets.iter().map(|offset| reserve_port(port.checked_add(*offset)?));
         if let Some(others) = others.collect::<Option<Vec<OwnedFd>>>() {
-            HELD.lock().expect("no panic").extend(others);
+            RESERVED_SOCKETS.lock().expect("no panic").extend(others);
             return port;
         }
     }
 }
 
 /// Reserves this port. Returns `None` if it is in use.
-fn hold(port: u16) -> Option<OwnedFd> {
+fn reserve_port(port: u16) -> Option<OwnedFd> {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
     // `SO_REUSEADDR` is set after the bind, because with it the bind would also take a port that another program has
     // reserved.
@@ -47,18 +47,18 @@ fn hold(port: u16) -> Option<OwnedFd> {
 }
 
 /// Reserves a loopback address.
-pub fn address() -> SocketAddr {
+pub fn reserve_address() -> SocketAddr {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
     // Listeners set this option too, so they may share the port with this socket.
     sockopt::set_socket_reuseaddr(&socket, true).expect("an option");
     bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let address = getsockname(&socket).expect("bound").try_into().expect("an internet address");
-    HELD.lock().expect("no panic").push(socket);
+    RESERVED_SOCKETS.lock().expect("no panic").push(socket);
     address
 }
 
-pub fn addresses(count: usize) -> Vec<SocketAddr> {
-    (0..count).map(|_| address()).collect()
+pub fn reserve_addresses(count: usize) -> Vec<SocketAddr> {
+    (0..count).map(|_| reserve_address()).collect()
 }
 
 /// Listens at an address again, and retries while it is in use. The previous listener is closed, but a child process

@@ -41,7 +41,7 @@ pub fn segments(dir: &Path) -> Vec<PathBuf> {
     segments
 }
 
-pub fn id(term: u64, index: u64) -> LogId {
+pub fn log_id(term: u64, index: u64) -> LogId {
     WireLogId { term, node: 1, index }.into()
 }
 
@@ -54,7 +54,7 @@ pub fn entry(term: u64, index: u64) -> Entry {
 
 /// Contents of a log, or the expected contents. Commit points are hints and left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct LogContents {
     pub entries: Entries,
     pub purged: Option<LogId>,
     pub vote: Option<Vote>,
@@ -73,27 +73,28 @@ impl Entries {
     }
 }
 
-impl Written {
-    pub async fn of(log: &Log) -> Self {
+impl LogContents {
+    pub async fn read_from(log: &Log) -> Self {
         let mut log = log.clone();
         let state = log.get_log_state().await.unwrap();
         let vote = log.read_vote().await.unwrap();
         let entries = log.try_get_log_entries(..).await.unwrap();
-        let entries: BTreeMap<_, _> = entries.into_iter().map(|entry| (entry.log_id.index, content(entry))).collect();
-        let last = entries.iter().next_back().map(|(index, (term, _))| id(*term, *index));
+        let entries: BTreeMap<_, _> =
+            entries.into_iter().map(|entry| (entry.log_id.index, term_and_payload(entry))).collect();
+        let last = entries.iter().next_back().map(|(index, (term, _))| log_id(*term, *index));
         assert_eq!(state.last_log_id, last.or(state.last_purged_log_id));
         Self { entries: Entries(entries), purged: state.last_purged_log_id, vote }
     }
 
     /// True if these contents equal `whole`, except that entries at the end may be missing.
-    pub fn same_but_shorter(&self, whole: &Self) -> bool {
+    pub fn is_prefix_of(&self, whole: &Self) -> bool {
         self.vote == whole.vote
             && self.purged == whole.purged
             && whole.entries.0.iter().take(self.entries.0.len()).eq(self.entries.0.iter())
     }
 }
 
-fn content(entry: Entry) -> (u64, Bytes) {
+fn term_and_payload(entry: Entry) -> (u64, Bytes) {
     match entry.payload {
         EntryPayload::Normal(Payload(bytes)) => (entry.log_id.leader_id.term, bytes),
         other => panic!("{other:?} was never written"),
@@ -101,48 +102,52 @@ fn content(entry: Entry) -> (u64, Bytes) {
 }
 
 /// A log with a model of its contents. Every call waits until it is acknowledged, and only then changes `expected`.
-pub struct Rig {
+pub struct LogTestRig {
     pub log: Log,
-    pub written: Written,
+    pub expected: LogContents,
 }
 
-impl Rig {
+impl LogTestRig {
     pub fn new(log: Log) -> Self {
-        Self { log, written: Written::default() }
+        Self { log, expected: LogContents::default() }
     }
 
     pub async fn vote(&mut self, term: u64) {
         let vote = WireVote { term, node: 1, committed: true }.into();
         self.log.save_vote(&vote).await.unwrap();
-        self.written.vote = Some(vote);
+        self.expected.vote = Some(vote);
     }
 
     pub async fn append(&mut self, term: u64, indexes: Range<u64>) {
-        queue(&mut self.log, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
-        self.log.save_committed(Some(id(term, indexes.start))).await.unwrap();
-        self.written.entries.0.extend(indexes.map(|index| (index, content(entry(term, index)))));
+        queue_append(&mut self.log, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
+        self.log.save_committed(Some(log_id(term, indexes.start))).await.unwrap();
+        self.expected.entries.0.extend(indexes.map(|index| (index, term_and_payload(entry(term, index)))));
     }
 
     /// Truncates the log from `next` on. The next write acknowledges it.
     pub async fn truncate(&mut self, next: u64) {
-        let written = &self.written;
-        let at = |index| written.entries.0.get(&index).map(|(term, _)| id(*term, index)).or(written.purged);
+        let written = &self.expected;
+        let at = |index| written.entries.0.get(&index).map(|(term, _)| log_id(*term, index)).or(written.purged);
         let last = next.checked_sub(1).and_then(at);
         self.log.truncate_after(last).await.unwrap();
-        self.written.entries.0.split_off(&next);
+        self.expected.entries.0.split_off(&next);
     }
 
     /// Purges the log up to `index`. The next write acknowledges it.
     pub async fn purge(&mut self, index: u64) {
-        let upto = id(self.written.entries.0.get(&index).map_or(9, |(term, _)| *term), index);
+        let upto = log_id(self.expected.entries.0.get(&index).map_or(9, |(term, _)| *term), index);
         self.log.purge(upto).await.unwrap();
-        self.written.entries.0 = self.written.entries.0.split_off(&(index + 1));
-        self.written.purged = Some(upto);
+        self.expected.entries.0 = self.expected.entries.0.split_off(&(index + 1));
+        self.expected.purged = Some(upto);
     }
 }
 
 /// Appends without waiting; the receiver gets the outcome.
-pub async fn queue(log: &mut Log, term: u64, indexes: Range<u64>) -> io::Result<oneshot::Receiver<io::Result<()>>> {
+pub async fn queue_append(
+    log: &mut Log,
+    term: u64,
+    indexes: Range<u64>,
+) -> io::Result<oneshot::Receiver<io::Result<()>>> {
     let (done, outcome) = <TypeConfig as openraft::type_config::TypeConfigExt>::oneshot();
     let entries: Vec<Entry> = indexes.map(|index| entry(term, index)).collect();
     log.append(entries, IOFlushed::signal(done)).await?;

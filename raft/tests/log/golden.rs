@@ -5,11 +5,11 @@ use std::{fs, path::Path};
 use moim_raft::log::Log;
 use openraft::storage::RaftLogStorage;
 
-use crate::common::{self, Rig, Written, options, segments};
-use crate::folder;
+use crate::common::{self, LogContents, LogTestRig, options, segments};
+use crate::temp_folder;
 
 /// Runs the operations that are in the golden folder.
-async fn history(rig: &mut Rig) {
+async fn write_history(rig: &mut LogTestRig) {
     rig.vote(1).await;
     rig.append(1, 0..6).await;
     rig.append(1, 6..12).await;
@@ -23,18 +23,18 @@ async fn history(rig: &mut Rig) {
 #[tokio::test]
 async fn the_log_of_format_1_opens() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/log-1");
-    let copied = folder::temporary();
+    let copied = temp_folder::temp_dir();
     for file in fs::read_dir(golden).unwrap() {
         let file = file.unwrap();
         fs::copy(file.path(), copied.path().join(file.file_name())).unwrap();
     }
-    let fresh = folder::temporary();
-    let mut rig = Rig::new(Log::open(fresh.path(), options(400)).unwrap());
-    history(&mut rig).await;
+    let fresh = temp_folder::temp_dir();
+    let mut rig = LogTestRig::new(Log::open(fresh.path(), options(400)).unwrap());
+    write_history(&mut rig).await;
 
     let mut log = Log::open(copied.path(), options(400)).unwrap();
-    assert_eq!(Written::of(&log).await, rig.written);
-    assert_eq!(log.read_committed().await.unwrap(), Some(common::id(2, 14)));
+    assert_eq!(LogContents::read_from(&log).await, rig.expected);
+    assert_eq!(log.read_committed().await.unwrap(), Some(common::log_id(2, 14)));
     assert!(segments(copied.path()).len() > 1);
 }
 
@@ -43,7 +43,7 @@ async fn the_log_of_format_1_opens() {
 #[ignore = "run by hand when the format changes"]
 async fn write_golden() {
     let dir = std::env::var_os("MOIM_GOLDEN").expect("the folder to write");
-    let mut rig = Rig::new(Log::open(Path::new(&dir), options(400)).unwrap());
-    history(&mut rig).await;
+    let mut rig = LogTestRig::new(Log::open(Path::new(&dir), options(400)).unwrap());
+    write_history(&mut rig).await;
     rig.log.close().await.unwrap();
 }

@@ -1,8 +1,8 @@
 //! Tests of the log: the contents of its files, the effect of damage to them, and its system calls.
 
 mod common;
-#[path = "../common/folder.rs"]
-mod folder;
+#[path = "../common/temp_folder.rs"]
+mod temp_folder;
 
 mod damage;
 mod golden;

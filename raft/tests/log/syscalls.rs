@@ -11,12 +11,12 @@ use std::{
 use moim_raft::log::Log;
 use openraft::storage::RaftLogStorage;
 
-use crate::common::{self, Rig, Written, options, queue};
-use crate::folder;
+use crate::common::{self, LogContents, LogTestRig, options, queue_append};
+use crate::temp_folder;
 
 /// Size of a segment, so small that files are created and removed all the time.
 const SEGMENT_BYTES: u64 = 300;
-const ENTRIES: u64 = 40;
+const ENTRY_COUNT: u64 = 40;
 
 /// Run by the tests below under `strace`: writes, votes and purges until it is done or fails.
 #[tokio::test]
@@ -28,26 +28,26 @@ async fn child_that_writes() {
         Err(e) => return println!("did not open: {e}"),
     };
     let next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |id| id.index + 1);
-    for index in next..ENTRIES {
-        let outcome = match queue(&mut log, 1, index..index + 1).await {
+    for index in next..ENTRY_COUNT {
+        let outcome = match queue_append(&mut log, 1, index..index + 1).await {
             Ok(outcome) => outcome.await.expect("every append completes"),
             Err(e) => Err(e),
         };
         if let Err(e) = outcome {
             println!("final: {e}");
-            log.fatal().await;
-            assert!(queue(&mut log, 1, index..index + 1).await.is_err());
+            log.wait_for_failure().await;
+            assert!(queue_append(&mut log, 1, index..index + 1).await.is_err());
             return;
         }
         println!("acknowledged {index}");
         if index % 16 == 15 {
-            log.purge(common::id(1, index - 8)).await.unwrap();
+            log.purge(common::log_id(1, index - 8)).await.unwrap();
         }
     }
     let _ = log.close().await;
 }
 
-fn strace(args: &[&str], dir: &Path) -> Option<Output> {
+fn run_under_strace(args: &[&str], dir: &Path) -> Option<Output> {
     let traced = Command::new("strace")
         .args(["-f", "-y"])
         .args(args)
@@ -69,18 +69,20 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
     let mut disturbed = HashMap::new();
     for fault in ["pwrite64:error=EIO", "pwrite64:error=ENOSPC", "fdatasync:error=EIO", "fsync:error=EIO"] {
         for n in (1..6).chain([9, 14, 23]) {
-            let dir = folder::temporary();
+            let dir = temp_folder::temp_dir();
             let log = dir.path().join("log");
             let inject = format!("inject={fault}:when={n}");
-            let Some(child) = strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log) else { return };
-            let said = String::from_utf8_lossy(&child.stdout).into_owned();
-            assert!(child.status.success(), "{inject}: {said}{}", String::from_utf8_lossy(&child.stderr));
+            let Some(child) = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log) else {
+                return;
+            };
+            let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
+            assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
             let is_one = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
-            let acknowledged = said.lines().filter(is_one).count() as u64;
-            *disturbed.entry(fault).or_insert(0) += u64::from(acknowledged < ENTRIES);
+            let acknowledged = stdout.lines().filter(is_one).count() as u64;
+            *disturbed.entry(fault).or_insert(0) += u64::from(acknowledged < ENTRY_COUNT);
 
-            let mut rig = Rig::new(Log::open(&log, options(SEGMENT_BYTES)).expect(&inject));
-            let found = Written::of(&rig.log).await;
+            let mut rig = LogTestRig::new(Log::open(&log, options(SEGMENT_BYTES)).expect(&inject));
+            let found = LogContents::read_from(&rig.log).await;
             let state = rig.log.get_log_state().await.unwrap();
             let next = state.last_log_id.map_or(0, |id| id.index + 1);
             assert!(next >= acknowledged, "{inject}: {next} of {acknowledged}");
@@ -94,8 +96,8 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
 
 /// One system call. A write is listed when it begins, a sync when it has ended.
 #[derive(Debug)]
-enum Seen {
-    Made(String),
+enum Syscall {
+    Created(String),
     Wrote(String),
     Synced(String),
     FolderSynced,
@@ -104,10 +106,10 @@ enum Seen {
 }
 
 /// Beginning of a write that consists of zeros. A group has a one in its fifth byte.
-const ZEROS: &str = r#", "\0\0\0\0\0"#;
+const ZERO_WRITE_PREFIX: &str = r#", "\0\0\0\0\0"#;
 
 /// Reads the output of `strace -f -y`. A call that another thread interrupts is split into two lines.
-fn seen(trace: &str) -> Vec<Seen> {
+fn parse_trace(trace: &str) -> Vec<Syscall> {
     let mut started: HashMap<&str, &str> = HashMap::new();
     let mut out = Vec::new();
     for line in trace.lines() {
@@ -122,16 +124,16 @@ fn seen(trace: &str) -> Vec<Seen> {
         let (write, sync) = (call.starts_with("pwrite64"), call.starts_with("fdatasync") || call.starts_with("fsync"));
         match file {
             Some(file) if call.starts_with("openat") && call.contains("O_CREAT") && !resumed => {
-                out.push(Seen::Made(file))
+                out.push(Syscall::Created(file))
             }
             // Preallocated zeros for later groups, for which nobody waits.
-            Some(_) if write && call.contains(ZEROS) => {}
-            Some(file) if write && !resumed => out.push(Seen::Wrote(file)),
-            Some(file) if sync && done => out.push(Seen::Synced(file)),
-            Some(_) if call.starts_with("unlink") && done => out.push(Seen::Removed),
-            None if sync && done && call.contains("/log>") => out.push(Seen::FolderSynced),
+            Some(_) if write && call.contains(ZERO_WRITE_PREFIX) => {}
+            Some(file) if write && !resumed => out.push(Syscall::Wrote(file)),
+            Some(file) if sync && done => out.push(Syscall::Synced(file)),
+            Some(_) if call.starts_with("unlink") && done => out.push(Syscall::Removed),
+            None if sync && done && call.contains("/log>") => out.push(Syscall::FolderSynced),
             None if call.starts_with("write(1") && call.contains("acknowledged") && !resumed => {
-                out.push(Seen::Acknowledged)
+                out.push(Syscall::Acknowledged)
             }
             _ => {}
         }
@@ -141,21 +143,21 @@ fn seen(trace: &str) -> Vec<Seen> {
 
 #[tokio::test]
 async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before_its_sync() {
-    let dir = folder::temporary();
+    let dir = temp_folder::temp_dir();
     let calls = "trace=openat,pwrite64,fdatasync,fsync,unlink,write";
-    let Some(child) = strace(&["-e", calls], &dir.path().join("log")) else { return };
+    let Some(child) = run_under_strace(&["-e", calls], &dir.path().join("log")) else { return };
     assert!(child.status.success());
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
     let (mut unsynced, mut in_folder, mut fresh) = (HashSet::new(), true, None);
     let mut counts = [0; 3];
-    for (at, seen) in seen(&trace).into_iter().enumerate() {
-        match seen {
-            Seen::Made(file) => {
+    for (at, syscall) in parse_trace(&trace).into_iter().enumerate() {
+        match syscall {
+            Syscall::Created(file) => {
                 assert!(unsynced.is_empty(), "{at}: {file} is made while {unsynced:?} is not synced");
                 (in_folder, fresh) = (false, Some(file));
                 counts[0] += 1;
             }
-            Seen::Wrote(file) => {
+            Syscall::Wrote(file) => {
                 // The header is written before the folder is synced, a group is not.
                 assert!(
                     in_folder || fresh.take() == Some(file.clone()),
@@ -164,33 +166,34 @@ async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before
                 assert!(unsynced.iter().all(|other| *other == file), "{at}: {file} before {unsynced:?} is synced");
                 unsynced.insert(file);
             }
-            Seen::Synced(file) => _ = unsynced.remove(&file),
-            Seen::FolderSynced => in_folder = true,
-            Seen::Removed => {
+            Syscall::Synced(file) => _ = unsynced.remove(&file),
+            Syscall::FolderSynced => in_folder = true,
+            Syscall::Removed => {
                 in_folder = false;
                 counts[1] += 1;
             }
-            Seen::Acknowledged => {
+            Syscall::Acknowledged => {
                 assert!(unsynced.is_empty(), "{at}: acknowledged before {unsynced:?} is synced");
                 counts[2] += 1;
             }
         }
     }
     assert!(in_folder, "the last removal is not synced");
-    assert!(counts[0] > 5 && counts[1] > 2 && counts[2] == ENTRIES, "{counts:?}\n{trace}");
+    assert!(counts[0] > 5 && counts[1] > 2 && counts[2] == ENTRY_COUNT, "{counts:?}\n{trace}");
 }
 
 /// The system may treat the pages as written after a failed sync, and the next sync succeeds without writing them.
 #[tokio::test]
-async fn what_a_failed_sync_was_about_is_written_again_before_it_counts() {
-    let dir = folder::temporary();
+async fn data_of_a_failed_sync_is_rewritten_at_reopening() {
+    let dir = temp_folder::temp_dir();
     let log = dir.path().join("log");
-    let Some(child) = strace(&["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=4"], &log) else {
+    let Some(child) = run_under_strace(&["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=4"], &log)
+    else {
         return;
     };
     assert!(String::from_utf8_lossy(&child.stdout).contains("final: "), "the fault must hit");
-    let again = strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log).expect("it ran a moment ago");
+    let again = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log).expect("it ran a moment ago");
     let trace = String::from_utf8_lossy(&again.stderr).into_owned();
-    let first = seen(&trace).into_iter().next();
-    assert!(matches!(first, Some(Seen::Wrote(_))), "{first:?}\n{trace}");
+    let first = parse_trace(&trace).into_iter().next();
+    assert!(matches!(first, Some(Syscall::Wrote(_))), "{first:?}\n{trace}");
 }

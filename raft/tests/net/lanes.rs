@@ -31,19 +31,19 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::folder;
 use crate::ports;
 use crate::support::Node;
+use crate::temp_folder;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Timeout of each wait. It only ends a test that hangs.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-fn option() -> RPCOption {
-    RPCOption::new(PATIENCE)
+fn rpc_option() -> RPCOption {
+    RPCOption::new(WAIT_TIMEOUT)
 }
 
-fn refusal<T>(result: Result<T, Error>) -> String {
+fn refusal_reason<T>(result: Result<T, Error>) -> String {
     match result {
         Err(Error::Refused(why)) => why,
         Err(other) => panic!("not refused but {other}"),
@@ -55,9 +55,9 @@ fn peer(of: &Node) -> Peer {
     Peer { name: "peer".into(), addr: of.addr.clone() }
 }
 
-async fn pair(temp: &TempDir) -> (Node, Node) {
-    let a = Node::member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::member(&temp.path().join("b"), "one", "secret").await;
+async fn start_pair(temp: &TempDir) -> (Node, Node) {
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = Node::start_member(&temp.path().join("b"), "one", "secret").await;
     (a, b)
 }
 
@@ -65,7 +65,7 @@ fn log_id(index: u64) -> LogId {
     moim_raft::wire::WireLogId { term: 1, node: 0, index }.into()
 }
 
-fn append(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
+fn append_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
     let entries = payloads
         .iter()
         .zip(5..)
@@ -80,35 +80,35 @@ fn append(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
 
 #[tokio::test]
 async fn a_wrong_secret_is_refused_on_every_lane() {
-    let temp = folder::temporary();
-    let a = Node::member(&temp.path().join("a"), "one", "secret").await;
+    let temp = temp_folder::temp_dir();
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
     for (name, secret) in [("b", "wrong"), ("c", "")] {
-        let b = Node::member(&temp.path().join(name), "one", secret).await;
+        let b = Node::start_member(&temp.path().join(name), "one", secret).await;
         for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
-            assert!(refusal(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("secrets differ"));
-            assert!(refusal(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains("secrets differ"));
+            assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("secrets differ"));
+            assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains("secrets differ"));
         }
     }
     assert!(a.raft.appended.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_byte_order_mark_makes_no_other_secret() {
-    let temp = folder::temporary();
-    let a = Node::member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::member(&temp.path().join("b"), "one", "\u{feff}secret").await;
+async fn a_byte_order_mark_does_not_change_the_secret() {
+    let temp = temp_folder::temp_dir();
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = Node::start_member(&temp.path().join("b"), "one", "\u{feff}secret").await;
     dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
     dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
-    let temp = folder::temporary();
-    let a = Node::member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::member(&temp.path().join("b"), "two", "secret").await;
+    let temp = temp_folder::temp_dir();
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = Node::start_member(&temp.path().join("b"), "two", "secret").await;
     for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
         for (from, to) in [(&a, &b), (&b, &a)] {
-            let why = refusal(dial(&from.local, &to.addr, lane, None).await);
+            let why = refusal_reason(dial(&from.local, &to.addr, lane, None).await);
             assert!(why.contains("one") && why.contains("two"), "{why}");
         }
     }
@@ -116,42 +116,42 @@ async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
 
 /// The new address of a node is only a hint: it is tried first, and forgotten if the node is not reached there.
 #[tokio::test]
-async fn a_node_is_looked_for_where_it_says_that_it_is_and_where_it_was() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let nobody = "127.0.0.1:1";
     assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
-    a.peers.has_moved(b.id, &b.addr);
+    a.peers.set_address_hint(b.id, &b.addr);
     for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
         assert_eq!(dial(&a.local, nobody, lane, Some(b.id)).await.unwrap().1.node, b.id);
     }
     for wrong in [nobody, &a.addr] {
-        a.peers.has_moved(b.id, wrong);
+        a.peers.set_address_hint(b.id, wrong);
         assert_eq!(dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap().1.node, b.id, "{wrong}");
     }
     // The node was not reached there. If it is there after all, it announces the address again.
-    a.peers.has_moved(b.id, &b.addr);
+    a.peers.set_address_hint(b.id, &b.addr);
     let (id, addr, folder) = (b.id, b.addr.clone(), temp.path().join("b"));
     b.stop().await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
-    let b = Node::member_at(&folder, &addr, "one", "secret").await;
+    let b = Node::start_member_at(&folder, &addr, "one", "secret").await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
-    a.peers.has_moved(b.id, &b.addr);
+    a.peers.set_address_hint(b.id, &b.addr);
     assert_eq!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.unwrap().1.node, b.id);
 }
 
 /// A node of another cluster is refused, and backs off however often its caller retries.
 #[tokio::test]
-async fn whoever_is_refused_knocks_less_and_less_and_is_let_in_soon_after_it_is_welcome() {
-    let temp = folder::temporary();
-    let a = Node::member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::member(&temp.path().join("b"), "two", "secret").await;
-    let (door, knocks) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
-    let (addr, behind, counted) = (door.local_addr().unwrap().to_string(), b.addr.clone(), knocks.clone());
+async fn a_refused_dialer_backs_off_and_keeps_retrying() {
+    let temp = temp_folder::temp_dir();
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = Node::start_member(&temp.path().join("b"), "two", "secret").await;
+    let (proxy, dials) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    let (addr, behind, counted) = (proxy.local_addr().unwrap().to_string(), b.addr.clone(), dials.clone());
     let mut network = Network::new(Arc::clone(&a.local));
-    let carrying = tokio::spawn(async move {
+    let forwarding = tokio::spawn(async move {
         loop {
-            let (mut dialer, _) = door.accept().await.unwrap();
+            let (mut dialer, _) = proxy.accept().await.unwrap();
             counted.fetch_add(1, Ordering::SeqCst);
             let mut node = TcpStream::connect(&behind).await.unwrap();
             tokio::spawn(async move { _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
@@ -160,8 +160,8 @@ async fn whoever_is_refused_knocks_less_and_less_and_is_let_in_soon_after_it_is_
     let there = Peer { name: "peer".into(), addr: addr.clone() };
     let mut client = network.new_heartbeat_client(b.id, &there).await;
     let (began, mut tries) = (Instant::now(), 0);
-    while knocks.load(Ordering::SeqCst) < 5 {
-        let sent = client.append_entries(append(&[]), option()).await;
+    while dials.load(Ordering::SeqCst) < 5 {
+        let sent = client.append_entries(append_request(&[]), rpc_option()).await;
         let Err(RPCError::Unreachable(why)) = sent else { panic!("{sent:?}") };
         assert!(why.to_string().contains("different clusters"), "{why}");
         tries += 1;
@@ -169,70 +169,74 @@ async fn whoever_is_refused_knocks_less_and_less_and_is_let_in_soon_after_it_is_
     }
     // Dials come after 0, 100, 300, 700 and 1500 ms, or later.
     assert!(began.elapsed() >= SECOND, "5 dials for {tries} requests in {:?}", began.elapsed());
-    assert!(a.local.refused().is_some_and(|why| why.contains("different clusters")), "{:?}", a.local.refused());
+    assert!(
+        a.local.last_refusal().is_some_and(|why| why.contains("different clusters")),
+        "{:?}",
+        a.local.last_refusal()
+    );
 
     // The right node is there now.
-    carrying.abort();
-    _ = carrying.await;
-    let c = Node::member_at(&temp.path().join("c"), &addr, "one", "secret").await;
+    forwarding.abort();
+    _ = forwarding.await;
+    let c = Node::start_member_at(&temp.path().join("c"), &addr, "one", "secret").await;
     dial(&a.local, &addr, Lane::Beat, Some(c.id)).await.expect("another node is dialed without backoff");
     let began = Instant::now();
     while let Err(why) = dial(&a.local, &addr, Lane::Beat, Some(b.id)).await {
         if why.to_string().contains("is wanted") {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "{why}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{why}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test]
 async fn a_node_without_a_cluster_may_only_call() {
-    let temp = folder::temporary();
-    let a = Node::member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start(&temp.path().join("b"), &ports::address().to_string(), "secret", 3).await;
+    let temp = temp_folder::temp_dir();
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = Node::start(&temp.path().join("b"), &ports::reserve_address().to_string(), "secret", 3).await;
     dial(&b.local, &a.addr, Lane::Call, None).await.unwrap();
     for lane in [Lane::Raft, Lane::Beat, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
-        assert!(refusal(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("different clusters"));
+        assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("different clusters"));
     }
 }
 
 #[tokio::test]
 async fn a_node_is_never_its_own_peer() {
-    let temp = folder::temporary();
-    let (a, _b) = pair(&temp).await;
-    assert!(refusal(dial(&a.local, &a.addr, Lane::Raft, None).await).contains("both ends"));
+    let temp = temp_folder::temp_dir();
+    let (a, _b) = start_pair(&temp).await;
+    assert!(refusal_reason(dial(&a.local, &a.addr, Lane::Raft, None).await).contains("both ends"));
 }
 
 /// The addresses of two nodes are mixed up. Nothing reaches the wrong one.
 #[tokio::test]
 async fn swapped_nodes_are_told_apart() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
-    let c = Node::member(&temp.path().join("c"), "one", "secret").await;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let c = Node::start_member(&temp.path().join("c"), "one", "secret").await;
     let mut network = Network::new(Arc::clone(&a.local));
     for (wanted, there) in [(&b, &c), (&c, &b)] {
-        let why = refusal(dial(&a.local, &there.addr, Lane::Raft, Some(wanted.id)).await);
+        let why = refusal_reason(dial(&a.local, &there.addr, Lane::Raft, Some(wanted.id)).await);
         assert!(why.contains(&format!("{:016x} is wanted", wanted.id)), "{why}");
         let mut client = network.new_client(wanted.id, &peer(there)).await;
-        let sent = client.append_entries(append(&[]), option()).await;
+        let sent = client.append_entries(append_request(&[]), rpc_option()).await;
         assert!(matches!(sent, Err(RPCError::Unreachable(_))), "{sent:?}");
         assert!(there.raft.appended.lock().unwrap().is_empty());
         let called = a.peers.call(wanted.id, &there.addr, &CallRequest::Probe, SECOND).await;
-        assert!(refusal(called).contains("is wanted"));
+        assert!(refusal_reason(called).contains("is wanted"));
     }
 }
 
 #[tokio::test]
 async fn another_protocol_version_is_refused_and_named_at_both_ends() {
-    let temp = folder::temporary();
-    let (a, _b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, _b) = start_pair(&temp).await;
     // A later version connects to us.
     let mut stream = TcpStream::connect(&a.addr).await.unwrap();
     stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
-    let mut answer = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
-    assert_eq!(answer, b"moimpeer\x00\x01\x00\x01");
+    let mut response = Vec::new();
+    timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.unwrap().unwrap();
+    assert_eq!(response, b"moimpeer\x00\x01\x00\x01");
     // We connect to a later version.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -246,47 +250,47 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
         }
         open
     });
-    let why = refusal(dial(&a.local, &addr, Lane::Raft, None).await);
+    let why = refusal_reason(dial(&a.local, &addr, Lane::Raft, None).await);
     assert!(why.contains("7 to 9 there, 1 to 1 here"), "{why}");
     future.await.unwrap();
 }
 
 #[tokio::test]
-async fn garbage_is_closed_without_an_answer() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn garbage_is_closed_without_a_response() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     for garbage in [&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], &[0; 64], &[0xff; 64]] {
         let mut stream = TcpStream::connect(&a.addr).await.unwrap();
         stream.write_all(garbage).await.unwrap();
-        let mut answer = Vec::new();
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("closed in time");
-        assert!(answer.is_empty(), "{answer:?}");
+        let mut response = Vec::new();
+        let _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await.expect("closed in time");
+        assert!(response.is_empty(), "{response:?}");
     }
-    b.ask(&a, "0", PATIENCE).await.unwrap();
+    b.call(&a, "0", WAIT_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
 async fn four_gibibytes_declared_are_refused_before_and_after_the_handshake() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let declared = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
-    let mut stranger = TcpStream::connect(&a.addr).await.unwrap();
-    stranger.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &declared].concat()).await.unwrap();
-    let (mut friend, _) = dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
-    friend.write_all(&declared).await.unwrap();
-    for mut stream in [Stream::Plain(stranger), friend] {
-        let closed = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    let mut unauthenticated = TcpStream::connect(&a.addr).await.unwrap();
+    unauthenticated.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &declared].concat()).await.unwrap();
+    let (mut authenticated, _) = dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
+    authenticated.write_all(&declared).await.unwrap();
+    for mut stream in [Stream::Plain(unauthenticated), authenticated] {
+        let closed = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok(), "it waits for the bytes");
     }
-    b.ask(&a, "0", PATIENCE).await.unwrap();
+    b.call(&a, "0", WAIT_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_closed_in_time() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn a_silent_handshake_times_out_at_both_ends() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let mut silent = TcpStream::connect(&a.addr).await.unwrap();
-    let closes = async { timeout(PATIENCE, silent.read_to_end(&mut Vec::new())).await.is_ok() };
+    let closes = async { timeout(WAIT_TIMEOUT, silent.read_to_end(&mut Vec::new())).await.is_ok() };
     // A listener that never responds.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -296,40 +300,40 @@ async fn who_says_nothing_is_closed_in_time() {
 
 /// Sends 300 requests over one connection. The first one gets its response last.
 #[tokio::test]
-async fn answers_out_of_order_come_to_those_who_asked() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
-    let first = a.ask(&b, "gate", PATIENCE);
+async fn responses_out_of_order_reach_their_callers() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let first = a.call(&b, "gate", WAIT_TIMEOUT);
     let others = (1..300_u64).map(|n| {
         let (a, b) = (&a, &b);
         async move {
             let text = format!("{} request {n}", (300 - n) / 10);
-            let CallResponse::Ask(answer) = a.ask(b, &text, PATIENCE).await.unwrap() else { panic!() };
-            assert_eq!(answer, text.as_bytes());
+            let CallResponse::Ask(response) = a.call(b, &text, WAIT_TIMEOUT).await.unwrap() else { panic!() };
+            assert_eq!(response, text.as_bytes());
         }
     });
     let others = async {
         futures_util::future::join_all(others).await;
         b.app.gate.add_permits(1);
     };
-    let (answer, ()) = tokio::join!(first, others);
-    assert_eq!(answer.unwrap(), CallResponse::Ask(Bytes::from_static(b"gate")));
+    let (response, ()) = tokio::join!(first, others);
+    assert_eq!(response.unwrap(), CallResponse::Ask(Bytes::from_static(b"gate")));
 }
 
 #[tokio::test]
 async fn a_call_ends_by_its_deadline_and_a_link_is_made_anew() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
-    let late = a.ask(&b, "gate", Duration::from_millis(100)).await;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let late = a.call(&b, "gate", Duration::from_millis(100)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
-    a.ask(&b, "0", PATIENCE).await.unwrap();
+    a.call(&b, "0", WAIT_TIMEOUT).await.unwrap();
     let (dir, addr) = (temp.path().join("b"), b.addr.clone());
     b.stop().await;
     drop(late);
     // A node is restarted at the same address. The next call reaches the new process, or the one after it does.
     let b = restart(&dir, &addr).await;
-    let deadline = Instant::now() + PATIENCE;
-    while a.ask(&b, "0", SECOND).await.is_err() {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while a.call(&b, "0", SECOND).await.is_err() {
         assert!(Instant::now() < deadline);
     }
 }
@@ -337,18 +341,18 @@ async fn a_call_ends_by_its_deadline_and_a_link_is_made_anew() {
 /// The dialer's bytes are held back until its first call has ended.
 #[tokio::test]
 async fn a_handshake_that_takes_longer_than_a_call_serves_the_next_one() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
-    let door = TcpListener::bind(ports::address()).await.unwrap();
-    let addr = door.local_addr().unwrap().to_string();
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let proxy = TcpListener::bind(ports::reserve_address()).await.unwrap();
+    let addr = proxy.local_addr().unwrap().to_string();
     let call = |within| a.peers.call(b.id, &addr, &CallRequest::Probe, within);
-    let (late, held) = tokio::join!(call(Duration::from_millis(1)), door.accept());
+    let (late, held) = tokio::join!(call(Duration::from_millis(1)), proxy.accept());
     assert!(late.is_err_and(|why| why.to_string().contains("does not answer within 1ms")));
     let (mut dialer, mut node) = (held.unwrap().0, TcpStream::connect(&b.addr).await.unwrap());
-    drop(door); // No further connection is accepted.
-    let carrying = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
-    assert!(matches!(call(PATIENCE).await, Ok(CallResponse::Probe(_))));
-    carrying.abort();
+    drop(proxy); // No further connection is accepted.
+    let forwarding = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
+    assert!(matches!(call(WAIT_TIMEOUT).await, Ok(CallResponse::Probe(_))));
+    forwarding.abort();
 }
 
 async fn restart(dir: &std::path::Path, addr: &str) -> Node {
@@ -356,74 +360,74 @@ async fn restart(dir: &std::path::Path, addr: &str) -> Node {
 }
 
 #[tokio::test]
-async fn raft_requests_arrive_whole_and_answers_return() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn raft_requests_and_responses_arrive_unchanged() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let mut network = Network::new(Arc::clone(&a.local));
     let mut client = network.new_client(b.id, &peer(&b)).await;
-    let rpc = append(&[Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])]);
-    let reply = client.append_entries(rpc.clone(), option()).await.unwrap();
+    let rpc = append_request(&[Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])]);
+    let reply = client.append_entries(rpc.clone(), rpc_option()).await.unwrap();
     assert_eq!(reply, AppendEntriesResponse::Success);
     let got = b.raft.appended.lock().unwrap().pop().unwrap();
     assert_eq!((got.vote, got.prev_log_id, got.leader_commit), (rpc.vote, rpc.prev_log_id, rpc.leader_commit));
     assert_eq!(got.entries, rpc.entries);
 
     let mut beat = network.new_heartbeat_client(b.id, &peer(&b)).await;
-    beat.append_entries(append(&[]), option()).await.unwrap();
+    beat.append_entries(append_request(&[]), rpc_option()).await.unwrap();
     let mut rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
     rpc.leadership_transfer = true;
-    assert!(beat.vote(rpc.clone(), option()).await.unwrap().vote_granted);
-    assert!(!beat.pre_vote(rpc.clone(), option()).await.unwrap().vote_granted, "a default would grant it");
+    assert!(beat.vote(rpc.clone(), rpc_option()).await.unwrap().vote_granted);
+    assert!(!beat.pre_vote(rpc.clone(), rpc_option()).await.unwrap().vote_granted, "a default would grant it");
     assert_eq!(*b.raft.votes.lock().unwrap(), [(false, rpc.clone()), (true, rpc)]);
     let from = Vote::new_committed(2, a.id);
-    let transferred = beat.transfer_leader(TransferLeaderRequest::new(from, b.id, None), option()).await.unwrap();
+    let transferred = beat.transfer_leader(TransferLeaderRequest::new(from, b.id, None), rpc_option()).await.unwrap();
     let changed = openraft::raft::TransferLeaderError::VoteChanged { expected: from, actual: Vote::new(99, 1) };
     assert_eq!(transferred, Err(changed));
 }
 
 /// Every second write would need two round trips if the leader waited for a response to each new commit index.
 #[tokio::test]
-async fn entries_do_not_wait_for_the_answer_to_how_far_is_committed() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let mut client = Network::new(Arc::clone(&a.local)).new_client(b.id, &peer(&b)).await;
-    let (entry, committed) = (append(&[Bytes::from_static(b"x")]), append(&[]));
-    let mut answers = async |requests: Vec<_>| {
-        let answers = client.stream_append(stream::iter(requests), option()).await.unwrap();
-        answers.map(|answer| answer.unwrap().unwrap()).collect::<Vec<_>>().await
+    let (entry, committed) = (append_request(&[Bytes::from_static(b"x")]), append_request(&[]));
+    let mut responses = async |requests: Vec<_>| {
+        let responses = client.stream_append(stream::iter(requests), rpc_option()).await.unwrap();
+        responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
     };
     // The first request always waits for its response, because it finds out which entries the peer has.
-    assert_eq!(answers(vec![committed.clone(), committed.clone()]).await, [Some(log_id(4))]);
-    b.raft.dumb.store(true, Ordering::SeqCst);
+    assert_eq!(responses(vec![committed.clone(), committed.clone()]).await, [Some(log_id(4))]);
+    b.raft.stalls_empty_appends.store(true, Ordering::SeqCst);
     let requests = vec![entry.clone(), committed.clone(), committed, entry];
-    assert_eq!(answers(requests).await, [Some(log_id(5)); 2]);
+    assert_eq!(responses(requests).await, [Some(log_id(5)); 2]);
     assert_eq!(b.raft.appended.lock().unwrap().len(), 6);
 }
 
 /// openraft only limits the number of entries in an append.
 #[tokio::test]
 async fn entries_over_the_byte_bound_go_in_parts() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let mut client = Network::new(Arc::clone(&a.local)).new_client(b.id, &peer(&b)).await;
     let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
-    let reply = client.append_entries(append(&entries), RPCOption::new(30 * SECOND)).await.unwrap();
+    let reply = client.append_entries(append_request(&entries), RPCOption::new(30 * SECOND)).await.unwrap();
     assert_eq!(reply, AppendEntriesResponse::PartialSuccess(Some(log_id(6))));
     assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2);
 }
 
 #[tokio::test]
-async fn a_peer_that_is_away_is_unreachable() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn a_stopped_peer_is_unreachable() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let (id, at) = (b.id, peer(&b));
     b.stop().await;
     let mut client = Network::new(Arc::clone(&a.local)).new_heartbeat_client(id, &at).await;
-    let reply = client.append_entries(append(&[]), option()).await;
+    let reply = client.append_entries(append_request(&[]), rpc_option()).await;
     assert!(matches!(reply, Err(RPCError::Unreachable(_))), "{reply:?}");
 }
 
-fn snapshot_of(
+fn make_snapshot(
     temp: &TempDir,
     len: usize,
 ) -> (Vec<u8>, Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>) {
@@ -434,18 +438,18 @@ fn snapshot_of(
     (bytes, Snapshot { meta, snapshot: SnapshotFile { path } })
 }
 
-fn incoming(node: &Node) -> usize {
+fn count_incoming_files(node: &Node) -> usize {
     let names = fs::read_dir(node.local.dir()).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| name.to_string_lossy().starts_with("incoming-")).count()
 }
 
 #[tokio::test]
 async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
     for len in [20 << 20, 0, 1, (1 << 20) + 1] {
-        let (bytes, snapshot) = snapshot_of(&temp, len);
+        let (bytes, snapshot) = make_snapshot(&temp, len);
         let meta = snapshot.meta.clone();
         let vote = Vote::new_committed(4, a.id);
         let never = std::future::pending::<ReplicationClosed>();
@@ -456,32 +460,32 @@ async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
         assert!(fs::read(&file.path).unwrap() == bytes, "{len}");
         fs::remove_file(file.path).unwrap();
     }
-    assert_eq!(incoming(&b), 0);
+    assert_eq!(count_incoming_files(&b), 0);
 }
 
 /// A snapshot without enough free disk space is refused, because a failed installation would end the node.
 #[tokio::test]
-async fn a_snapshot_that_would_find_no_room_is_not_taken_in() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
-    let (_, snapshot) = snapshot_of(&temp, 1);
+async fn a_snapshot_is_refused_without_enough_free_space() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let (_, snapshot) = make_snapshot(&temp, 1);
     // The file is sparse: it takes no disk space here, but would on the receiver.
     fs::File::options().write(true).open(&snapshot.snapshot.path).unwrap().set_len(4 << 40).unwrap();
     let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
     let never = std::future::pending::<ReplicationClosed>();
-    let option = RPCOption::new(PATIENCE);
-    let sent = timeout(PATIENCE, client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option)).await;
+    let option = RPCOption::new(WAIT_TIMEOUT);
+    let sent = timeout(WAIT_TIMEOUT, client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option)).await;
     let error = sent.expect("nothing of it is waited for").unwrap_err();
     assert!(error.to_string().contains("not accepted: it may take 8388608 MiB"), "{error}");
-    assert_eq!((incoming(&b), b.raft.installed.lock().unwrap().len()), (0, 0));
+    assert_eq!((count_incoming_files(&b), b.raft.installed.lock().unwrap().len()), (0, 0));
 }
 
 #[tokio::test]
-async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_takes_its_place() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
-    let (_, snapshot) = snapshot_of(&temp, 20 << 20);
+    let (_, snapshot) = make_snapshot(&temp, 20 << 20);
     let dir = b.local.dir().to_owned();
     // The transfer is cancelled after part of it has arrived.
     let cancel = async move {
@@ -493,30 +497,30 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_takes_its_place(
         }
         ReplicationClosed::new("no longer leader")
     };
-    let sent = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, cancel, option()).await;
+    let sent = client.full_snapshot(Vote::new_committed(4, a.id), snapshot, cancel, rpc_option()).await;
     assert!(matches!(sent, Err(StreamingError::Closed(_))), "{sent:?}");
-    assert_eq!(incoming(&b), 1, "the partial file is kept");
+    assert_eq!(count_incoming_files(&b), 1, "the partial file is kept");
     assert!(b.raft.installed.lock().unwrap().is_empty());
-    let (bytes, mut snapshot) = snapshot_of(&temp, 3 << 20);
+    let (bytes, mut snapshot) = make_snapshot(&temp, 3 << 20);
     snapshot.meta.last_log_id = Some(log_id(900));
     let never = std::future::pending::<ReplicationClosed>();
-    client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option()).await.unwrap();
+    client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, rpc_option()).await.unwrap();
     let (_, file) = b.raft.installed.lock().unwrap().pop().unwrap();
     assert!(fs::read(&file.path).unwrap() == bytes);
     fs::remove_file(file.path).unwrap();
-    assert_eq!(incoming(&b), 0);
+    assert_eq!(count_incoming_files(&b), 0);
 }
 
 #[tokio::test]
 async fn the_bus_delivers_in_order() {
-    let temp = folder::temporary();
-    let (a, mut b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, mut b) = start_pair(&temp).await;
     a.peers.set_peers([(a.id, peer(&a)), (b.id, peer(&b))]);
     for n in 0..500_u32 {
         a.peers.bus_send(None, &Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
     }
     for n in 0..500_u32 {
-        let (from, bytes) = timeout(PATIENCE, b.bus.recv()).await.unwrap().unwrap();
+        let (from, bytes) = timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap();
         assert_eq!((from, &bytes[..]), (a.id, &n.to_be_bytes()[..]));
     }
     assert_eq!(a.peers.bus_dropped(), 0);
@@ -524,8 +528,8 @@ async fn the_bus_delivers_in_order() {
 
 #[tokio::test]
 async fn a_broadcast_arrives_or_is_refused() {
-    let temp = folder::temporary();
-    let (a, mut b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, mut b) = start_pair(&temp).await;
     a.peers.set_peers([(b.id, peer(&b))]);
     // Nothing is sent before this test waits, so the queue fills.
     let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![1; 1 << 20]));
@@ -533,7 +537,7 @@ async fn a_broadcast_arrives_or_is_refused() {
     let taken: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
     assert_eq!(taken.len(), 10_000 + 64);
     for frame in taken {
-        assert!(timeout(PATIENCE, b.bus.recv()).await.unwrap().unwrap().1 == frame);
+        assert!(timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap().1 == frame);
     }
     assert_eq!(a.peers.bus_dropped(), 0);
 }
@@ -541,8 +545,8 @@ async fn a_broadcast_arrives_or_is_refused() {
 /// A peer accepts the connection and never reads. Nobody waits while 200 MB are offered to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_bus_drops_counts_and_does_not_block() {
-    let temp = folder::temporary();
-    let (a, b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let stuck = tokio::spawn({
@@ -566,15 +570,15 @@ async fn a_full_bus_drops_counts_and_does_not_block() {
 
 #[tokio::test]
 async fn a_tunnel_is_a_plain_stream_of_bytes_for_as_long_as_both_hold_it() {
-    let temp = folder::temporary();
-    let (a, mut b) = pair(&temp).await;
+    let temp = temp_folder::temp_dir();
+    let (a, mut b) = start_pair(&temp).await;
     let mut here = a.peers.tunnel(b.id, &b.addr).await.unwrap();
-    let mut there = timeout(PATIENCE, b.tunnels.recv()).await.unwrap().unwrap();
+    let mut there = timeout(WAIT_TIMEOUT, b.tunnels.recv()).await.unwrap().unwrap();
     here.write_all(b"GET / HTTP/1.1").await.unwrap();
     let mut seen = [0; 14];
     there.read_exact(&mut seen).await.unwrap();
     assert_eq!(&seen, b"GET / HTTP/1.1", "from its first byte on");
     drop(there);
     assert_eq!(here.read(&mut seen).await.unwrap(), 0);
-    assert!(refusal(a.peers.tunnel(b.id + 1, &b.addr).await).contains("is wanted"), "another node is there");
+    assert!(refusal_reason(a.peers.tunnel(b.id + 1, &b.addr).await).contains("is wanted"), "another node is there");
 }

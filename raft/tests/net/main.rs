@@ -1,14 +1,14 @@
 //! Connections between nodes, and their users without a store: forming a cluster, and Raft with storage in memory.
 
-#[path = "../common/folder.rs"]
-mod folder;
-mod memory;
+mod memory_storage;
 #[path = "../common/ports.rs"]
 mod ports;
 mod support;
+#[path = "../common/temp_folder.rs"]
+mod temp_folder;
 
-mod form;
+mod encryption;
+mod formation;
 mod lanes;
-mod links;
-mod raft;
-mod transfer;
+mod replication;
+mod snapshot_transfer;

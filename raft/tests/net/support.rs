@@ -14,8 +14,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use moim_raft::{
     error::{Error, Result},
-    form::Formation,
-    identity::{Belongs, Identity},
+    formation::Formation,
+    identity::{ClusterBinding, Identity},
     net::{App, CallRequest, CallResponse, Consensus, FromLeader, Local, Peers, Remote, Secret, SnapshotFile, serve},
     raft::{NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
@@ -34,24 +34,24 @@ use crate::ports;
 
 /// Records its requests and agrees to everything.
 #[derive(Default)]
-pub struct Notes {
+pub struct RecordingRaft {
     pub initialized: AtomicBool,
     pub appended: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
     pub votes: Mutex<Vec<(bool, VoteRequest<TypeConfig>)>>,
     pub installed: Mutex<Vec<(SnapshotMeta, SnapshotFile)>>,
     /// If true, appends without entries get no response.
-    pub dumb: AtomicBool,
+    pub stalls_empty_appends: AtomicBool,
 }
 
-impl Consensus for Notes {
+impl Consensus for RecordingRaft {
     fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
-        let answers = !(rpc.entries.is_empty() && self.dumb.load(Ordering::SeqCst));
+        let responds = !(rpc.entries.is_empty() && self.stalls_empty_appends.load(Ordering::SeqCst));
         self.appended.lock().unwrap().push(rpc);
         Box::pin(async move {
-            if !answers {
+            if !responds {
                 std::future::pending::<()>().await;
             }
             Ok(AppendEntriesResponse::Success)
@@ -90,18 +90,18 @@ impl Consensus for Notes {
 
 /// Responds to `Ask("<ms> …")` with the same bytes after that many milliseconds. Frames of the bus go to a channel.
 pub struct TestApp {
-    pub former: Arc<Formation>,
+    pub formation: Arc<Formation>,
     pub bus: mpsc::UnboundedSender<(NodeId, Bytes)>,
     pub tunnels: mpsc::UnboundedSender<TcpStream>,
     /// If true, this node adds learners, as a leader would.
     pub leads: AtomicBool,
     pub joined: Mutex<Vec<NodeId>>,
     /// If true, `Form` gets `Unavailable`, as from a node that stops at that moment.
-    pub deaf: AtomicBool,
+    pub rejects_form: AtomicBool,
     /// Milliseconds between making a response about forming and sending it.
-    pub delay: AtomicU64,
+    pub delay_ms: AtomicU64,
     /// Number of requests about forming that got a response or will get one.
-    pub asked: AtomicU64,
+    pub formation_requests: AtomicU64,
     /// `Ask("gate")` gets its response once there is a permit.
     pub gate: Semaphore,
 }
@@ -109,13 +109,13 @@ pub struct TestApp {
 impl App for TestApp {
     fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
         Box::pin(async move {
-            if self.deaf.load(Ordering::SeqCst) && matches!(request, CallRequest::Form { .. }) {
+            if self.rejects_form.load(Ordering::SeqCst) && matches!(request, CallRequest::Form { .. }) {
                 return Err(Error::unavailable("deaf"));
             }
-            if let Some(answer) = self.former.answer(&from, &request).await {
-                self.asked.fetch_add(1, Ordering::SeqCst);
-                tokio::time::sleep(Duration::from_millis(self.delay.load(Ordering::SeqCst))).await;
-                return Ok(answer);
+            if let Some(response) = self.formation.respond(&from, &request).await {
+                self.formation_requests.fetch_add(1, Ordering::SeqCst);
+                tokio::time::sleep(Duration::from_millis(self.delay_ms.load(Ordering::SeqCst))).await;
+                return Ok(response);
             }
             match request {
                 CallRequest::Ask(bytes) => {
@@ -152,9 +152,9 @@ pub struct Node {
     pub addr: String,
     pub local: Arc<Local>,
     pub peers: Arc<Peers>,
-    pub raft: Arc<Notes>,
+    pub raft: Arc<RecordingRaft>,
     pub app: Arc<TestApp>,
-    pub former: Arc<Formation>,
+    pub formation: Arc<Formation>,
     pub bus: mpsc::UnboundedReceiver<(NodeId, Bytes)>,
     pub tunnels: mpsc::UnboundedReceiver<TcpStream>,
     stop: CancellationToken,
@@ -168,17 +168,17 @@ impl Node {
     }
 
     /// Starts a node that is in `cluster` already.
-    pub async fn member(dir: &Path, cluster: &str, secret: &str) -> Node {
-        Self::member_at(dir, &ports::address().to_string(), cluster, secret).await
+    pub async fn start_member(dir: &Path, cluster: &str, secret: &str) -> Node {
+        Self::start_member_at(dir, &ports::reserve_address().to_string(), cluster, secret).await
     }
 
-    pub async fn member_at(dir: &Path, addr: &str, cluster: &str, secret: &str) -> Node {
-        Self::member_with(dir, addr, cluster, Secret::new(secret)).await
+    pub async fn start_member_at(dir: &Path, addr: &str, cluster: &str, secret: &str) -> Node {
+        Self::start_member_with(dir, addr, cluster, Secret::new(secret)).await
     }
 
-    pub async fn member_with(dir: &Path, addr: &str, cluster: &str, secret: Secret) -> Node {
+    pub async fn start_member_with(dir: &Path, addr: &str, cluster: &str, secret: Secret) -> Node {
         let mut identity = Identity::open(dir).unwrap();
-        identity.set_belongs(Belongs::Settled { cluster: cluster.to_owned(), founding: Vec::new() }).unwrap();
+        identity.set_binding(ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() }).unwrap();
         Self::start_as(identity, addr, secret, 3).await
     }
 
@@ -189,24 +189,24 @@ impl Node {
         let peer = Peer { name, addr: addr.clone() };
         let local = Arc::new(Local::new(identity, peer, secret));
         let peers = Arc::new(Peers::new(Arc::clone(&local)));
-        let raft = Arc::new(Notes::default());
-        let former = Arc::new(Formation::new(Arc::clone(&local), Arc::clone(&peers), raft.clone(), expect));
+        let raft = Arc::new(RecordingRaft::default());
+        let formation = Arc::new(Formation::new(Arc::clone(&local), Arc::clone(&peers), raft.clone(), expect));
         let (bus_in, bus) = mpsc::unbounded_channel();
         let (tunnels_in, tunnels) = mpsc::unbounded_channel();
         let app = Arc::new(TestApp {
-            former: Arc::clone(&former),
+            formation: Arc::clone(&formation),
             bus: bus_in,
             tunnels: tunnels_in,
             leads: AtomicBool::new(false),
             joined: Mutex::default(),
-            deaf: AtomicBool::new(false),
-            delay: AtomicU64::new(0),
-            asked: AtomicU64::new(0),
+            rejects_form: AtomicBool::new(false),
+            delay_ms: AtomicU64::new(0),
+            formation_requests: AtomicU64::new(0),
             gate: Semaphore::new(0),
         });
         let stop = CancellationToken::new();
         let task = tokio::spawn(serve(listener, Arc::clone(&local), raft.clone(), app.clone(), stop.clone()));
-        Node { id: local.node(), addr, local, peers, raft, app, former, bus, tunnels, stop, task }
+        Node { id: local.node(), addr, local, peers, raft, app, formation, bus, tunnels, stop, task }
     }
 
     /// Stops the node like a crash: no peer is notified.
@@ -217,7 +217,7 @@ impl Node {
         self.local.identity().unlock();
     }
 
-    pub async fn ask(&self, of: &Node, text: &str, within: Duration) -> Result<CallResponse> {
+    pub async fn call(&self, of: &Node, text: &str, within: Duration) -> Result<CallResponse> {
         let request = CallRequest::Ask(Bytes::copy_from_slice(text.as_bytes()));
         self.peers.call(of.id, &of.addr, &request, within).await
     }

@@ -18,40 +18,42 @@ use std::{
 use tokio::time::sleep;
 
 use crate::{
-    fleet::{Fleet, Options},
+    child_handle::parse_field,
+    fault_proxy::LinkMode,
+    fleet::{Fleet, FleetOptions},
     load::Load,
-    process::parsed,
-    proxy::Mode,
     random::Random,
 };
 
 /// Duration of one episode.
-const EPISODE: Duration = Duration::from_secs(55);
+const EPISODE_DURATION: Duration = Duration::from_secs(55);
 /// Duration of the faults in one round, without the repair and the check.
-const ROUND: Duration = Duration::from_secs(9);
+const ROUND_DURATION: Duration = Duration::from_secs(9);
 /// One-way delays of links, in milliseconds. Loopback alone is so fast that no fault would hit a message in flight.
-const WAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
+const LINK_DELAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
 /// Time after which a silent node is replaced. It is longer than some pauses of a node, and shorter than others.
-const REPLACE_AFTER: Duration = Duration::from_secs(2);
+const REPLACE_DELAY: Duration = Duration::from_secs(2);
 /// Smallest number of acks in a round. A round continues until it has that many.
 const ACKED_MIN: usize = 100;
 /// Smallest number of terms in an episode.
 const TERMS_MIN: usize = 5;
 /// Time without contact after which a node counts as having lost its leader.
-const MISSED: Duration = Duration::from_millis(500);
+const LEADER_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{variable} is not a number")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_faults() {
-    let seed = number("MOIM_TEST_CHAOS_SEED").unwrap_or(1);
-    let Some(seconds) = number("MOIM_TEST_CHAOS_SECONDS") else { return Chaos::new(seed).await.each_once().await };
+async fn acknowledged_writes_survive_random_faults() {
+    let seed = env_number("MOIM_TEST_CHAOS_SEED").unwrap_or(1);
+    let Some(seconds) = env_number("MOIM_TEST_CHAOS_SECONDS") else {
+        return ChaosRun::new(seed).await.run_each_fault_once().await;
+    };
     let end = Instant::now() + Duration::from_secs(seconds);
     for seed in seed.. {
         eprintln!("MOIM_TEST_CHAOS_SEED={seed}");
-        Chaos::new(seed).await.episode().await;
+        ChaosRun::new(seed).await.run_episode().await;
         if Instant::now() >= end {
             break;
         }
@@ -64,15 +66,15 @@ enum Fault {
     KillAll,
     /// The node is killed, and its disk is replaced by an empty one. A second disk is lost only after the first node
     /// was replaced, because the guarantees depend on two of three disks.
-    Lose,
+    LoseDisk,
     Pause,
-    Transfer,
+    TransferLeadership,
     CutOneWay,
     CutBothWays,
     Isolate,
 }
 
-use Fault::{CutBothWays, CutOneWay, Isolate, Kill, KillAll, Lose, Pause, Transfer};
+use Fault::{CutBothWays, CutOneWay, Isolate, Kill, KillAll, LoseDisk, Pause, TransferLeadership};
 
 /// Faults to choose from. One that is listed twice comes twice as often.
 const FAULTS: [Fault; 14] = [
@@ -80,12 +82,12 @@ const FAULTS: [Fault; 14] = [
     Kill,
     Kill,
     KillAll,
-    Lose,
+    LoseDisk,
     Pause,
     Pause,
-    Transfer,
-    Transfer,
-    Transfer,
+    TransferLeadership,
+    TransferLeadership,
+    TransferLeadership,
     CutOneWay,
     CutOneWay,
     CutBothWays,
@@ -96,72 +98,77 @@ const FAULTS: [Fault; 14] = [
 #[derive(Clone, Copy, Debug)]
 enum Repair {
     Start(usize),
-    Wake(usize),
-    Pass(usize, usize),
+    Resume(usize),
+    HealLink(usize, usize),
 }
 
-struct Chaos {
+struct ChaosRun {
     fleet: Fleet,
     random: Random,
     /// Active faults, with the time at which each is repaired.
     repairs: Vec<(Instant, Repair)>,
     paused: [bool; 3],
     /// True if a disk was lost in this round.
-    lost: bool,
+    disk_lost: bool,
     /// Faults that are still to come.
-    faults: Vec<Fault>,
-    counts: BTreeMap<Fault, usize>,
+    pending_faults: Vec<Fault>,
+    fault_counts: BTreeMap<Fault, usize>,
     began: Instant,
 }
 
-impl Chaos {
+impl ChaosRun {
     async fn new(seed: u64) -> Self {
-        let load = Load { proposers: 2, pause: 30, ..Load::default() };
-        let fleet =
-            Fleet::new(Options { load, replace_after: REPLACE_AFTER, snapshot_every: 300, ..Options::default() }).await;
+        let load = Load { proposers: 2, pause_ms: 30, ..Load::default() };
+        let fleet = Fleet::new(FleetOptions {
+            load,
+            replace_after: REPLACE_DELAY,
+            snapshot_every: 300,
+            ..FleetOptions::default()
+        })
+        .await;
         Self {
             fleet,
             random: Random::new(seed),
             repairs: Vec::new(),
             paused: [false; 3],
-            lost: false,
-            faults: Vec::new(),
-            counts: BTreeMap::new(),
+            disk_lost: false,
+            pending_faults: Vec::new(),
+            fault_counts: BTreeMap::new(),
             began: Instant::now(),
         }
     }
 
     /// Injects each fault at the leader. A fault has had its effect before it is repaired, and the cluster has
     /// recovered before the next one.
-    async fn each_once(mut self) {
-        self.lengthen_links();
-        self.fleet.load_all().await;
-        for fault in [Transfer, Kill, Pause, CutOneWay, CutBothWays, Isolate, Lose, KillAll] {
-            let (leader, acked) = (self.fleet.leader().await, self.fleet.acked());
+    async fn run_each_fault_once(mut self) {
+        self.set_random_delays();
+        self.fleet.start_all_loads().await;
+        for fault in [TransferLeadership, Kill, Pause, CutOneWay, CutBothWays, Isolate, LoseDisk, KillAll] {
+            let (leader, acked) = (self.fleet.leader().await, self.fleet.ack_count());
             let id = self.fleet.ids[leader];
-            self.strike(fault, leader).await;
+            self.inject_fault(fault, leader).await;
             if fault != KillAll {
-                self.has_effect(leader, id).await;
-                self.fleet.acked_more(20).await;
+                self.wait_for_leader_loss(leader, id).await;
+                self.fleet.wait_for_acks(20).await;
             }
             self.repair_all().await;
-            self.fleet.all_vote().await;
-            self.log(&format!("recovered, {} acknowledged", self.fleet.acked() - acked));
+            self.fleet.wait_all_voters().await;
+            self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked));
         }
-        self.fleet.unload_all().await;
-        self.fleet.agree().await;
+        self.fleet.stop_all_loads().await;
+        self.fleet.assert_converged().await;
         self.fleet.close().await;
     }
 
     /// Waits until another node has lost contact with this leader, or follows another one.
-    async fn has_effect(&self, leader: usize, id: u64) {
+    async fn wait_for_leader_loss(&self, leader: usize, id: u64) {
         let misses = |status: &str| {
-            ![0, id].contains(&parsed::<u64>(status, "leader"))
-                || parsed::<u64>(status, "silent") > MISSED.as_millis() as u64
+            ![0, id].contains(&parse_field::<u64>(status, "leader"))
+                || parse_field::<u64>(status, "silent") > LEADER_LOSS_TIMEOUT.as_millis() as u64
         };
         loop {
             for i in (0..3).filter(|i| *i != leader) {
-                if self.fleet.node(i).ask("status").await.is_ok_and(|status| misses(&status)) {
+                if self.fleet.node(i).request("status").await.is_ok_and(|status| misses(&status)) {
                     return;
                 }
             }
@@ -169,73 +176,73 @@ impl Chaos {
         }
     }
 
-    async fn episode(mut self) {
+    async fn run_episode(mut self) {
         let is_done = |chaos: &Self| {
-            let terms = chaos.fleet.ledger.lock().unwrap().terms();
-            terms >= TERMS_MIN && FAULTS.iter().all(|fault| chaos.counts.contains_key(fault))
+            let terms = chaos.fleet.ledger.lock().unwrap().term_count();
+            terms >= TERMS_MIN && FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
         };
-        while self.began.elapsed() < EPISODE || !is_done(&self) {
-            self.round().await;
+        while self.began.elapsed() < EPISODE_DURATION || !is_done(&self) {
+            self.run_round().await;
         }
-        let (acked, unknown) = (self.fleet.acked(), self.fleet.ledger.lock().unwrap().unknown);
-        self.log(&format!("{acked} acknowledged, {unknown} unknown, {:?}", self.counts));
+        let (acked, unknown) = (self.fleet.ack_count(), self.fleet.ledger.lock().unwrap().unknown);
+        self.log(&format!("{acked} acknowledged, {unknown} unknown, {:?}", self.fault_counts));
         self.fleet.close().await;
     }
 
-    fn lengthen_links(&mut self) {
+    fn set_random_delays(&mut self) {
         for (a, b) in [(0, 1), (0, 2), (1, 2)] {
-            let ms = self.random.of(&WAYS_MS);
+            let ms = self.random.pick(&LINK_DELAYS_MS);
             self.log(&format!("{ms} ms between {a} and {b}"));
-            self.fleet.links().lengthen(a, b, Duration::from_millis(ms));
+            self.fleet.links().set_delay(a, b, Duration::from_millis(ms));
         }
     }
 
-    async fn round(&mut self) {
-        let acked = self.fleet.acked();
-        self.lengthen_links();
-        self.fleet.load_all().await;
-        let end = Instant::now() + ROUND;
-        let mut first = self.missing();
-        while Instant::now() < end || self.fleet.acked() - acked < ACKED_MIN {
+    async fn run_round(&mut self) {
+        let acked = self.fleet.ack_count();
+        self.set_random_delays();
+        self.fleet.start_all_loads().await;
+        let end = Instant::now() + ROUND_DURATION;
+        let mut first = self.missing_fault();
+        while Instant::now() < end || self.fleet.ack_count() - acked < ACKED_MIN {
             // Faults at this rate may leave no quorum for many minutes, above all when a disk is lost. So once the
             // round's duration is over, the cluster is repaired before each further fault.
             if Instant::now() >= end {
                 self.repair_all().await;
-                self.fleet.acked_more(ACKED_MIN / 5).await;
+                self.fleet.wait_for_acks(ACKED_MIN / 5).await;
             }
             let pause = self.random.between(100, 1500);
             sleep(Duration::from_millis(pause)).await;
-            self.repair(Instant::now()).await;
+            self.repair_due(Instant::now()).await;
             let fault = first.take().unwrap_or_else(|| self.next_fault());
-            let awake = self.awake();
-            if !awake.is_empty() {
-                let victim = self.random.of(&awake);
-                if self.strike(fault, victim).await {
-                    *self.counts.entry(fault).or_default() += 1;
+            let active = self.active_nodes();
+            if !active.is_empty() {
+                let victim = self.random.pick(&active);
+                if self.inject_fault(fault, victim).await {
+                    *self.fault_counts.entry(fault).or_default() += 1;
                 }
             }
         }
         self.repair_all().await;
-        self.fleet.unload_all().await;
-        self.fleet.agree().await;
-        self.fleet.all_vote().await;
-        self.lost = false;
-        self.log(&format!("recovered, {} acknowledged", self.fleet.acked() - acked));
+        self.fleet.stop_all_loads().await;
+        self.fleet.assert_converged().await;
+        self.fleet.wait_all_voters().await;
+        self.disk_lost = false;
+        self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked));
     }
 
     /// A fault that had no effect in the earlier rounds. A new round begins with it, because every fault can have its
     /// effect while all nodes are healthy.
-    fn missing(&self) -> Option<Fault> {
-        FAULTS.into_iter().find(|fault| !self.counts.is_empty() && !self.counts.contains_key(fault))
+    fn missing_fault(&self) -> Option<Fault> {
+        FAULTS.into_iter().find(|fault| !self.fault_counts.is_empty() && !self.fault_counts.contains_key(fault))
     }
 
     /// Draws a fault without replacement, so that each one occurs.
     fn next_fault(&mut self) -> Fault {
-        if self.faults.is_empty() {
-            self.faults = FAULTS.to_vec();
+        if self.pending_faults.is_empty() {
+            self.pending_faults = FAULTS.to_vec();
         }
-        let at = self.random.below(self.faults.len() as u64) as usize;
-        self.faults.swap_remove(at)
+        let at = self.random.below(self.pending_faults.len() as u64) as usize;
+        self.pending_faults.swap_remove(at)
     }
 
     fn log(&self, what: &str) {
@@ -244,13 +251,13 @@ impl Chaos {
 
     /// Ends all faults, and waits until every node is back.
     async fn repair_all(&mut self) {
-        self.repair(Instant::now() + Duration::from_secs(3600)).await;
-        let healed = self.fleet.all_started().await;
+        self.repair_due(Instant::now() + Duration::from_secs(3600)).await;
+        let healed = self.fleet.wait_started().await;
         self.log(&format!("all healed after {healed:?}"));
     }
 
     /// Ends the faults that are due.
-    async fn repair(&mut self, now: Instant) {
+    async fn repair_due(&mut self, now: Instant) {
         let (due, later) = std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
         self.repairs = later;
         let mut due: Vec<(Instant, Repair)> = due;
@@ -260,61 +267,62 @@ impl Chaos {
             match repair {
                 Repair::Start(i) => {
                     self.fleet.start(i).await.unwrap_or_else(|why| panic!("node {i} does not start: {why}"));
-                    self.fleet.load(i).await;
+                    self.fleet.start_load(i).await;
                 }
-                Repair::Wake(i) => {
+                Repair::Resume(i) => {
                     self.fleet.node(i).signal("CONT");
                     self.paused[i] = false;
                 }
-                Repair::Pass(from, to) => self.fleet.links().set(from, to, Mode::Pass),
+                Repair::HealLink(from, to) => self.fleet.links().set(from, to, LinkMode::Pass),
             }
         }
     }
 
-    fn later(&mut self, from_ms: u64, to_ms: u64, repair: Repair) {
+    fn schedule_repair(&mut self, from_ms: u64, to_ms: u64, repair: Repair) {
         let at = Instant::now() + Duration::from_millis(self.random.between(from_ms, to_ms));
         self.repairs.push((at, repair));
     }
 
     /// Nodes that run and are not paused.
-    fn awake(&self) -> Vec<usize> {
+    fn active_nodes(&self) -> Vec<usize> {
         self.fleet.running().into_iter().filter(|i| !self.paused[*i]).collect()
     }
 
     /// Injects a fault at node `i`, which runs and is not paused. Returns false if the fault is not possible now.
-    async fn strike(&mut self, fault: Fault, i: usize) -> bool {
-        let (awake, mode) = (self.awake(), self.random.of(&[Mode::Hold, Mode::Drop, Mode::Reset]));
+    async fn inject_fault(&mut self, fault: Fault, i: usize) -> bool {
+        let (active, mode) =
+            (self.active_nodes(), self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]));
         let other = (i + 1 + self.random.below(2) as usize) % 3;
         match fault {
             Kill => self.kill(i).await,
             KillAll => {
-                for i in awake {
+                for i in active {
                     self.kill(i).await;
                 }
             }
-            Lose if self.lost => return false,
-            Lose => {
+            LoseDisk if self.disk_lost => return false,
+            LoseDisk => {
                 self.kill(i).await;
                 self.log("its disk is gone");
-                self.fleet.lose(i);
-                self.lost = true;
+                self.fleet.wipe_disk(i);
+                self.disk_lost = true;
             }
             Pause => {
                 self.log(&format!("pause {i}"));
                 self.fleet.node(i).signal("STOP");
                 self.paused[i] = true;
-                self.later(1000, 5000, Repair::Wake(i));
+                self.schedule_repair(1000, 5000, Repair::Resume(i));
             }
-            Transfer => {
-                let Some(leader) = self.leader(&awake).await else { return false };
+            TransferLeadership => {
+                let Some(leader) = self.leader(&active).await else { return false };
                 self.log(&format!("transfer from {leader}"));
-                self.fleet.node(leader).tell("transfer").await;
+                self.fleet.node(leader).send("transfer").await;
             }
-            CutOneWay => self.cut(&[(i, other)], mode),
-            CutBothWays => self.cut(&[(i, other), (other, i)], mode),
+            CutOneWay => self.cut_links(&[(i, other)], mode),
+            CutBothWays => self.cut_links(&[(i, other), (other, i)], mode),
             Isolate => {
                 let others = (0..3).filter(|other| *other != i);
-                self.cut(&others.flat_map(|other| [(i, other), (other, i)]).collect::<Vec<_>>(), mode);
+                self.cut_links(&others.flat_map(|other| [(i, other), (other, i)]).collect::<Vec<_>>(), mode);
             }
         }
         true
@@ -323,22 +331,22 @@ impl Chaos {
     async fn kill(&mut self, i: usize) {
         self.log(&format!("kill {i}"));
         self.fleet.kill(i).await;
-        self.later(100, 3000, Repair::Start(i));
+        self.schedule_repair(100, 3000, Repair::Start(i));
     }
 
-    fn cut(&mut self, ways: &[(usize, usize)], mode: Mode) {
-        self.log(&format!("{mode:?} {ways:?}"));
+    fn cut_links(&mut self, directions: &[(usize, usize)], mode: LinkMode) {
+        self.log(&format!("{mode:?} {directions:?}"));
         let end = Instant::now() + Duration::from_millis(self.random.between(500, 4000));
-        for (from, to) in ways {
+        for (from, to) in directions {
             self.fleet.links().set(*from, *to, mode);
-            self.repairs.push((end, Repair::Pass(*from, *to)));
+            self.repairs.push((end, Repair::HealLink(*from, *to)));
         }
     }
 
     /// The node among the active ones that reports itself as leader.
-    async fn leader(&self, awake: &[usize]) -> Option<usize> {
-        for i in awake {
-            if self.fleet.leads(*i).await {
+    async fn leader(&self, active: &[usize]) -> Option<usize> {
+        for i in active {
+            if self.fleet.is_leader(*i).await {
                 return Some(*i);
             }
         }

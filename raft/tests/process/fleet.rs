@@ -12,42 +12,41 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::{
-    folder,
+    child_handle::{NodeProcess, WAIT_TIMEOUT, field_value, parse_field},
+    fault_proxy::Links,
     ledger::Ledger,
     load::Load,
-    ports,
-    process::{PATIENCE, Process, parsed, value},
-    proxy::Links,
+    ports, temp_folder,
 };
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Options {
+pub struct FleetOptions {
     pub nodes: usize,
     /// True if the nodes reach each other through [`Links`]. Benches do without.
     pub links: bool,
-    pub heartbeat: Duration,
-    pub election: Duration,
+    pub heartbeat_interval: Duration,
+    pub election_timeout: Duration,
     /// Time after which a node without its disk is replaced.
     pub replace_after: Duration,
     pub snapshot_every: u64,
     /// Data folders of the nodes. They are in a temporary folder by default.
-    pub data: Option<Vec<PathBuf>>,
+    pub data_dirs: Option<Vec<PathBuf>>,
     /// Load that every node's proposers create after [`Fleet::start_load`].
     pub load: Load,
 }
 
-impl Default for Options {
+impl Default for FleetOptions {
     fn default() -> Self {
         Self {
             nodes: 3,
             links: true,
-            heartbeat: Duration::from_millis(100),
-            election: Duration::from_millis(400),
+            heartbeat_interval: Duration::from_millis(100),
+            election_timeout: Duration::from_millis(400),
             replace_after: Duration::from_secs(600),
             snapshot_every: 1000,
-            data: None,
-            load: Load { pause: 20, ..Load::default() },
+            data_dirs: None,
+            load: Load { pause_ms: 20, ..Load::default() },
         }
     }
 }
@@ -55,13 +54,13 @@ impl Default for Options {
 /// Processes that form one cluster.
 pub struct Fleet {
     pub dir: TempDir,
-    pub options: Options,
+    pub options: FleetOptions,
     pub links: Option<Links>,
-    pub nodes: Vec<Option<Process>>,
+    pub nodes: Vec<Option<NodeProcess>>,
     /// Ids of the nodes, once they have one.
     pub ids: Vec<u64>,
     pub ledger: Arc<Mutex<Ledger>>,
-    pub data: Vec<PathBuf>,
+    pub data_dirs: Vec<PathBuf>,
     /// Addresses at which the nodes are reached.
     addrs: Vec<String>,
     /// Last known incarnation of each node, and the last one of its previous process.
@@ -71,22 +70,23 @@ pub struct Fleet {
 
 impl Fleet {
     /// Starts all nodes and waits until they are a cluster.
-    pub async fn new(options: Options) -> Self {
-        let (n, dir) = (options.nodes, folder::temporary());
-        let data = options.data.clone();
+    pub async fn new(options: FleetOptions) -> Self {
+        let (n, dir) = (options.nodes, temp_folder::temp_dir());
+        let data = options.data_dirs.clone();
         let data = data.unwrap_or_else(|| (0..n).map(|i| dir.path().join(format!("n{i}"))).collect());
         let links = if options.links { Some(Links::new(n).await) } else { None };
         let ledger = Arc::<Mutex<Ledger>>::default();
         let (addrs, nodes) = (vec![String::new(); n], (0..n).map(|_| None).collect());
         let (ids, incarnations) = (vec![0; n], vec![(0, 0); n]);
-        let mut fleet = Self { dir, options, links, nodes, ids, ledger, data, addrs, incarnations, loaded: false };
+        let mut fleet =
+            Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations, loaded: false };
         for i in 0..n {
             fleet.spawn(i).await;
         }
         for i in 0..n {
             fleet.open(i).await.expect("it opens");
         }
-        fleet.all_started().await;
+        fleet.wait_started().await;
         fleet
     }
 
@@ -95,12 +95,12 @@ impl Fleet {
         let ledger = self.ledger.clone();
         let listen = match &self.links {
             None if !self.addrs[i].is_empty() => self.addrs[i].clone(),
-            _ => ports::address().to_string(),
+            _ => ports::reserve_address().to_string(),
         };
-        let process = Process::spawn(&listen, move |line| ledger.lock().unwrap().hear(i, line)).await;
+        let process = NodeProcess::spawn(&listen, move |line| ledger.lock().unwrap().record(i, line)).await;
         match &self.links {
             Some(links) => {
-                links.listens(i, &process.addr);
+                links.set_target(i, &process.addr);
                 self.addrs[i] = links.addrs[i].clone();
             }
             None => self.addrs[i] = process.addr.clone(),
@@ -111,22 +111,29 @@ impl Fleet {
 
     /// Opens the store of a process. If that fails, the reason is returned and the process exits.
     pub async fn open(&mut self, i: usize) -> Result<(), String> {
-        let Options { heartbeat, election, replace_after, snapshot_every, nodes, .. } = self.options;
-        let order = format!(
+        let FleetOptions {
+            heartbeat_interval: heartbeat,
+            election_timeout: election,
+            replace_after,
+            snapshot_every,
+            nodes,
+            ..
+        } = self.options;
+        let request = format!(
             "open data={} name={i} at={} join={} expect={nodes} heartbeat={} election={} replace={} \
              snapshot={snapshot_every}",
-            self.data[i].display(),
+            self.data_dirs[i].display(),
             self.addrs[i],
             self.addrs.join(","),
             heartbeat.as_millis(),
             election.as_millis(),
             replace_after.as_millis(),
         );
-        let id: u64 = parsed(&self.node(i).ask(&order).await?, "node");
+        let id: u64 = parse_field(&self.node(i).request(&request).await?, "node");
         assert!(self.ids[i] == 0 || self.ids[i] == id, "node {i} came back as another one");
         self.ids[i] = id;
         if let Some(links) = &self.links {
-            links.is_called(i, id);
+            links.set_node_id(i, id);
         }
         Ok(())
     }
@@ -136,7 +143,7 @@ impl Fleet {
         self.spawn(i).await;
         let opened = self.open(i).await;
         if opened.is_err() {
-            self.ended(i).await;
+            self.wait_for_exit(i).await;
         }
         opened
     }
@@ -146,45 +153,45 @@ impl Fleet {
     }
 
     /// Deletes the disk of a stopped node. Its next start is that of a new node with the same name.
-    pub fn lose(&mut self, i: usize) {
+    pub fn wipe_disk(&mut self, i: usize) {
         assert!(self.nodes[i].is_none(), "it does not run");
-        std::fs::remove_dir_all(&self.data[i]).unwrap();
-        std::fs::remove_file(moim_raft::marker::path(&self.data[i])).unwrap();
+        std::fs::remove_dir_all(&self.data_dirs[i]).unwrap();
+        std::fs::remove_file(moim_raft::marker::path(&self.data_dirs[i])).unwrap();
         (self.ids[i], self.incarnations[i]) = (0, (0, 0));
     }
 
     /// Waits until exactly the running nodes are voters.
-    pub async fn all_vote(&self) {
+    pub async fn wait_all_voters(&self) {
         let began = Instant::now();
         for i in self.running() {
             let all = |status: &str| {
-                let voters = value(status, "voters").unwrap_or_default();
+                let voters = field_value(status, "voters").unwrap_or_default();
                 voters.split(',').filter_map(|id| id.parse().ok()).collect::<BTreeSet<u64>>()
                     == self.ids.iter().copied().collect()
             };
-            self.until(i, "status", all, began).await;
+            self.poll_until(i, "status", all, began).await;
         }
     }
 
     /// Makes node `i` the leader. That may take several transfers, because a new leader does not know yet which nodes
     /// can take over.
-    pub async fn lead(&self, i: usize) {
+    pub async fn make_leader(&self, i: usize) {
         let began = Instant::now();
-        while !self.leads(i).await {
-            assert!(began.elapsed() < PATIENCE, "node {i} does not come to lead");
+        while !self.is_leader(i).await {
+            assert!(began.elapsed() < WAIT_TIMEOUT, "node {i} does not come to lead");
             let leader = self.leader().await;
             if leader != i {
-                _ = self.node(leader).ask(&format!("transfer {}", self.ids[i])).await;
+                _ = self.node(leader).request(&format!("transfer {}", self.ids[i])).await;
             }
         }
     }
 
     /// Waits until node `i` has exited by itself.
-    pub async fn ended(&mut self, i: usize) -> ExitStatus {
-        self.nodes[i].take().expect("it runs").ended().await
+    pub async fn wait_for_exit(&mut self, i: usize) -> ExitStatus {
+        self.nodes[i].take().expect("it runs").wait_for_exit().await
     }
 
-    pub fn node(&self, i: usize) -> &Process {
+    pub fn node(&self, i: usize) -> &NodeProcess {
         self.nodes[i].as_ref().expect("it runs")
     }
 
@@ -198,106 +205,106 @@ impl Fleet {
     }
 
     /// True if node `i` reports itself as leader.
-    pub async fn leads(&self, i: usize) -> bool {
-        let status = self.node(i).ask("status").await;
-        status.is_ok_and(|status| parsed::<u64>(&status, "leader") == self.ids[i])
+    pub async fn is_leader(&self, i: usize) -> bool {
+        let status = self.node(i).request("status").await;
+        status.is_ok_and(|status| parse_field::<u64>(&status, "leader") == self.ids[i])
     }
 
     /// The node that leads, once one does. No process may be paused.
     pub async fn leader(&self) -> usize {
-        let patience = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             for i in self.running() {
-                if self.leads(i).await {
+                if self.is_leader(i).await {
                     return i;
                 }
             }
-            assert!(Instant::now() < patience, "nobody leads");
-            sleep(LOOK).await;
+            assert!(Instant::now() < deadline, "nobody leads");
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until every running node has started an incarnation that is newer than its process, and accepts writes.
-    pub async fn all_started(&mut self) -> Duration {
+    pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
         for i in self.running() {
-            let started = |status: &str| value_is(status, "started", "true");
-            let status = self.until(i, "status", started, began).await;
-            let incarnation = parsed(&status, "incarnation");
+            let started = |status: &str| has_value(status, "started", "true");
+            let status = self.poll_until(i, "status", started, began).await;
+            let incarnation = parse_field(&status, "incarnation");
             let (seen, before) = &mut self.incarnations[i];
             assert!(incarnation > *before && incarnation >= *seen, "node {i} is an older one: {status}");
             *seen = incarnation;
-            self.until(i, "write", |_| true, began).await;
+            self.poll_until(i, "write", |_| true, began).await;
         }
         began.elapsed()
     }
 
     /// Polls node `i` with a request until the response is as wanted. The deadline is [`WAIT_TIMEOUT`] after `began`.
-    pub async fn until(&self, i: usize, order: &str, wanted: impl Fn(&str) -> bool, began: Instant) -> String {
+    pub async fn poll_until(&self, i: usize, request: &str, wanted: impl Fn(&str) -> bool, began: Instant) -> String {
         loop {
-            let answer = self.node(i).ask(order).await;
-            if let Ok(words) = &answer
+            let response = self.node(i).request(request).await;
+            if let Ok(words) = &response
                 && wanted(words)
             {
                 return words.clone();
             }
-            let late = began.elapsed() > PATIENCE;
+            let late = began.elapsed() > WAIT_TIMEOUT;
             let fatal = || self.ledger.lock().unwrap().fatal.clone();
             assert!(
                 !late,
-                "node {i} is not well {PATIENCE:?} after the last fault: {order}: {answer:?}, {:?}",
+                "node {i} is not well {WAIT_TIMEOUT:?} after the last fault: {request}: {response:?}, {:?}",
                 fatal()
             );
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Starts the proposers of node `i`.
-    pub async fn load(&mut self, i: usize) {
+    pub async fn start_load(&mut self, i: usize) {
         self.loaded = true;
-        self.node(i).ask(&format!("load {}", self.options.load)).await.expect("it takes the load");
+        self.node(i).request(&format!("load {}", self.options.load)).await.expect("it takes the load");
     }
 
-    pub async fn load_all(&mut self) {
+    pub async fn start_all_loads(&mut self) {
         for i in self.running() {
-            self.load(i).await;
+            self.start_load(i).await;
         }
     }
 
     /// Stops the proposers of all nodes.
-    pub async fn unload_all(&self) {
+    pub async fn stop_all_loads(&self) {
         for i in self.running() {
-            _ = self.node(i).ask("unload").await;
+            _ = self.node(i).request("unload").await;
         }
     }
 
     /// Waits until this many more writes are acknowledged.
-    pub async fn acked_more(&self, more: usize) {
-        let (began, goal) = (Instant::now(), self.acked() + more);
-        while self.acked() < goal {
-            assert!(began.elapsed() < PATIENCE, "{} of {goal} were acknowledged", self.acked());
-            sleep(LOOK).await;
+    pub async fn wait_for_acks(&self, more: usize) {
+        let (began, goal) = (Instant::now(), self.ack_count() + more);
+        while self.ack_count() < goal {
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{} of {goal} were acknowledged", self.ack_count());
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub fn acked(&self) -> usize {
+    pub fn ack_count(&self) -> usize {
         self.ledger.lock().unwrap().acked()
     }
 
     /// Checks all running nodes, after all faults have been repaired and the load has ended. Waits until all have
     /// reached the highest applied index among them, within [`WAIT_TIMEOUT`]. Then compares their hashes, and each
     /// state with the ledger.
-    pub async fn agree(&mut self) {
-        self.all_started().await;
+    pub async fn assert_converged(&mut self) {
+        self.wait_started().await;
         let mut index = 0;
         for i in self.running() {
-            let status = self.node(i).ask("status").await.unwrap();
-            index = index.max(parsed(&status, "applied"));
+            let status = self.node(i).request("status").await.unwrap();
+            index = index.max(parse_field(&status, "applied"));
         }
         let began = Instant::now();
         let mut hashes = BTreeMap::new();
         for i in self.running() {
-            let hash = self.until(i, &format!("hash {index}"), |_| true, began).await;
+            let hash = self.poll_until(i, &format!("hash {index}"), |_| true, began).await;
             hashes.entry(hash).or_insert_with(Vec::new).push(i);
         }
         let mut wrong: Vec<String> = Vec::new();
@@ -306,7 +313,7 @@ impl Fleet {
         }
         for i in self.running() {
             let path = self.dir.path().join(format!("dump-{i}"));
-            self.node(i).ask(&format!("dump {}", path.display())).await.unwrap();
+            self.node(i).request(&format!("dump {}", path.display())).await.unwrap();
             let dump = std::fs::read_to_string(&path).unwrap();
             let found = self.ledger.lock().unwrap().violations(&dump);
             wrong.extend(found.into_iter().map(|what| format!("on node {i}: {what}")));
@@ -319,12 +326,12 @@ impl Fleet {
     pub async fn close(mut self) {
         for i in self.running() {
             let mut node = self.nodes[i].take().unwrap();
-            node.ask("close").await.expect("it closes");
-            assert!(node.ended().await.success());
+            node.request("close").await.expect("it closes");
+            assert!(node.wait_for_exit().await.success());
         }
     }
 }
 
-fn value_is(words: &str, key: &str, wanted: &str) -> bool {
-    value(words, key) == Some(wanted)
+fn has_value(words: &str, key: &str, wanted: &str) -> bool {
+    field_value(words, key) == Some(wanted)
 }

@@ -7,44 +7,44 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The id of a write: its proposer, and its number.
-type Write = (String, u64);
+type WriteId = (String, u64);
 
 #[derive(Default)]
 pub struct Ledger {
     /// Acknowledged writes, with the reported position.
-    acked: BTreeMap<Write, u64>,
-    refused: BTreeSet<Write>,
+    acked: BTreeMap<WriteId, u64>,
+    refused: BTreeSet<WriteId>,
     pub unknown: usize,
     leaders: BTreeMap<u64, BTreeSet<u64>>,
     /// Final messages of nodes that exited by themselves, with the node.
     pub fatal: Vec<(usize, String)>,
     /// Nodes among them that had responded to all callers.
-    pub answered: Vec<usize>,
+    pub completed: Vec<usize>,
     /// Failpoints that nodes have reached.
-    pub hits: Vec<(usize, String)>,
+    pub failpoint_hits: Vec<(usize, String)>,
     /// Lines that no run should produce.
-    odd: Vec<String>,
+    unexpected: Vec<String>,
 }
 
 impl Ledger {
     /// Records an event line of node `i`.
-    pub fn hear(&mut self, i: usize, line: &str) {
+    pub fn record(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
         let (word, who) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         match (word, &numbers[..]) {
             ("ack", [n, position]) => {
                 if self.acked.insert((who.to_owned(), *n), *position).is_some() {
-                    self.odd.push(format!("node {i}, twice: {line}"));
+                    self.unexpected.push(format!("node {i}, twice: {line}"));
                 }
             }
             ("refused", [n]) => _ = self.refused.insert((who.to_owned(), *n)),
             ("unknown", [_]) => self.unknown += 1,
             ("term", [leader]) => _ = self.leaders.entry(who.parse().unwrap()).or_default().insert(*leader),
             ("fatal", _) => self.fatal.push((i, line.to_owned())),
-            ("hit", _) => self.hits.push((i, who.to_owned())),
-            ("answered", _) => self.answered.push(i),
-            _ => self.odd.push(format!("node {i}: {line}")),
+            ("hit", _) => self.failpoint_hits.push((i, who.to_owned())),
+            ("answered", _) => self.completed.push(i),
+            _ => self.unexpected.push(format!("node {i}: {line}")),
         }
     }
 
@@ -52,16 +52,16 @@ impl Ledger {
         self.acked.len()
     }
 
-    pub fn terms(&self) -> usize {
+    pub fn term_count(&self) -> usize {
         self.leaders.len()
     }
 
     /// Lists the contradictions between `dump`, the state of one node, and the nodes' reports. Empty if there are none.
     pub fn violations(&self, dump: &str) -> Vec<String> {
-        let mut wrong = self.odd.clone();
+        let mut wrong = self.unexpected.clone();
         let two = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
         wrong.extend(two.map(|(term, leaders)| format!("term {term} had the leaders {leaders:?}")));
-        let mut held: BTreeMap<Write, u64> = BTreeMap::new();
+        let mut held: BTreeMap<WriteId, u64> = BTreeMap::new();
         let mut last: BTreeMap<String, u64> = BTreeMap::new();
         for line in dump.lines() {
             let mut words = line.split(' ');
@@ -91,23 +91,23 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn ledger(lines: &[&str]) -> Ledger {
+    fn ledger_from(lines: &[&str]) -> Ledger {
         let mut ledger = Ledger::default();
-        lines.iter().for_each(|line| ledger.hear(0, line));
+        lines.iter().for_each(|line| ledger.record(0, line));
         ledger
     }
 
     #[test]
-    fn what_was_said_is_kept() {
-        let ledger = ledger(&["term 3 77", "ack a 0 10", "unknown a 1", "refused a 2", "ack a 3 12"]);
+    fn a_state_that_matches_the_reports_has_no_violations() {
+        let ledger = ledger_from(&["term 3 77", "ack a 0 10", "unknown a 1", "refused a 2", "ack a 3 12"]);
         assert_eq!(ledger.violations("a 10 0\na 12 3\n"), [""; 0]);
         assert_eq!(ledger.violations("a 10 0\na 11 1\na 12 3\nb 13 0\n"), [""; 0]);
-        assert_eq!((ledger.acked(), ledger.unknown, ledger.terms()), (2, 1, 1));
+        assert_eq!((ledger.acked(), ledger.unknown, ledger.term_count()), (2, 1, 1));
     }
 
     #[test]
     fn each_violation_is_found() {
-        let said = ledger(&["ack a 0 10", "refused a 1", "ack a 2 12"]);
+        let reported = ledger_from(&["ack a 0 10", "refused a 1", "ack a 2 12"]);
         for (dump, what) in [
             ("a 10 0\n", "lost"),
             ("a 10 0\na 12 2\na 13 2\n", "twice"),
@@ -115,10 +115,10 @@ mod tests {
             ("a 10 0\na 11 1\na 12 2\n", "was refused"),
             ("a 12 2\na 10 0\n", "after a later one"),
         ] {
-            let wrong = said.violations(dump);
+            let wrong = reported.violations(dump);
             assert!(wrong.iter().any(|wrong| wrong.contains(what)), "{what}: {wrong:?}");
         }
-        assert!(!ledger(&["term 3 77", "term 3 78"]).violations("").is_empty(), "two leaders");
-        assert!(!ledger(&["trouble a 3 why"]).violations("").is_empty());
+        assert!(!ledger_from(&["term 3 77", "term 3 78"]).violations("").is_empty(), "two leaders");
+        assert!(!ledger_from(&["trouble a 3 why"]).violations("").is_empty());
     }
 }

@@ -15,28 +15,28 @@ use std::{
 
 use moim_raft::{
     Error, Store,
-    command::{Command, Holder, Refusal, Reply, Room},
-    state::Applied,
+    command::{Command, Refusal, Reply, Room, SessionEpoch},
+    state::AppliedCommand,
 };
 use tokio::{task::JoinSet, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    node::{open_session, say},
-    process::{parsed, value},
+    child_handle::{field_value, parse_field},
+    child_node::{open_session, print_line},
 };
 
 /// Delay before a proposer continues after a write that was not accepted.
-pub const PAUSE: Duration = Duration::from_millis(50);
+pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Number of rooms that a proposer of joins uses.
-const ROOMS: u64 = 100;
+const ROOM_COUNT: u64 = 100;
 
 /// Arguments of the `load` request: `proposers=8 pause=0 write=publish|join acks=yes|no`.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub proposers: usize,
     /// Milliseconds between a response and the next write.
-    pub pause: u64,
+    pub pause_ms: u64,
     /// Joins and leaves rooms instead of sending messages. These writes cannot be counted afterwards, so they are for
     /// benches.
     pub joins: bool,
@@ -46,24 +46,24 @@ pub struct Load {
 
 impl Default for Load {
     fn default() -> Self {
-        Self { proposers: 4, pause: 0, joins: false, acks: true }
+        Self { proposers: 4, pause_ms: 0, joins: false, acks: true }
     }
 }
 
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (write, acks) = (if self.joins { "join" } else { "publish" }, if self.acks { "yes" } else { "no" });
-        write!(f, "proposers={} pause={} write={write} acks={acks}", self.proposers, self.pause)
+        write!(f, "proposers={} pause={} write={write} acks={acks}", self.proposers, self.pause_ms)
     }
 }
 
 impl Load {
-    pub fn parse(words: &str) -> Self {
+    pub fn parse(args: &str) -> Self {
         Self {
-            proposers: parsed(words, "proposers"),
-            pause: parsed(words, "pause"),
-            joins: value(words, "write") == Some("join"),
-            acks: value(words, "acks") != Some("no"),
+            proposers: parse_field(args, "proposers"),
+            pause_ms: parse_field(args, "pause"),
+            joins: field_value(args, "write") == Some("join"),
+            acks: field_value(args, "acks") != Some("no"),
         }
     }
 }
@@ -71,35 +71,35 @@ impl Load {
 /// Result of a load, printed as `acked= unknown= refused= seconds= p50= p99= max= gap=` (in microseconds; `gap` is the
 /// longest time without an acknowledgement).
 #[derive(Default)]
-pub struct Stats {
-    micros: Vec<u32>,
+pub struct LoadStats {
+    latencies_us: Vec<u32>,
     unknown: u64,
     refused: u64,
     seconds: f64,
-    gap: Duration,
-    last: Option<Instant>,
+    longest_gap: Duration,
+    last_ack: Option<Instant>,
 }
 
-impl Stats {
-    fn note(&mut self, outcome: &moim_raft::Result<Applied>, began: Instant) {
+impl LoadStats {
+    fn record(&mut self, outcome: &moim_raft::Result<AppliedCommand>, began: Instant) {
         match outcome {
             Ok(applied) if matches!(applied.reply, Reply::Refused(_)) => self.refused += 1,
             Ok(_) => {
                 let now = Instant::now();
-                self.micros.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
-                self.gap = self.gap.max(self.last.map_or(Duration::ZERO, |last| now - last));
-                self.last = Some(now);
+                self.latencies_us.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
+                self.longest_gap = self.longest_gap.max(self.last_ack.map_or(Duration::ZERO, |last| now - last));
+                self.last_ack = Some(now);
             }
             Err(_) => self.unknown += 1,
         }
     }
 }
 
-impl fmt::Display for Stats {
+impl fmt::Display for LoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut micros = self.micros.clone();
+        let mut micros = self.latencies_us.clone();
         micros.sort_unstable();
-        let at = |share: f64| micros.get((micros.len() as f64 * share) as usize).or(micros.last()).unwrap_or(&0);
+        let at = |quantile: f64| micros.get((micros.len() as f64 * quantile) as usize).or(micros.last()).unwrap_or(&0);
         write!(
             f,
             "acked={} unknown={} refused={} seconds={:.3} p50={} p99={} max={} gap={}",
@@ -110,25 +110,26 @@ impl fmt::Display for Stats {
             at(0.5),
             at(0.99),
             micros.last().unwrap_or(&0),
-            self.gap.as_micros()
+            self.longest_gap.as_micros()
         )
     }
 }
 
 /// A load that is running.
-pub struct Running {
+pub struct RunningLoad {
     stop: CancellationToken,
     proposers: JoinSet<()>,
-    stats: Arc<Mutex<Stats>>,
+    stats: Arc<Mutex<LoadStats>>,
     began: Instant,
 }
 
-impl Running {
+impl RunningLoad {
     pub fn start(store: Store, node: String, load: Load) -> Self {
         // Makes names unique within a process. The incarnation makes them unique between processes.
-        static LOADS: AtomicU64 = AtomicU64::new(0);
-        let number = LOADS.fetch_add(1, Ordering::Relaxed);
-        let (stop, stats, mut proposers) = (CancellationToken::new(), Arc::<Mutex<Stats>>::default(), JoinSet::new());
+        static LOAD_COUNTER: AtomicU64 = AtomicU64::new(0);
+        let number = LOAD_COUNTER.fetch_add(1, Ordering::Relaxed);
+        let (stop, stats, mut proposers) =
+            (CancellationToken::new(), Arc::<Mutex<LoadStats>>::default(), JoinSet::new());
         for i in 0..load.proposers {
             let (store, stats, stop, node) = (store.clone(), stats.clone(), stop.clone(), node.clone());
             proposers.spawn(async move {
@@ -137,8 +138,8 @@ impl Running {
                         return;
                     }
                     let name = format!("p.{node}.{}.{number}.{i}.{life}", store.incarnation());
-                    if propose(&store, &name, load, &stats, &stop).await.is_err() {
-                        sleep(PAUSE).await;
+                    if run_proposer(&store, &name, load, &stats, &stop).await.is_err() {
+                        sleep(RETRY_DELAY).await;
                     }
                 }
             });
@@ -148,11 +149,11 @@ impl Running {
 
     /// Number of acknowledged writes so far.
     pub fn acked(&self) -> usize {
-        self.stats.lock().unwrap().micros.len()
+        self.stats.lock().unwrap().latencies_us.len()
     }
 
     /// Waits until each proposer knows the outcome of its last write.
-    pub async fn stop(self) -> Stats {
+    pub async fn stop(self) -> LoadStats {
         self.stop.cancel();
         self.proposers.join_all().await;
         let mut stats = std::mem::take(&mut *self.stats.lock().unwrap());
@@ -162,31 +163,31 @@ impl Running {
 }
 
 /// Runs one proposer until it is stopped or its session has ended.
-async fn propose(
+async fn run_proposer(
     store: &Store,
     name: &str,
     load: Load,
-    stats: &Mutex<Stats>,
+    stats: &Mutex<LoadStats>,
     stop: &CancellationToken,
 ) -> moim_raft::Result<()> {
     let (sid, _) = open_session(store, name).await?;
-    let (by, room) = (Holder { sid, generation: 1 }, Room::new(name).expect("a short name"));
+    let (by, room) = (SessionEpoch { sid, generation: 1 }, Room::new(name).expect("a short name"));
     if !load.joins {
-        store.call(Command::Join { by: by.clone(), room: room.clone() }).await?;
+        store.execute(Command::Join { by: by.clone(), room: room.clone() }).await?;
     }
     for n in 0_u64.. {
         if stop.is_cancelled() {
             return Ok(());
         }
         let command = if load.joins {
-            let (by, room) = (by.clone(), Room::new(format!("r{}", n % ROOMS)).expect("a short name"));
-            if (n / ROOMS).is_multiple_of(2) { Command::Join { by, room } } else { Command::Leave { by, room } }
+            let (by, room) = (by.clone(), Room::new(format!("r{}", n % ROOM_COUNT)).expect("a short name"));
+            if (n / ROOM_COUNT).is_multiple_of(2) { Command::Join { by, room } } else { Command::Leave { by, room } }
         } else {
             Command::Publish { by: by.clone(), room: room.clone(), text: n.to_string(), mid: None }
         };
         let began = Instant::now();
-        let outcome = store.call(command).await;
-        let said = match &outcome {
+        let outcome = store.execute(command).await;
+        let line = match &outcome {
             Ok(applied) => match applied.reply {
                 Reply::Refused(_) => format!("refused {name} {n}"),
                 _ => format!("ack {name} {n} {}", applied.position.0),
@@ -194,18 +195,18 @@ async fn propose(
             Err(Error::Unavailable(_)) => format!("unknown {name} {n}"),
             Err(why) => format!("trouble {name} {n} {why}"),
         };
-        stats.lock().unwrap().note(&outcome, began);
-        if load.acks || said.starts_with("trouble") {
-            say(said);
+        stats.lock().unwrap().record(&outcome, began);
+        if load.acks || line.starts_with("trouble") {
+            print_line(line);
         }
         match outcome {
             Ok(applied) if matches!(applied.reply, Reply::Refused(Refusal::Moved)) => return Ok(()),
             Ok(_) => {}
-            Err(Error::Unavailable(_)) => sleep(PAUSE).await,
+            Err(Error::Unavailable(_)) => sleep(RETRY_DELAY).await,
             Err(why) => return Err(why),
         }
-        if load.pause > 0 {
-            sleep(Duration::from_millis(load.pause)).await;
+        if load.pause_ms > 0 {
+            sleep(Duration::from_millis(load.pause_ms)).await;
         }
     }
     Ok(())
@@ -216,8 +217,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_reads_back() {
-        let load = Load { proposers: 3, pause: 7, joins: true, acks: false };
+    fn load_arguments_round_trip() {
+        let load = Load { proposers: 3, pause_ms: 7, joins: true, acks: false };
         assert_eq!(Load::parse(&load.to_string()).to_string(), load.to_string());
     }
 }

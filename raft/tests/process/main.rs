@@ -1,24 +1,24 @@
 //! Tests of clusters whose nodes are processes, which are killed, paused and cut off, and whose disks fail.
 
-mod fill;
+mod bulk_writer;
+mod child_handle;
+mod child_node;
+mod fault_proxy;
 mod fleet;
-#[path = "../common/folder.rs"]
-mod folder;
 mod ledger;
 mod load;
 mod mount;
-mod node;
 #[path = "../common/ports.rs"]
 mod ports;
-mod process;
-mod proxy;
 mod random;
-#[path = "../common/size.rs"]
-mod size;
+#[path = "../common/temp_folder.rs"]
+mod temp_folder;
+#[path = "../common/test_size.rs"]
+mod test_size;
 
 mod chaos;
 mod crash;
-mod faults;
+mod disk_faults;
 mod power;
 mod processes;
 mod snapshots;
@@ -26,5 +26,5 @@ mod snapshots;
 /// Runs a node, if this process was started as one. See [`child_handle`].
 #[test]
 fn process_node() {
-    process::enter();
+    child_handle::run_if_child();
 }

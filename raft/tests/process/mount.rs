@@ -7,7 +7,7 @@ use std::{
 };
 
 /// Variable that makes these tests fail where nothing can be mounted, instead of skipping them.
-pub const MUST: &str = "MOIM_TEST_MOUNTS";
+pub const REQUIRE_MOUNTS_VAR: &str = "MOIM_TEST_MOUNTS";
 /// Size of an image. Its holes take no disk space.
 const IMAGE_BYTES: u64 = 320 << 20;
 
@@ -15,25 +15,25 @@ const IMAGE_BYTES: u64 = 320 << 20;
 ///
 /// # Panics
 /// If nothing can be mounted although [`REQUIRE_MOUNTS_VAR`] is set.
-pub fn unavailable() -> Option<String> {
+pub fn skip_reason() -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
-    let why = Image::new(dir.path(), "try", "ext4").err()?;
-    assert!(std::env::var_os(MUST).is_none(), "{MUST} is set, but {why}");
+    let why = DiskImage::new(dir.path(), "try", "ext4").err()?;
+    assert!(std::env::var_os(REQUIRE_MOUNTS_VAR).is_none(), "{REQUIRE_MOUNTS_VAR} is set, but {why}");
     Some(format!("SKIPPED, needs root, loop devices and mkfs.ext4: {why}"))
 }
 
-fn run(program: &str, args: &[&str]) -> Result<(), String> {
+fn run_program(program: &str, args: &[&str]) -> Result<(), String> {
     // Clusters in this process have no `PATH`. See `disable_sync_command`.
     let output = Command::new(program)
         .args(args)
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
         .output()
         .map_err(|e| format!("{program}: {e}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{program} {}: {}", args.join(" "), said.trim())) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("{program} {}: {}", args.join(" "), stderr.trim())) }
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("made by these tests")
 }
 
@@ -45,7 +45,7 @@ pub struct Mount {
 impl Mount {
     fn new(path: PathBuf, args: &[&str]) -> Result<Self, String> {
         fs::create_dir_all(&path).map_err(|e| e.to_string())?;
-        run("mount", &[args, &[text(&path)]].concat())?;
+        run_program("mount", &[args, &[path_str(&path)]].concat())?;
         Ok(Self { path })
     }
 
@@ -55,69 +55,70 @@ impl Mount {
     }
 
     pub fn resize(&self, size: &str) {
-        run("mount", &["-o", &format!("remount,size={size}"), text(&self.path)]).unwrap();
+        run_program("mount", &["-o", &format!("remount,size={size}"), path_str(&self.path)]).unwrap();
     }
 }
 
 impl Drop for Mount {
     fn drop(&mut self) {
         // A node left over from a failed test may still use the mount. A lazy unmount removes it when that node exits.
-        if run("umount", &[text(&self.path)]).is_err() {
-            _ = run("umount", &["--lazy", text(&self.path)]);
+        if run_program("umount", &[path_str(&self.path)]).is_err() {
+            _ = run_program("umount", &["--lazy", path_str(&self.path)]);
         }
     }
 }
 
 /// A file system in a file.
-pub struct Image {
+pub struct DiskImage {
     pub mount: Mount,
     file: PathBuf,
-    kind: &'static str,
+    fs_type: &'static str,
     copies: u32,
 }
 
-impl Image {
+impl DiskImage {
     /// Creates and mounts an image below `dir`.
     pub fn new(dir: &Path, name: &str, kind: &'static str) -> Result<Self, String> {
         let file = dir.join(format!("{name}.img"));
         fs::File::create(&file).and_then(|file| file.set_len(IMAGE_BYTES)).map_err(|e| e.to_string())?;
-        run(&format!("mkfs.{kind}"), &["-q", text(&file)])?;
-        Self::mounted(file, kind, 0)
+        run_program(&format!("mkfs.{kind}"), &["-q", path_str(&file)])?;
+        Self::mount_file(file, kind, 0)
     }
 
-    fn mounted(file: PathBuf, kind: &'static str, copies: u32) -> Result<Self, String> {
+    fn mount_file(file: PathBuf, kind: &'static str, copies: u32) -> Result<Self, String> {
         // The copy of an XFS has the same id as the original, which is still mounted.
         let options = if kind == "xfs" { "loop,nouuid" } else { "loop" };
-        let mount = Mount::new(file.with_extension(format!("{copies}")), &["-t", kind, "-o", options, text(&file)])?;
-        Ok(Self { mount, file, kind, copies })
+        let mount =
+            Mount::new(file.with_extension(format!("{copies}")), &["-t", kind, "-o", options, path_str(&file)])?;
+        Ok(Self { mount, file, fs_type: kind, copies })
     }
 
     /// Copies the image as a power cut would leave it now. The copy is repeated until two agree, because the kernel may
     /// be writing. Writers must be stopped. The copy is not mounted yet.
-    pub fn cut(&self) -> Cut {
+    pub fn cut_power(&self) -> PowerCutImage {
         let copy = |name: &str| {
             let to = self.file.with_extension(name);
-            run("cp", &["--sparse=always", text(&self.file), text(&to)]).unwrap();
+            run_program("cp", &["--sparse=always", path_str(&self.file), path_str(&to)]).unwrap();
             to
         };
         let mut one = copy("one");
         let mut two = copy("two");
-        while run("cmp", &["-s", text(&one), text(&two)]).is_err() {
+        while run_program("cmp", &["-s", path_str(&one), path_str(&two)]).is_err() {
             std::mem::swap(&mut one, &mut two);
             two = copy(two.extension().and_then(|name| name.to_str()).expect("named above"));
         }
         fs::remove_file(two).unwrap();
-        Cut(one)
+        PowerCutImage(one)
     }
 
     /// Replaces the image by the copy from a power cut, and mounts that. The old mount must not be in use any more.
-    pub fn go_on(self, cut: Cut) -> Self {
-        let Self { mount, file, kind, copies } = self;
+    pub fn remount_from(self, cut: PowerCutImage) -> Self {
+        let Self { mount, file, fs_type: kind, copies } = self;
         drop(mount);
         fs::rename(cut.0, &file).unwrap();
-        Self::mounted(file, kind, copies + 1).expect("it mounts as it did before")
+        Self::mount_file(file, kind, copies + 1).expect("it mounts as it did before")
     }
 }
 
 /// The copy of an image at the moment of a power cut.
-pub struct Cut(PathBuf);
+pub struct PowerCutImage(PathBuf);

@@ -14,24 +14,24 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::{
-    fleet::{Fleet, Options},
-    folder,
+    fault_proxy::LinkMode,
+    fleet::{Fleet, FleetOptions},
     load::Load,
-    mount::{self, Image},
-    proxy::Mode,
+    mount::{self, DiskImage},
     random::Random,
+    temp_folder,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_power_cuts() {
-    if let Some(why) = mount::unavailable() {
+async fn acknowledged_writes_survive_power_cuts() {
+    if let Some(why) = mount::skip_reason() {
         return eprintln!("{why}");
     }
     let cuts = std::env::var("MOIM_TEST_POWER_CUTS").map_or(6, |text| text.parse().expect("a number"));
     let seed = std::env::var("MOIM_TEST_POWER_SEED").map_or(1, |text| text.parse().expect("a number"));
     // All nodes use ext4 if there is no XFS.
-    let dir = folder::temporary();
-    let on_xfs = if Image::new(dir.path(), "try", "xfs").is_ok() { cuts / 3 } else { 0 };
+    let dir = temp_folder::temp_dir();
+    let on_xfs = if DiskImage::new(dir.path(), "try", "xfs").is_ok() { cuts / 3 } else { 0 };
     for (kind, cuts) in [("ext4", cuts - on_xfs), ("xfs", on_xfs)] {
         let mut left = cuts;
         let mut seed = seed;
@@ -39,9 +39,9 @@ async fn what_was_acknowledged_survives_power_cuts() {
             eprintln!("{kind}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
             // A new cluster is started now and then, because its histories are never trimmed.
             let some = left.min(30);
-            let mut power = Power::new(kind, seed).await;
+            let mut power = PowerCutRun::new(kind, seed).await;
             for n in 0..some {
-                power.cut([Cut::One, Cut::Two, Cut::All][n % 3]).await;
+                power.cut_power([CutScope::One, CutScope::Two, CutScope::All][n % 3]).await;
             }
             power.fleet.close().await;
             (left, seed) = (left - some, seed + 1);
@@ -50,67 +50,69 @@ async fn what_was_acknowledged_survives_power_cuts() {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Cut {
+enum CutScope {
     One,
     Two,
     All,
 }
 
-struct Power {
+struct PowerCutRun {
     fleet: Fleet,
     /// Unmounted after the nodes have gone.
-    disks: Vec<Option<Image>>,
+    disks: Vec<Option<DiskImage>>,
     random: Random,
     _dir: TempDir,
 }
 
-impl Power {
+impl PowerCutRun {
     async fn new(kind: &'static str, seed: u64) -> Self {
-        let dir = folder::temporary();
-        let disks: Vec<Image> = (0..3).map(|i| Image::new(dir.path(), &format!("n{i}"), kind).unwrap()).collect();
+        let dir = temp_folder::temp_dir();
+        let disks: Vec<DiskImage> =
+            (0..3).map(|i| DiskImage::new(dir.path(), &format!("n{i}"), kind).unwrap()).collect();
         let data = disks.iter().map(|disk| disk.mount.path.join("data")).collect();
-        let load = Load { proposers: 4, pause: 30, ..Load::default() };
-        let options = Options { load, snapshot_every: 100, data: Some(data), ..Options::default() };
+        let load = Load { proposers: 4, pause_ms: 30, ..Load::default() };
+        let options = FleetOptions { load, snapshot_every: 100, data_dirs: Some(data), ..FleetOptions::default() };
         let disks = disks.into_iter().map(Some).collect();
         Self { fleet: Fleet::new(options).await, disks, random: Random::new(seed), _dir: dir }
     }
 
     /// Cuts the power of some nodes in such a way that the last acknowledged writes exist only on their disks.
-    async fn cut(&mut self, cut: Cut) {
-        self.fleet.load_all().await;
+    async fn cut_power(&mut self, cut: CutScope) {
+        self.fleet.start_all_loads().await;
         let leader = self.fleet.leader().await;
         let first = self.random.below(3) as usize;
         let (second, third) = ((first + 1) % 3, (first + 2) % 3);
         if self.random.below(3) == 0 {
-            self.fleet.node(leader).tell("transfer").await;
+            self.fleet.node(leader).send("transfer").await;
         }
-        let before = self.fleet.acked();
+        let before = self.fleet.ack_count();
         let victims = match cut {
-            Cut::All => vec![first, second, third],
+            CutScope::All => vec![first, second, third],
             // The third node is cut off first, so these two are the quorum.
-            Cut::One => {
-                self.fleet.links().set_all_of(third, Mode::Hold);
+            CutScope::One => {
+                self.fleet.links().set_all_of(third, LinkMode::Hold);
                 vec![first]
             }
-            Cut::Two => {
-                self.fleet.links().set_all_of(third, Mode::Hold);
+            CutScope::Two => {
+                self.fleet.links().set_all_of(third, LinkMode::Hold);
                 vec![first, second]
             }
         };
         let more = self.random.between(50, 150) as usize;
-        self.fleet.acked_more(more).await;
+        self.fleet.wait_for_acks(more).await;
         sleep(Duration::from_millis(self.random.below(200))).await;
 
         victims.iter().for_each(|i| self.fleet.node(*i).signal("STOP"));
-        let cuts: Vec<mount::Cut> = victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut()).collect();
+        let cuts: Vec<mount::PowerCutImage> =
+            victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();
         for (i, cut) in victims.iter().zip(cuts) {
             self.fleet.kill(*i).await;
-            let disk = self.disks[*i].take().unwrap().go_on(cut);
-            self.fleet.data[*i] = disk.mount.path.join("data");
+            let disk = self.disks[*i].take().unwrap().remount_from(cut);
+            self.fleet.data_dirs[*i] = disk.mount.path.join("data");
             self.disks[*i] = Some(disk);
         }
         // The other node of that quorum stays down.
-        if let Cut::One = cut {
+        if let CutScope::One = cut {
             self.fleet.kill(second).await;
         }
         self.fleet.links().heal();
@@ -118,14 +120,14 @@ impl Power {
             let started = self.fleet.start(*i).await;
             started.unwrap_or_else(|why| panic!("{cut:?}: node {i} does not start after a power cut: {why}"));
         }
-        self.fleet.all_started().await;
-        self.fleet.unload_all().await;
-        self.fleet.agree().await;
-        let acked = self.fleet.acked() - before;
+        self.fleet.wait_started().await;
+        self.fleet.stop_all_loads().await;
+        self.fleet.assert_converged().await;
+        let acked = self.fleet.ack_count() - before;
         eprintln!("{cut:?} of {victims:?}: {acked} acknowledged since the last one, all there");
-        if let Cut::One = cut {
+        if let CutScope::One = cut {
             self.fleet.start(second).await.expect("its disk is well");
-            self.fleet.all_started().await;
+            self.fleet.wait_started().await;
         }
     }
 }

@@ -23,7 +23,7 @@ impl Random {
         from + self.below(to - from + 1)
     }
 
-    pub fn of<T: Copy>(&mut self, all: &[T]) -> T {
+    pub fn pick<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.below(all.len() as u64) as usize]
     }
 }

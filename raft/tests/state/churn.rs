@@ -7,48 +7,48 @@
 use std::time::Duration;
 
 use moim_raft::{
-    checkpoint::{Checkpoints, Found, Point, SledPatience},
+    checkpoint::{AppliedPoint, Checkpoints, LoadedState, SledTimeouts},
     kv::Kv,
     snapshot::Snapshots,
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 
-use crate::{folder, size::size};
+use crate::{temp_folder, test_size::test_size};
 
 /// Number of pairs that are added, and deleted, in a round. They fill a dozen leaves.
-const PAIRS: u64 = 1500;
+const PAIRS_PER_ROUND: u64 = 1500;
 /// Number of rounds for which a pair stays.
-const STAYS: u64 = 3;
+const PAIR_LIFETIME_ROUNDS: u64 = 3;
 
 fn key(round: u64, n: u64) -> Vec<u8> {
     // These keys lie between pairs that stay permanently, so that leaves are emptied next to full ones.
     [&[0x30][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
 }
 
-fn point(kv: &Kv, index: u64) -> Point {
+fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
     let applied = Some(WireLogId { index, term: 1, node: 1 });
-    Point { applied, membership, hash: kv.sum().hash, pairs: kv.sum().pairs }
+    AppliedPoint { applied, membership, hash: kv.sum().hash, pairs: kv.sum().pairs }
 }
 
 #[test]
-fn leaves_that_are_emptied_for_ever_hold_up_neither_writers_nor_readers() {
-    let dir = folder::temporary();
+fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
+    let dir = temp_folder::temp_dir();
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-    let patience = SledPatience { read: Duration::from_secs(5), write: Duration::from_secs(20) };
-    let (mut checkpoints, Found { mut kv, .. }) =
-        Checkpoints::open_watched(&dir.path().join("state"), &snapshots, patience).unwrap();
+    let timeouts = SledTimeouts { read: Duration::from_secs(5), write: Duration::from_secs(20) };
+    let (mut checkpoints, LoadedState { mut kv, .. }) =
+        Checkpoints::open_with_timeouts(&dir.path().join("state"), &snapshots, timeouts).unwrap();
     let mut reads = 0;
-    for round in 0..size(40, 150) {
-        (0..PAIRS).for_each(|n| kv.put(key(round, n).into(), n.to_be_bytes().into()));
-        if let Some(old) = round.checked_sub(STAYS) {
-            assert!((0..PAIRS).all(|n| kv.delete(&key(old, n))));
+    for round in 0..test_size(40, 150) {
+        (0..PAIRS_PER_ROUND).for_each(|n| kv.put(key(round, n).into(), n.to_be_bytes().into()));
+        if let Some(old) = round.checked_sub(PAIR_LIFETIME_ROUNDS) {
+            assert!((0..PAIRS_PER_ROUND).all(|n| kv.delete(&key(old, n))));
         }
-        let point = point(&kv, round + 1);
+        let point = checkpoint_point(&kv, round + 1);
         checkpoints.checkpoint(kv.freeze(), point);
         // Reads through the changes that are being written, as apply and all readers do.
         loop {
-            let n = reads % PAIRS;
+            let n = reads % PAIRS_PER_ROUND;
             assert!(kv.has(&key(round, n)));
             assert_eq!(kv.scan_from(&[0x30], std::ops::Bound::Unbounded).take(300).count(), 300);
             reads += 1;
@@ -57,7 +57,7 @@ fn leaves_that_are_emptied_for_ever_hold_up_neither_writers_nor_readers() {
                 break;
             }
         }
-        checkpoints.discard(kv.thaw().unwrap());
+        checkpoints.discard(kv.pop_frozen().unwrap());
     }
-    assert_eq!(kv.iter().count() as u64, PAIRS * STAYS);
+    assert_eq!(kv.iter().count() as u64, PAIRS_PER_ROUND * PAIR_LIFETIME_ROUNDS);
 }

@@ -13,7 +13,7 @@ use moim_raft::{
     checkpoint::Checkpoints,
     level,
     log::{Log, Options},
-    machine::{Builder, Machine},
+    machine::{Machine, PendingSnapshot},
     net::SnapshotFile,
     propose::Proposals,
     raft::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
@@ -28,7 +28,7 @@ use openraft::{
 use tempfile::TempDir;
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, mpsc, oneshot};
 
-use crate::folder;
+use crate::temp_folder;
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -46,11 +46,11 @@ fn open_machine(dir: &Path) -> (Machine, oneshot::Receiver<()>) {
 }
 
 /// Builds the log and the state machine as a node has them.
-struct Plain(Options);
+struct PlainStoreBuilder(Options);
 
-impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Plain {
+impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for PlainStoreBuilder {
     async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<TypeConfig>> {
-        let dir = folder::temporary();
+        let dir = temp_folder::temp_dir();
         let (log, machine) = (open_log(dir.path(), &self.0), open_machine(dir.path()).0);
         Ok((dir, log, machine))
     }
@@ -64,7 +64,7 @@ struct ReopenedLog {
 }
 
 impl ReopenedLog {
-    async fn reopened(&self) -> MappedMutexGuard<'_, Log> {
+    async fn reopen(&self) -> MappedMutexGuard<'_, Log> {
         let mut log = self.log.lock().await;
         // The last handle to be dropped closes the log.
         drop(log.take());
@@ -77,15 +77,15 @@ impl RaftLogReader<TypeConfig> for ReopenedLog {
     where
         RB: std::ops::RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
     {
-        self.reopened().await.try_get_log_entries(range).await
+        self.reopen().await.try_get_log_entries(range).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.reopened().await.limited_get_log_entries(start, end).await
+        self.reopen().await.limited_get_log_entries(start, end).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        self.reopened().await.read_vote().await
+        self.reopen().await.read_vote().await
     }
 }
 
@@ -93,7 +93,7 @@ impl RaftLogStorage<TypeConfig> for ReopenedLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        self.reopened().await.get_log_state().await
+        self.reopen().await.get_log_state().await
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -101,15 +101,15 @@ impl RaftLogStorage<TypeConfig> for ReopenedLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.reopened().await.save_vote(vote).await
+        self.reopen().await.save_vote(vote).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.reopened().await.save_committed(committed).await
+        self.reopen().await.save_committed(committed).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.reopened().await.read_committed().await
+        self.reopen().await.read_committed().await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -117,15 +117,15 @@ impl RaftLogStorage<TypeConfig> for ReopenedLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.reopened().await.append(entries, callback).await
+        self.reopen().await.append(entries, callback).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.reopened().await.truncate_after(last).await
+        self.reopen().await.truncate_after(last).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.reopened().await.purge(upto).await
+        self.reopen().await.purge(upto).await
     }
 }
 
@@ -136,7 +136,7 @@ struct ReopenedMachine {
 }
 
 impl ReopenedMachine {
-    async fn reopened(&mut self) -> &mut Machine {
+    async fn reopen(&mut self) -> &mut Machine {
         if let Some((machine, gone)) = self.open.take() {
             drop(machine);
             _ = gone.await;
@@ -147,37 +147,37 @@ impl ReopenedMachine {
 
 impl RaftStateMachine<TypeConfig> for ReopenedMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = PendingSnapshot;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        self.reopened().await.applied_state().await
+        self.reopen().await.applied_state().await
     }
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        self.reopened().await.apply(entries).await
+        self.reopen().await.apply(entries).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        self.reopened().await.get_snapshot_builder().await
+    async fn get_snapshot_builder(&mut self) -> PendingSnapshot {
+        self.reopen().await.get_snapshot_builder().await
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> io::Result<()> {
-        self.reopened().await.install_snapshot(meta, file).await
+        self.reopen().await.install_snapshot(meta, file).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.reopened().await.get_current_snapshot().await
+        self.reopen().await.get_current_snapshot().await
     }
 }
 
-struct Reopened;
+struct ReopenedStoreBuilder;
 
-impl StoreBuilder<TypeConfig, ReopenedLog, ReopenedMachine, TempDir> for Reopened {
+impl StoreBuilder<TypeConfig, ReopenedLog, ReopenedMachine, TempDir> for ReopenedStoreBuilder {
     async fn build(&self) -> Result<(TempDir, ReopenedLog, ReopenedMachine), StorageError<TypeConfig>> {
-        let dir = folder::temporary();
+        let dir = temp_folder::temp_dir();
         let machine = ReopenedMachine { dir: dir.path().to_path_buf(), open: None };
         let log = ReopenedLog { dir: dir.path().to_path_buf(), log: Arc::default() };
         Ok((dir, log, machine))
@@ -185,12 +185,12 @@ impl StoreBuilder<TypeConfig, ReopenedLog, ReopenedMachine, TempDir> for Reopene
 }
 
 /// Runs the suite on a thread with a large stack, because its future is large.
-fn run<L, M>(stores: impl StoreBuilder<TypeConfig, L, M, TempDir> + 'static)
+fn run_suite<L, M>(stores: impl StoreBuilder<TypeConfig, L, M, TempDir> + 'static)
 where
     L: RaftLogStorage<TypeConfig> + 'static,
     M: RaftStateMachine<TypeConfig> + 'static,
 {
-    folder::without_sync();
+    temp_folder::disable_sync_command();
     let suite = move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(Suite::test_all(stores)).unwrap();
@@ -200,15 +200,19 @@ where
 
 #[test]
 fn openrafts_suite_passes() {
-    run(Plain(Options::default()));
+    run_suite(PlainStoreBuilder(Options::default()));
 }
 
 #[test]
-fn openrafts_suite_passes_with_a_segment_a_group() {
-    run(Plain(Options { segment_bytes: 1, mark_every: Duration::from_millis(1), ..Options::default() }));
+fn openrafts_suite_passes_with_one_segment_per_group() {
+    run_suite(PlainStoreBuilder(Options {
+        segment_bytes: 1,
+        mark_every: Duration::from_millis(1),
+        ..Options::default()
+    }));
 }
 
 #[test]
-fn openrafts_suite_passes_when_everything_is_opened_anew_before_each_step() {
-    run(Reopened);
+fn openrafts_suite_passes_when_storage_is_reopened_before_each_step() {
+    run_suite(ReopenedStoreBuilder);
 }

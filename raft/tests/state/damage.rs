@@ -12,15 +12,15 @@ use std::{
 };
 
 use moim_raft::{
-    checkpoint::SledPatience,
-    command::{Batch, Command, Holder, Limits, Namespace, NodeInfo, Room, Sid, User},
-    state::{Outcome, State},
+    checkpoint::SledTimeouts,
+    command::{Batch, Command, Limits, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
+    state::{BatchOutcome, State},
 };
 use tempfile::TempDir;
 
-use crate::{disk::Disk, folder, size::size};
+use crate::{disk_state::DiskState, temp_folder, test_size::test_size};
 
-const ROOMS: u8 = 8;
+const ROOM_COUNT: u8 = 8;
 
 fn ns() -> Namespace {
     Namespace::new("/").unwrap()
@@ -30,22 +30,22 @@ fn sid(user: u8) -> Sid {
     Sid::from_random([user; 16])
 }
 
-fn open(user: u8) -> Command {
+fn open_command(user: u8) -> Command {
     let name = User::new(format!("user {user}")).unwrap();
     Command::Open { sid: sid(user), ns: ns(), user: name, guest: false, pid: [user; 32] }
 }
 
-fn join(user: u8, room: u8) -> Command {
-    let by = Holder { sid: sid(user), generation: 1 };
+fn join_command(user: u8, room: u8) -> Command {
+    let by = SessionEpoch { sid: sid(user), generation: 1 };
     Command::Join { by, room: Room::new(format!("room {room}")).unwrap() }
 }
 
 /// Batches with some thousand pairs, and the resulting state.
-fn script() -> (Vec<(Batch, Outcome)>, State) {
+fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     let mut commands = vec![vec![Command::Started(NodeInfo::default())], vec![Command::SetLimits(Limits::default())]];
-    let users = size(48, 120);
-    commands.push((0..users).map(open).collect());
-    commands.extend((0..ROOMS).map(|room| (0..users).map(|user| join(user, room)).collect()));
+    let users = test_size(48, 120);
+    commands.push((0..users).map(open_command).collect());
+    commands.extend((0..ROOM_COUNT).map(|room| (0..users).map(|user| join_command(user, room)).collect()));
     let mut state = State::default();
     let batches = (1..).zip(commands).map(|(sequence, commands)| {
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp: sequence, commands };
@@ -56,10 +56,10 @@ fn script() -> (Vec<(Batch, Outcome)>, State) {
 }
 
 /// A folder with checkpoints, two snapshots, and a checkpoint that is newer than both.
-fn filled() -> TempDir {
-    let dir = folder::temporary();
-    let mut disk = Disk::at(dir.path(), Vec::new(), SledPatience::default());
-    let (batches, _) = script();
+fn filled_folder() -> TempDir {
+    let dir = temp_folder::temp_dir();
+    let mut disk = DiskState::open(dir.path(), Vec::new(), SledTimeouts::default());
+    let (batches, _) = sample_batches();
     for (nth, (batch, outcome)) in batches.iter().enumerate() {
         disk.apply(batch, outcome);
         match nth {
@@ -71,7 +71,7 @@ fn filled() -> TempDir {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+enum FileDamage {
     Deleted,
     Emptied,
     Halved,
@@ -81,7 +81,7 @@ enum Damage {
     Zeroed(u64),
 }
 
-impl Damage {
+impl FileDamage {
     const ALL: [Self; 6] =
         [Self::Deleted, Self::Emptied, Self::Halved, Self::Flipped(3), Self::Flipped(7), Self::Zeroed(0)];
 
@@ -110,27 +110,27 @@ impl Damage {
     }
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+fn files_below(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
-        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+        entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect();
     files.sort();
     files
 }
 
-const FOLDER: &str = "MOIM_TEST_FOLDER";
+const FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
 
 /// Makes one start in its own process, and prints the sum of the state once all of it was read and found intact. Does
 /// nothing when it runs as an ordinary test.
 #[test]
 fn one_start() {
-    let Some(dir) = std::env::var_os(FOLDER).map(PathBuf::from) else { return };
-    let (batches, _) = script();
-    let patience = SledPatience { read: Duration::from_millis(400), write: Duration::from_secs(2) };
+    let Some(dir) = std::env::var_os(FOLDER_VAR).map(PathBuf::from) else { return };
+    let (batches, _) = sample_batches();
+    let timeouts = SledTimeouts { read: Duration::from_millis(400), write: Duration::from_secs(2) };
     // A read of damaged data ends the reader with a panic.
     let started = catch_unwind(|| {
-        let mut disk = Disk::at(&dir, batches, patience);
-        let failed = disk.failed();
+        let mut disk = DiskState::open(&dir, batches, timeouts);
+        let failed = disk.wait_for_verification();
         failed.map_or_else(|| Ok(format!("{:?}", disk.state.kv().sum())), Err)
     });
     if let Ok(Ok(sum)) = started {
@@ -139,11 +139,14 @@ fn one_start() {
 }
 
 /// Retries the start until it succeeds. Returns the number of starts and the sum of the state.
-fn recover(dir: &Path) -> (usize, String) {
+fn start_until_recovered(dir: &Path) -> (usize, String) {
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
-        let start =
-            start.args(["--exact", "damage::one_start"]).env(FOLDER, dir).stdout(Stdio::null()).stderr(Stdio::null());
+        let start = start
+            .args(["--exact", "damage::one_start"])
+            .env(FOLDER_VAR, dir)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         start.status().unwrap();
         if let Ok(sum) = fs::read_to_string(dir.join("sum")) {
             return (nth, sum);
@@ -152,31 +155,31 @@ fn recover(dir: &Path) -> (usize, String) {
     panic!("the second start still finds damage");
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         match entry.path().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
+            true => copy_dir(&entry.path(), &to.join(entry.file_name())),
             false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
         }
     }
 }
 
 #[test]
-fn any_damage_to_any_file_of_the_checkpoint_ends_in_the_state_of_before() {
-    let whole = filled();
-    let sum = format!("{:?}", script().1.kv().sum());
-    let state = whole.path().join("state");
+fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
+    let intact = filled_folder();
+    let sum = format!("{:?}", sample_batches().1.kv().sum());
+    let state = intact.path().join("state");
     let (mut tries, mut starts) = (0, 0);
-    for file in files(&state) {
+    for file in files_below(&state) {
         // Most of sled's files are empty, so they can only be missing.
         let empty = fs::metadata(&file).unwrap().len() == 0;
         let file = file.strip_prefix(&state).unwrap();
-        for damage in Damage::ALL.into_iter().take(if empty { 1 } else { usize::MAX }) {
-            let dir = folder::temporary();
-            copy(whole.path(), dir.path());
+        for damage in FileDamage::ALL.into_iter().take(if empty { 1 } else { usize::MAX }) {
+            let dir = temp_folder::temp_dir();
+            copy_dir(intact.path(), dir.path());
             damage.inflict(&dir.path().join("state").join(file));
-            let (took, found) = recover(dir.path());
+            let (took, found) = start_until_recovered(dir.path());
             println!("{damage:?} {}: {took}", file.display());
             assert_eq!(found, sum, "{damage:?} {}", file.display());
             let left = fs::read_dir(dir.path().join("state")).unwrap().count();
@@ -189,9 +192,9 @@ fn any_damage_to_any_file_of_the_checkpoint_ends_in_the_state_of_before() {
 }
 
 #[test]
-fn a_folder_that_is_gone_is_built_again_and_a_damaged_snapshot_passed_over() {
-    let whole = filled();
-    fs::remove_dir_all(whole.path().join("state")).unwrap();
-    Damage::Flipped(7).inflict(&files(&whole.path().join("snapshots")).pop().unwrap());
-    assert_eq!(recover(whole.path()), (1, format!("{:?}", script().1.kv().sum())));
+fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
+    let intact = filled_folder();
+    fs::remove_dir_all(intact.path().join("state")).unwrap();
+    FileDamage::Flipped(7).inflict(&files_below(&intact.path().join("snapshots")).pop().unwrap());
+    assert_eq!(start_until_recovered(intact.path()), (1, format!("{:?}", sample_batches().1.kv().sum())));
 }

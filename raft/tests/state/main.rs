@@ -1,11 +1,11 @@
 //! Tests of the state machine, and of its state on disk.
 
-mod disk;
-#[path = "../common/folder.rs"]
-mod folder;
-mod script;
-#[path = "../common/size.rs"]
-mod size;
+mod disk_state;
+mod script_runner;
+#[path = "../common/temp_folder.rs"]
+mod temp_folder;
+#[path = "../common/test_size.rs"]
+mod test_size;
 
 mod churn;
 mod conformance;

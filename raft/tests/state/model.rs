@@ -9,25 +9,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_raft::{
     command::{
-        Away, Batch, Command, Holder, Limits, Namespace, NodeInfo, Position, Reply, Room, RoomEntry, Sid, User, What,
+        AwayUser, Batch, Command, EntryBody, Limits, Namespace, NodeInfo, Position, Reply, Room, RoomEntry,
+        SessionEpoch, Sid, User,
     },
     state::{
-        Outcome, State,
+        BatchOutcome, State,
         read::EntryKind,
-        replay::{Incomplete, ReplayLimit},
+        replay::{ReplayFailure, ReplayLimit},
     },
 };
-use naive::{Entry, HISTORY, MID_WINDOW, MIDS, Model, NODES, PRESENCE, ROOMS, USERS, Wish, is_guest};
+use naive::{
+    HISTORY_SIZE, MID_WINDOW_MS, MIDS_PER_USER, Model, ModelCommand, ModelEntry, NODE_COUNT, PRESENCE_LIMIT,
+    ROOM_COUNT, USER_COUNT, is_guest,
+};
 
-use crate::{disk::Disk, size::size};
+use crate::{disk_state::DiskState, test_size::test_size};
 
 /// Number of histories and their length. Long ones reach every limit, short ones try many beginnings.
-const LONG: (u64, u64) = (24, 220);
-const SHORT: (u64, u64) = (400, 20);
+const LONG_HISTORIES: (u64, u64) = (24, 220);
+const SHORT_HISTORIES: (u64, u64) = (400, 20);
 /// Number of threads that share the histories.
-const THREADS: u64 = 4;
+const THREAD_COUNT: u64 = 4;
 /// The same limit as in the state.
-const EXITS_KEPT: usize = 16;
+const EXITS_MAX: usize = 16;
 
 /// A random number generator (xorshift64*): small, and the same on every platform.
 pub struct Rng(pub u64);
@@ -57,103 +61,107 @@ fn sid(n: u64) -> Sid {
     Sid::parse(&format!("{n:020}")).unwrap()
 }
 
-struct Run {
+struct ModelRun {
     rng: Rng,
     model: Model,
     state: State,
     /// The same log, applied to a state on disk.
-    disk: Disk,
+    disk: DiskState,
     incarnations: BTreeMap<u64, (u64, u64)>,
-    sids: u64,
-    restless: bool,
+    last_sid: u64,
+    high_churn: bool,
     refusals: usize,
     replays: usize,
     /// Number of rooms whose joins and leaves a replay left out.
-    untold: usize,
+    omitted_rooms: usize,
 }
 
-impl Run {
-    fn holder(&mut self) -> (u64, u64) {
-        let sid = self.rng.below(self.sids + 1);
-        let generation = self.model.seats.get(&sid).map_or(1, |seat| seat.generation);
+impl ModelRun {
+    fn random_epoch(&mut self) -> (u64, u64) {
+        let sid = self.rng.below(self.last_sid + 1);
+        let generation = self.model.sessions.get(&sid).map_or(1, |seat| seat.generation);
         let stale = self.rng.below(8) == 0;
         (sid, if stale { generation.saturating_sub(1) } else { generation })
     }
 
-    fn wish(&mut self) -> Wish {
-        let (by, room) = (self.holder(), self.rng.below(ROOMS));
+    fn random_command(&mut self) -> ModelCommand {
+        let (by, room) = (self.random_epoch(), self.rng.below(ROOM_COUNT));
         // Half of the histories have a high rate of joins and leaves, so that these reach their limit.
-        let restless = self.restless && self.rng.below(2) == 0;
-        match if restless { 12 + self.rng.below(8) } else { self.rng.below(48) } {
+        let high_churn = self.high_churn && self.rng.below(2) == 0;
+        match if high_churn { 12 + self.rng.below(8) } else { self.rng.below(48) } {
             0..4 => {
-                self.sids += 1;
-                Wish::Open(self.sids, self.rng.below(USERS))
+                self.last_sid += 1;
+                ModelCommand::Open(self.last_sid, self.rng.below(USER_COUNT))
             }
-            4..7 => Wish::Resume(by),
-            7..9 => Wish::Lost(vec![by, self.holder()]),
-            9..11 => Wish::Expire((0..4).map(|_| self.holder()).collect()),
-            11 => Wish::Close(by),
-            12..17 => Wish::Join(by, room),
-            17..20 => Wish::Leave(by, room),
-            20..23 => Wish::Enter(by, room),
-            23..25 => Wish::Exit(by, room),
+            4..7 => ModelCommand::Resume(by),
+            7..9 => ModelCommand::Lost(vec![by, self.random_epoch()]),
+            9..11 => ModelCommand::Expire((0..4).map(|_| self.random_epoch()).collect()),
+            11 => ModelCommand::Close(by),
+            12..17 => ModelCommand::Join(by, room),
+            17..20 => ModelCommand::Leave(by, room),
+            20..23 => ModelCommand::Enter(by, room),
+            23..25 => ModelCommand::Exit(by, room),
             26 => {
                 let late = self.rng.below(3) == 0;
                 let present = self.model.present.iter();
-                Wish::Offline(present.map(|(user, position)| (*user, position - u64::from(late))).collect())
+                ModelCommand::Offline(present.map(|(user, position)| (*user, position - u64::from(late))).collect())
             }
-            25 if self.rng.below(8) == 0 => Wish::Level(1 + self.rng.below(4) as u16),
-            25 if self.rng.below(3) == 0 => Wish::Down(1 + self.rng.below(NODES)),
+            25 if self.rng.below(8) == 0 => ModelCommand::Level(1 + self.rng.below(4) as u16),
+            25 if self.rng.below(3) == 0 => ModelCommand::Down(1 + self.rng.below(NODE_COUNT)),
             25 if self.model.level >= 4 => {
                 let seen = self.model.shifts.last().map_or(0, |shift| shift.0);
-                Wish::Shift(seen + self.rng.below(4) / 3, self.rng.below(6000) as i64 - 3000)
+                ModelCommand::Shift(seen + self.rng.below(4) / 3, self.rng.below(6000) as i64 - 3000)
             }
-            27..30 if self.model.level >= 2 => Wish::ForgetMids((0..USERS).filter(|_| self.rng.below(3) > 0).collect()),
-            _ => Wish::Say(by, room, Some(self.rng.below(24)).filter(|mid| *mid < 6)),
+            27..30 if self.model.level >= 2 => {
+                ModelCommand::ForgetMids((0..USER_COUNT).filter(|_| self.rng.below(3) > 0).collect())
+            }
+            _ => ModelCommand::Publish(by, room, Some(self.rng.below(24)).filter(|mid| *mid < 6)),
         }
     }
 
-    fn command(&self, wish: &Wish) -> Command {
-        let holder = |(n, generation): &(u64, u64)| Holder { sid: sid(*n), generation: *generation };
+    fn real_command(&self, model_command: &ModelCommand) -> Command {
+        let epoch = |(n, generation): &(u64, u64)| SessionEpoch { sid: sid(*n), generation: *generation };
         let pid = |n: u64| [n as u8; 32];
-        let whose = |n: &u64| user(self.model.seats.get(n).map_or(0, |seat| seat.user));
-        match wish {
-            Wish::Open(n, who) => {
+        let whose = |n: &u64| user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
+        match model_command {
+            ModelCommand::Open(n, who) => {
                 Command::Open { sid: sid(*n), ns: ns(), user: user(*who), guest: is_guest(*who), pid: pid(*n) }
             }
-            Wish::Resume(by) => Command::Resume { read: holder(by), ns: ns(), user: whose(&by.0), pid: pid(by.0) },
-            Wish::Lost(all) => Command::Lost(all.iter().map(holder).collect()),
-            Wish::Expire(all) => Command::Expire(all.iter().map(holder).collect()),
-            Wish::Close(by) => Command::Close(holder(by)),
-            Wish::Join(by, r) => Command::Join { by: holder(by), room: room(*r) },
-            Wish::Leave(by, r) => Command::Leave { by: holder(by), room: room(*r) },
-            Wish::Enter(by, r) => Command::Enter { by: holder(by), room: room(*r) },
-            Wish::Exit(by, r) => Command::Exit { by: holder(by), room: room(*r) },
-            Wish::Say(by, r, mid) => {
-                let mid = mid.map(|mid| format!("mid {mid}"));
-                Command::Publish { by: holder(by), room: room(*r), text: "hello".to_owned(), mid }
+            ModelCommand::Resume(by) => {
+                Command::Resume { read: epoch(by), ns: ns(), user: whose(&by.0), pid: pid(by.0) }
             }
-            Wish::ForgetMids(users) => Command::ForgetMids(users.iter().map(|n| user(*n)).collect()),
-            Wish::Down(node) => {
+            ModelCommand::Lost(all) => Command::Lost(all.iter().map(epoch).collect()),
+            ModelCommand::Expire(all) => Command::Expire(all.iter().map(epoch).collect()),
+            ModelCommand::Close(by) => Command::Close(epoch(by)),
+            ModelCommand::Join(by, r) => Command::Join { by: epoch(by), room: room(*r) },
+            ModelCommand::Leave(by, r) => Command::Leave { by: epoch(by), room: room(*r) },
+            ModelCommand::Enter(by, r) => Command::Enter { by: epoch(by), room: room(*r) },
+            ModelCommand::Exit(by, r) => Command::Exit { by: epoch(by), room: room(*r) },
+            ModelCommand::Publish(by, r, mid) => {
+                let mid = mid.map(|mid| format!("mid {mid}"));
+                Command::Publish { by: epoch(by), room: room(*r), text: "hello".to_owned(), mid }
+            }
+            ModelCommand::ForgetMids(users) => Command::ForgetMids(users.iter().map(|n| user(*n)).collect()),
+            ModelCommand::Down(node) => {
                 Command::Down { node: *node, incarnation: self.incarnations.get(node).map_or(0, |(inc, _)| *inc) }
             }
-            Wish::Level(level) => Command::SetLevel(*level),
-            Wish::Shift(seen, ms) => Command::Shift { seen: *seen, ms: *ms },
-            Wish::Offline(users) => {
-                let away = |(who, at): &(u64, u64)| Away { ns: ns(), user: user(*who), attached: Position(*at) };
+            ModelCommand::Level(level) => Command::SetLevel(*level),
+            ModelCommand::Shift(seen, ms) => Command::Shift { seen: *seen, ms: *ms },
+            ModelCommand::Offline(users) => {
+                let away = |(who, at): &(u64, u64)| AwayUser { ns: ns(), user: user(*who), attached: Position(*at) };
                 Command::Offline(users.iter().map(away).collect())
             }
         }
     }
 
-    fn apply(&mut self, batch: &Batch) -> Outcome {
+    fn apply(&mut self, batch: &Batch) -> BatchOutcome {
         let outcome = self.state.apply(batch);
         self.disk.apply(batch, &outcome);
         match self.rng.below(60) {
             0..6 => self.disk.checkpoint(),
-            6..9 => self.disk.catch_up(),
+            6..9 => self.disk.discard_written_changes(),
             9 => _ = self.disk.snapshot(),
-            10 => self.disk.install(),
+            10 => self.disk.install_snapshot(),
             11 => self.disk.restart(),
             12 => self.disk.lose_overlay(),
             _ => {}
@@ -161,45 +169,45 @@ impl Run {
         outcome
     }
 
-    fn start(&mut self, node: u64) {
+    fn start_node(&mut self, node: u64) {
         let (incarnation, sequence) = self.incarnations.entry(node).or_default();
         (*incarnation, *sequence) = (*incarnation + 1, 1);
         let commands = vec![Command::Started(NodeInfo::default())];
         let batch = Batch { node, incarnation: *incarnation, sequence: 1, stamp: 0, commands };
-        self.model.live.insert(node, *incarnation);
+        self.model.live_incarnations.insert(node, *incarnation);
         self.model.position += 1;
-        assert!(matches!(self.apply(&batch), Outcome::Applied(_)));
+        assert!(matches!(self.apply(&batch), BatchOutcome::Applied(_)));
     }
 
     /// Applies a batch of a few commands from some node. Each command is chosen after the model has applied those
     /// before it.
-    fn step(&mut self) {
-        let node = 1 + self.rng.below(NODES);
+    fn apply_random_batch(&mut self) {
+        let node = 1 + self.rng.below(NODE_COUNT);
         if self.rng.below(60) == 0 {
-            self.start(node);
+            self.start_node(node);
         }
         let (incarnation, sequence) = self.incarnations[&node];
-        if !self.model.live.contains_key(&node) {
+        if !self.model.live_incarnations.contains_key(&node) {
             let batch = Batch { node, incarnation, sequence: sequence + 1, stamp: 0, commands: vec![] };
-            assert!(matches!(self.apply(&batch), Outcome::Skipped(_)));
-            return self.start(node);
+            assert!(matches!(self.apply(&batch), BatchOutcome::Skipped(_)));
+            return self.start_node(node);
         }
         // The stamp mostly grows a little. Sometimes it jumps, forward or back.
         let stamp = match self.rng.below(4) {
             0 => self.rng.below(1_000_000),
             _ => self.model.clock + self.rng.below(1000),
         };
-        self.model.see(stamp);
+        self.model.advance_clock(stamp);
         let (mut commands, mut worked, mut positions) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..=self.rng.below(4) {
-            let wish = self.wish();
-            commands.push(self.command(&wish));
-            worked.push(self.model.carry_out(node, incarnation, wish));
+            let model_command = self.random_command();
+            commands.push(self.real_command(&model_command));
+            worked.push(self.model.apply(node, incarnation, model_command));
             positions.push(self.model.position);
         }
         self.incarnations.insert(node, (incarnation, sequence + 1));
         let batch = Batch { node, incarnation, sequence: sequence + 1, stamp, commands };
-        let Outcome::Applied(applied) = self.apply(&batch) else { panic!("a live node's next batch was skipped") };
+        let BatchOutcome::Applied(applied) = self.apply(&batch) else { panic!("a live node's next batch was skipped") };
         for (i, done) in applied.iter().enumerate() {
             assert_eq!(
                 !matches!(done.reply, Reply::Refused(_)),
@@ -212,38 +220,39 @@ impl Run {
         }
     }
 
-    fn compare(&mut self) {
+    fn compare_with_model(&mut self) {
         let (model, state) = (&self.model, &self.state);
         assert_eq!(state.position().0, model.position);
-        assert_eq!(state.sessions_after(None).count(), model.seats.len());
-        for r in 0..ROOMS {
+        assert_eq!(state.sessions_after(None).count(), model.sessions.len());
+        for r in 0..ROOM_COUNT {
             let members: BTreeSet<User> = state.members(&ns(), &room(r), None, usize::MAX).into_iter().collect();
             let expected = model.members.iter().filter(|(room, _)| *room == r).map(|(_, who)| user(*who)).collect();
             assert_eq!(members, expected);
             let sids: Vec<Sid> = state.sids_in_room(&ns(), &room(r));
-            let inside = model.seats.iter().filter(|(_, seat)| model.rooms(seat).contains(&r));
+            let inside = model.sessions.iter().filter(|(_, seat)| model.rooms(seat).contains(&r));
             assert_eq!(sids, inside.map(|(n, _)| sid(*n)).collect::<Vec<_>>());
             let (history, _) = state.history(&ns(), &room(r), None, None, usize::MAX, EntryKind::Any);
-            assert_eq!(in_short(&history), model.kept(r));
+            assert_eq!(summarize_entries(&history), model.kept_entries(r));
             if let Some(record) = state.room(&ns(), &room(r)) {
                 let entries = state.count_entries(&ns(), &room(r), &record);
                 assert_eq!((record.members, entries), (members.len() as u64, history.len() as u64));
             }
         }
-        for (n, seat) in &model.seats {
+        for (n, seat) in &model.sessions {
             let session = state.session(&sid(*n)).expect("the model has it");
-            assert_eq!((session.generation, state.is_attached(&session)), (seat.generation, model.attached(seat)));
+            assert_eq!((session.generation, state.is_attached(&session)), (seat.generation, model.is_attached(seat)));
             let rooms: Vec<Room> = model.rooms(seat).into_iter().map(room).collect();
             assert_eq!(state.rooms_of_session(&session), rooms);
         }
-        let lost: BTreeSet<Sid> = state.lost_sessions().into_iter().map(|holder| holder.sid).collect();
-        let expected = model.seats.iter().filter(|(_, seat)| !model.attached(seat)).map(|(n, _)| sid(*n)).collect();
+        let lost: BTreeSet<Sid> = state.lost_sessions().into_iter().map(|epoch| epoch.sid).collect();
+        let expected =
+            model.sessions.iter().filter(|(_, seat)| !model.is_attached(seat)).map(|(n, _)| sid(*n)).collect();
         assert_eq!(lost, expected);
-        for n in 0..USERS {
+        for n in 0..USER_COUNT {
             assert_eq!(state.is_online(&ns(), &user(n)), model.present.contains_key(&n), "{n}");
         }
-        let away: BTreeSet<User> = state.away(&state.lost_sessions()).into_iter().map(|away| away.user).collect();
-        assert_eq!(away, (0..USERS).filter(|n| model.is_away(*n)).map(user).collect());
+        let away: BTreeSet<User> = state.away_users(&state.lost_sessions()).into_iter().map(|away| away.user).collect();
+        assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_away(*n)).map(user).collect());
         self.compare_rows();
         self.compare_replays();
     }
@@ -252,18 +261,21 @@ impl Run {
     fn compare_rows(&self) {
         let mut tables = BTreeMap::<u8, BTreeSet<Vec<u8>>>::new();
         for (key, _) in self.state.pairs() {
-            let table = if key[0] == naive::MEMBER_EVENT_ROWS { naive::HISTORY_ROWS } else { key[0] };
+            let table = if key[0] == naive::MEMBER_EVENT_TABLE { naive::HISTORY_TABLE } else { key[0] };
             tables.entry(table).or_default().insert(key[1..].to_vec());
         }
         let table = |byte: u8| tables.get(&byte).cloned().unwrap_or_default();
-        let counts = self.model.rows();
+        let counts = self.model.row_counts();
         for (byte, reasons) in counts {
             assert_eq!(table(byte).len(), reasons, "rows of table {byte:#x}");
         }
-        for (byte, of) in naive::EACH_OF {
+        for (byte, of) in naive::DEPENDENT_TABLES {
             assert!(table(byte).is_subset(&table(of)), "table {byte:#x} has rows that belong to nothing");
         }
-        let known = [naive::META].into_iter().chain(counts.map(|each| each.0)).chain(naive::EACH_OF.map(|each| each.0));
+        let known = [naive::META_TABLE]
+            .into_iter()
+            .chain(counts.map(|each| each.0))
+            .chain(naive::DEPENDENT_TABLES.map(|each| each.0));
         assert!(
             tables.into_keys().collect::<BTreeSet<_>>().is_subset(&known.collect()),
             "a table that the model does not know"
@@ -271,20 +283,21 @@ impl Run {
     }
 
     fn compare_replays(&mut self) {
-        const ALL: ReplayLimit = ReplayLimit { entries: usize::MAX, bytes: usize::MAX };
+        const NO_LIMIT: ReplayLimit = ReplayLimit { entries: usize::MAX, bytes: usize::MAX };
         let (model, state) = (&self.model, &self.state);
-        let kept: BTreeSet<u64> = (0..ROOMS).flat_map(|r| model.kept(r)).map(|(position, _)| position).collect();
-        for (n, seat) in &model.seats {
+        let kept: BTreeSet<u64> =
+            (0..ROOM_COUNT).flat_map(|r| model.kept_entries(r)).map(|(position, _)| position).collect();
+        for (n, seat) in &model.sessions {
             let session = state.session(&sid(*n)).unwrap();
             let offset = self.rng.below(model.position + 1);
-            let due = model.due(seat, offset, model.position);
-            let since = offset.max(seat.first);
-            match state.replay(&session, Position(offset), Position(model.position), ALL) {
+            let due = model.due_entries(seat, offset, model.position);
+            let since = offset.max(seat.first_position);
+            match state.replay(&session, Position(offset), Position(model.position), NO_LIMIT) {
                 Ok(replay) => {
                     self.replays += 1;
-                    let untold: BTreeSet<Room> = replay.untold.into_iter().collect();
-                    self.untold += untold.len();
-                    for r in (0..ROOMS).filter(|r| untold.contains(&room(*r))) {
+                    let omitted: BTreeSet<Room> = replay.untold.into_iter().collect();
+                    self.omitted_rooms += omitted.len();
+                    for r in (0..ROOM_COUNT).filter(|r| omitted.contains(&room(*r))) {
                         let forgotten = model.leaves.iter().any(|l| (l.0, l.1) == (seat.user, r) && l.2 > since);
                         let missing = model.events_floor(r) > since || forgotten;
                         assert!(missing, "{n} from {offset} lacks events of room {r} without a reason");
@@ -292,33 +305,34 @@ impl Run {
                     // If the state has no other record of a room any more, the client learns from its list of rooms
                     // that it is not in that room.
                     let has_entered = |r| seat.entered.contains_key(&r) || seat.exited.iter().any(|exit| exit.0 == r);
-                    let has_spans = |r| state.spans(&ns(), &user(seat.user), &room(r)).is_some();
-                    let is_known = |r| !model.apart() || has_spans(r) || has_entered(r);
-                    let is_told = |entry: &&&Entry| {
-                        entry.is_message || !untold.contains(&room(entry.room)) && is_known(entry.room)
+                    let has_spans = |r| state.membership_spans(&ns(), &user(seat.user), &room(r)).is_some();
+                    let is_known = |r| !model.has_split_lists() || has_spans(r) || has_entered(r);
+                    let is_replayed = |entry: &&&ModelEntry| {
+                        entry.is_message || !omitted.contains(&room(entry.room)) && is_known(entry.room)
                     };
-                    let told: Vec<_> = due.iter().filter(is_told).map(|e| (e.position, e.what.clone())).collect();
+                    let expected: Vec<_> =
+                        due.iter().filter(is_replayed).map(|e| (e.position, e.summary.clone())).collect();
                     let entries: Vec<RoomEntry> = replay.entries.into_iter().map(|(_, entry)| entry).collect();
-                    assert_eq!(in_short(&entries), told, "{n} from {offset}");
+                    assert_eq!(summarize_entries(&entries), expected, "{n} from {offset}");
                 }
                 Err(why) => {
-                    assert_eq!(why, Incomplete::Trimmed);
+                    assert_eq!(why, ReplayFailure::Trimmed);
                     self.refusals += 1;
                     // Once joins and leaves are kept apart, only a missing message refuses a replay.
-                    let apart = model.apart() && since >= model.apart_since;
-                    let matters = |entry: &&&Entry| entry.is_message || !apart;
+                    let apart = model.has_split_lists() && since >= model.split_since;
+                    let matters = |entry: &&&ModelEntry| entry.is_message || !apart;
                     let trimmed = due.iter().filter(matters).any(|entry| !kept.contains(&entry.position));
                     let spans = |r| model.leaves.iter().filter(|l| (l.0, l.1) == (seat.user, r) && l.2 > since).count();
-                    let dropped = (0..ROOMS).any(|r| spans(r) >= if apart { 1 } else { 2 });
+                    let dropped = (0..ROOM_COUNT).any(|r| spans(r) >= if apart { 1 } else { 2 });
                     let exits = seat.exited.iter().filter(|exit| exit.2 > since).count();
-                    let dropped = (dropped || exits > EXITS_KEPT) && due.iter().any(|entry| matters(&entry));
+                    let dropped = (dropped || exits > EXITS_MAX) && due.iter().any(|entry| matters(&entry));
                     // Once the history is trimmed, it is unknown whether any message was sent between an enter and an
                     // exit.
                     let unknown =
                         |(room, from, to): &(u64, u64, u64)| *to > since && model.floor(*room) > since.max(*from);
                     let unknown = seat.exited.iter().any(unknown);
-                    let unknown =
-                        unknown || model.apart() && (0..ROOMS).any(|r| spans(r) > 0 && model.floor(r) > since);
+                    let unknown = unknown
+                        || model.has_split_lists() && (0..ROOM_COUNT).any(|r| spans(r) > 0 && model.floor(r) > since);
                     assert!(trimmed || dropped || unknown, "{n} from {offset} was refused without a reason");
                 }
             }
@@ -326,40 +340,42 @@ impl Run {
     }
 }
 
-fn in_short(entries: &[RoomEntry]) -> Vec<(u64, String)> {
+fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
     let who = |entry: &RoomEntry| entry.user.as_str().trim_start_matches("user ").to_owned();
     let short = |entry: &RoomEntry| match &entry.what {
-        What::Message { text, .. } => format!("{}: {text}", who(entry)),
-        What::Joined => format!("+{}", who(entry)),
-        What::Left => format!("-{}", who(entry)),
-        What::Object { .. } | What::Deleted { .. } | What::Changed { .. } => unreachable!("none is written here"),
+        EntryBody::Message { text, .. } => format!("{}: {text}", who(entry)),
+        EntryBody::Joined => format!("+{}", who(entry)),
+        EntryBody::Left => format!("-{}", who(entry)),
+        EntryBody::Object { .. } | EntryBody::Deleted { .. } | EntryBody::Changed { .. } => {
+            unreachable!("none is written here")
+        }
     };
     entries.iter().map(|entry| (entry.position.0, short(entry))).collect()
 }
 
 /// Runs one history. Returns the numbers of compared replays, refused replays, forgotten `mid`s, and rooms whose joins
 /// and leaves a replay left out.
-fn history(seed: u64, commands: u64) -> [usize; 4] {
-    let mut run = Run {
+fn run_history(seed: u64, commands: u64) -> [usize; 4] {
+    let mut run = ModelRun {
         rng: Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         model: Model::default(),
         state: State::default(),
-        disk: Disk::new(),
+        disk: DiskState::new(),
         incarnations: BTreeMap::new(),
-        sids: 0,
-        restless: seed.is_multiple_of(2),
+        last_sid: 0,
+        high_churn: seed.is_multiple_of(2),
         refusals: 0,
         replays: 0,
-        untold: 0,
+        omitted_rooms: 0,
     };
-    (1..=NODES).for_each(|node| run.start(node));
+    (1..=NODE_COUNT).for_each(|node| run.start_node(node));
     let limits = Limits {
-        history_size: HISTORY as u64,
+        history_size: HISTORY_SIZE as u64,
         sessions_per_user: 1000,
         history_ttl_ms: u64::MAX,
-        mid_window_ms: MID_WINDOW,
-        mids_per_user: MIDS as u64,
-        presence_limit: PRESENCE,
+        mid_window_ms: MID_WINDOW_MS,
+        mids_per_user: MIDS_PER_USER as u64,
+        presence_limit: PRESENCE_LIMIT,
         ..Limits::default()
     };
     let (node, sequence) = (1, 2);
@@ -370,33 +386,33 @@ fn history(seed: u64, commands: u64) -> [usize; 4] {
     run.incarnations.insert(node, (1, sequence));
     run.model.position += 2;
     run.model.set_level(level);
-    let mut looked = 0;
+    let mut compared_at = 0;
     while run.model.position < commands {
-        run.step();
-        if run.model.position >= looked + 10 {
-            looked = run.model.position;
-            run.compare();
+        run.apply_random_batch();
+        if run.model.position >= compared_at + 10 {
+            compared_at = run.model.position;
+            run.compare_with_model();
         }
     }
-    run.compare();
-    run.disk.compare(&run.state);
+    run.compare_with_model();
+    run.disk.assert_equals(&run.state);
     // Only some short histories end with a restart, because a restart takes longer than the history itself.
     if seed.is_multiple_of(4) {
         run.disk.restart();
-        run.disk.compare(&run.state);
+        run.disk.assert_equals(&run.state);
     }
-    [run.replays, run.refusals, run.model.forgotten, run.untold]
+    [run.replays, run.refusals, run.model.forgotten_mids, run.omitted_rooms]
 }
 
 #[test]
 fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
-    let times = size(1, 10);
+    let times = test_size(1, 10);
     let part = |thread: u64| {
         let mut sums = [0; 4];
-        for (sequences, commands) in [LONG, SHORT] {
-            for seed in (1..=sequences * times).filter(|seed| seed % THREADS == thread) {
-                let context = Context(seed, commands);
-                add(&mut sums, history(seed + commands * 1_000_000, commands));
+        for (sequences, commands) in [LONG_HISTORIES, SHORT_HISTORIES] {
+            for seed in (1..=sequences * times).filter(|seed| seed % THREAD_COUNT == thread) {
+                let context = SeedReporter(seed, commands);
+                add_counts(&mut sums, run_history(seed + commands * 1_000_000, commands));
                 std::mem::forget(context);
             }
         }
@@ -404,22 +420,22 @@ fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
     };
     let mut sums = [0; 4];
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || part(thread))).collect();
-        threads.into_iter().for_each(|thread| add(&mut sums, thread.join().expect("a history does not agree")));
+        let threads: Vec<_> = (0..THREAD_COUNT).map(|thread| scope.spawn(move || part(thread))).collect();
+        threads.into_iter().for_each(|thread| add_counts(&mut sums, thread.join().expect("a history does not agree")));
     });
-    let [replays, refusals, forgotten, untold] = sums;
-    println!("{replays} replays, {refusals} refused; {forgotten} `mid`s forgotten; {untold} rooms omitted");
+    let [replays, refusals, forgotten, omitted] = sums;
+    println!("{replays} replays, {refusals} refused; {forgotten} `mid`s forgotten; {omitted} rooms omitted");
     assert!(sums.iter().all(|sum| *sum > 0), "these seeds do not try everything: {sums:?}");
 }
 
-fn add(sums: &mut [usize; 4], more: [usize; 4]) {
+fn add_counts(sums: &mut [usize; 4], more: [usize; 4]) {
     sums.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
 }
 
 /// Prints the seed of a history that failed, when it is dropped.
-struct Context(u64, u64);
+struct SeedReporter(u64, u64);
 
-impl Drop for Context {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         eprintln!("seed {} of the histories of {} commands", self.0, self.1);
     }

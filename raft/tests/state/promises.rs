@@ -1,32 +1,32 @@
 //! Promises of the state machine that need arithmetic or many sessions. The golden scripts test all others
 //! (`scripts.rs`).
 
+mod app_sockets;
 mod batches;
-mod changes;
-mod direct;
+mod direct_messages;
+mod message_changes;
 mod mids;
-mod random;
+mod random_histories;
 mod replay;
 mod sessions;
-mod sockets;
 mod trimming;
 
 use moim_raft::{
     command::{
-        Batch, Command, Effect, Generation, Holder, Limits, Mark, Namespace, NodeInfo, Position, Refusal, Reply, Room,
-        RoomEntry, Sid, Unseated, User, What,
+        Batch, Command, Effect, EntryBody, Generation, Limits, Namespace, NodeInfo, Position, ReadMark, Refusal, Reply,
+        Room, RoomEntry, SessionEpoch, Sid, UnseatReason, User,
     },
     state::{
-        Applied, Outcome, Skipped, State,
+        AppliedCommand, BatchOutcome, SkipReason, State,
         read::EntryKind,
-        replay::{Incomplete, ReplayLimit},
+        replay::{ReplayFailure, ReplayLimit},
     },
 };
 
-const HOUR: u64 = 3_600_000;
-const DAY: u64 = 24 * HOUR;
-const NOW: u64 = 1_700_000_000_000;
-const ALL: ReplayLimit = ReplayLimit { entries: 10_000, bytes: 8 << 20 };
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const START_TIME: u64 = 1_700_000_000_000;
+const LARGE_LIMIT: ReplayLimit = ReplayLimit { entries: 10_000, bytes: 8 << 20 };
 
 fn ns() -> Namespace {
     Namespace::new("/").unwrap()
@@ -51,26 +51,26 @@ fn pid(name: &str) -> [u8; 32] {
 }
 
 /// A state, and the nodes that propose to it.
-struct Script {
+struct StateDriver {
     state: State,
     stamp: u64,
     /// Incarnation and last sequence of nodes 0 to 3.
     nodes: [(u64, u64); 4],
     /// The node that proposes the next commands.
-    at: u64,
+    proposer: u64,
 }
 
-impl Script {
+impl StateDriver {
     fn new() -> Self {
-        let mut script = Self { state: State::default(), stamp: NOW, nodes: [(0, 0); 4], at: 1 };
+        let mut script = Self { state: State::default(), stamp: START_TIME, nodes: [(0, 0); 4], proposer: 1 };
         for node in [3, 2, 1] {
-            script.start(node);
+            script.start_node(node);
         }
         script.run(Command::SetLimits(Limits::default()));
         script
     }
 
-    fn limited(change: impl FnOnce(&mut Limits)) -> Self {
+    fn with_limits(change: impl FnOnce(&mut Limits)) -> Self {
         let mut script = Self::new();
         let mut limits = Limits::default();
         change(&mut limits);
@@ -79,8 +79,8 @@ impl Script {
     }
 
     /// A state at the newest level.
-    fn newest(change: impl FnOnce(&mut Limits)) -> Self {
-        let mut script = Self::limited(change);
+    fn at_newest_level(change: impl FnOnce(&mut Limits)) -> Self {
+        let mut script = Self::with_limits(change);
         script.run(Command::SetLevel(moim_raft::level::KNOWN.max));
         script
     }
@@ -92,28 +92,28 @@ impl Script {
     }
 
     /// Starts a new incarnation of a node, which also proposes the next commands.
-    fn start(&mut self, node: u64) {
-        self.at = node;
+    fn start_node(&mut self, node: u64) {
+        self.proposer = node;
         self.nodes[node as usize] = (self.nodes[node as usize].0 + 1, 0);
         self.run(Command::Started(NodeInfo::default()));
     }
 
     /// Makes the next batch of a node, without applying it.
-    fn batch(&mut self, node: u64, commands: Vec<Command>) -> Batch {
+    fn next_batch(&mut self, node: u64, commands: Vec<Command>) -> Batch {
         let (incarnation, sequence) = &mut self.nodes[node as usize];
         *sequence += 1;
         Batch { node, incarnation: *incarnation, sequence: *sequence, stamp: self.stamp, commands }
     }
 
-    fn run_all(&mut self, commands: Vec<Command>) -> Vec<Applied> {
-        let batch = self.batch(self.at, commands);
+    fn run_all(&mut self, commands: Vec<Command>) -> Vec<AppliedCommand> {
+        let batch = self.next_batch(self.proposer, commands);
         match self.state.apply(&batch) {
-            Outcome::Applied(applied) => applied,
-            Outcome::Skipped(why) => panic!("skipped: {why:?}"),
+            BatchOutcome::Applied(applied) => applied,
+            BatchOutcome::Skipped(why) => panic!("skipped: {why:?}"),
         }
     }
 
-    fn run(&mut self, command: Command) -> Applied {
+    fn run(&mut self, command: Command) -> AppliedCommand {
         self.run_all(vec![command]).remove(0)
     }
 
@@ -121,60 +121,60 @@ impl Script {
         self.run(command).reply
     }
 
-    fn open(&mut self, name: &str, who: &str) -> Holder {
+    fn open(&mut self, name: &str, who: &str) -> SessionEpoch {
         self.open_as(name, who, false).expect("opened")
     }
 
-    fn open_as(&mut self, name: &str, who: &str, guest: bool) -> Result<Holder, Refusal> {
+    fn open_as(&mut self, name: &str, who: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
         let open = Command::Open { sid: sid(name), ns: ns(), user: user(who), guest, pid: pid(name) };
         match self.reply(open) {
-            Reply::Seated { generation, .. } => Ok(Holder { sid: sid(name), generation }),
+            Reply::Seated { generation, .. } => Ok(SessionEpoch { sid: sid(name), generation }),
             Reply::Refused(why) => Err(why),
             other => panic!("{other:?}"),
         }
     }
 
-    fn resume(&mut self, read: &Holder, name: &str, who: &str) -> Reply {
+    fn resume(&mut self, read: &SessionEpoch, name: &str, who: &str) -> Reply {
         self.reply(Command::Resume { read: read.clone(), ns: ns(), user: user(who), pid: pid(name) })
     }
 
     /// Resumes alice's session, read at that generation.
-    fn take_over(&mut self, read: &Holder, generation: Generation) -> Reply {
-        self.resume(&at(read, generation), "a", "alice")
+    fn take_over(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
+        self.resume(&at_generation(read, generation), "a", "alice")
     }
 
-    fn join(&mut self, by: &Holder, name: &str) -> Applied {
+    fn join(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
         self.run(Command::Join { by: by.clone(), room: room(name) })
     }
 
-    fn leave(&mut self, by: &Holder, name: &str) -> Applied {
+    fn leave(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
         self.run(Command::Leave { by: by.clone(), room: room(name) })
     }
 
-    fn enter(&mut self, by: &Holder, name: &str) -> Applied {
+    fn enter(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
         self.run(Command::Enter { by: by.clone(), room: room(name) })
     }
 
-    fn exit(&mut self, by: &Holder, name: &str) -> Applied {
+    fn exit(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
         self.run(Command::Exit { by: by.clone(), room: room(name) })
     }
 
-    fn say(&mut self, by: &Holder, name: &str, text: &str) -> Applied {
-        self.say_once(by, name, text, None)
+    fn publish(&mut self, by: &SessionEpoch, name: &str, text: &str) -> AppliedCommand {
+        self.publish_with_mid(by, name, text, None)
     }
 
-    fn say_once(&mut self, by: &Holder, name: &str, text: &str, mid: Option<&str>) -> Applied {
+    fn publish_with_mid(&mut self, by: &SessionEpoch, name: &str, text: &str, mid: Option<&str>) -> AppliedCommand {
         let (text, mid) = (text.to_owned(), mid.map(str::to_owned));
         self.run(Command::Publish { by: by.clone(), room: room(name), text, mid })
     }
 
-    fn texts(&self, name: &str) -> Vec<String> {
+    fn history_texts(&self, name: &str) -> Vec<String> {
         let (entries, _) = self.state.history(&ns(), &room(name), None, None, usize::MAX, EntryKind::Any);
-        entries.iter().map(in_short).collect()
+        entries.iter().map(summarize_entry).collect()
     }
 
-    fn replay(&self, name: &str, offset: Position) -> Result<Vec<String>, Incomplete> {
-        self.replay_at(name, offset, self.state.position(), ALL)
+    fn replay(&self, name: &str, offset: Position) -> Result<Vec<String>, ReplayFailure> {
+        self.replay_at(name, offset, self.state.position(), LARGE_LIMIT)
     }
 
     fn replay_at(
@@ -183,28 +183,28 @@ impl Script {
         from: Position,
         seam: Position,
         max: ReplayLimit,
-    ) -> Result<Vec<String>, Incomplete> {
+    ) -> Result<Vec<String>, ReplayFailure> {
         let session = self.state.session(&sid(name)).expect("a session with this sid");
         let due = self.state.replay(&session, from, seam, max)?.entries;
         assert!(due.is_sorted_by(|a, b| a.1.position < b.1.position), "each position once, in order");
-        Ok(due.iter().map(|(room, entry)| format!("{room}:{}", in_short(entry))).collect())
+        Ok(due.iter().map(|(room, entry)| format!("{room}:{}", summarize_entry(entry))).collect())
     }
 
-    fn attached(&self, name: &str) -> Option<bool> {
+    fn is_attached(&self, name: &str) -> Option<bool> {
         self.state.session(&sid(name)).map(|session| self.state.is_attached(&session))
     }
 }
 
-fn in_short(entry: &RoomEntry) -> String {
+fn summarize_entry(entry: &RoomEntry) -> String {
     match &entry.what {
-        What::Message { text, .. } | What::Changed { text, .. } => text.clone(),
-        What::Joined => format!("+{}", entry.user),
-        What::Left => format!("-{}", entry.user),
-        What::Object { text, fields, .. } => format!("{text} {fields}"),
-        What::Deleted { message } => format!("x{}", message.0),
+        EntryBody::Message { text, .. } | EntryBody::Changed { text, .. } => text.clone(),
+        EntryBody::Joined => format!("+{}", entry.user),
+        EntryBody::Left => format!("-{}", entry.user),
+        EntryBody::Object { text, fields, .. } => format!("{text} {fields}"),
+        EntryBody::Deleted { message } => format!("x{}", message.0),
     }
 }
 
-fn at(holder: &Holder, generation: Generation) -> Holder {
-    Holder { generation, ..holder.clone() }
+fn at_generation(epoch: &SessionEpoch, generation: Generation) -> SessionEpoch {
+    SessionEpoch { generation, ..epoch.clone() }
 }

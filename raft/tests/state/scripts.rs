@@ -6,9 +6,9 @@
 
 use std::{fs, path::Path};
 
-use crate::script::{snapshot::SnapshotScript, state::StateScript};
+use crate::script_runner::{snapshot::SnapshotScript, state::StateScript};
 
-fn run_all<R: goldenscript::Runner>(folder: &str, runner: impl Fn() -> R) {
+fn run_scripts<R: goldenscript::Runner>(folder: &str, runner: impl Fn() -> R) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts").join(folder);
     let mut scripts: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     scripts.sort();
@@ -19,11 +19,11 @@ fn run_all<R: goldenscript::Runner>(folder: &str, runner: impl Fn() -> R) {
 }
 
 #[test]
-fn what_each_command_does_is_what_the_scripts_say() {
-    run_all("state", StateScript::default);
+fn commands_match_the_golden_scripts() {
+    run_scripts("state", StateScript::default);
 }
 
 #[test]
-fn what_a_snapshot_is_made_of_is_what_the_scripts_say() {
-    run_all("snapshot", SnapshotScript::default);
+fn snapshots_match_the_golden_scripts() {
+    run_scripts("snapshot", SnapshotScript::default);
 }

@@ -1,7 +1,7 @@
 //! Single HTTP requests to a node. Each has its own connection, a timeout, and a limit on the size of the response.
 
 pub mod events;
-pub mod trust;
+pub mod trusted_certs;
 
 use std::time::Duration;
 
@@ -13,16 +13,21 @@ use moim::http_client::{HttpClient, read_response};
 use tokio::time::timeout;
 
 /// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
-pub async fn fetch(method: Method, address: &str, path: &str, within: Duration) -> Result<(StatusCode, Bytes), String> {
-    send(method, address, path, Extra::default(), within).await
+pub async fn fetch(
+    method: Method,
+    address: &str,
+    path: &str,
+    duration: Duration,
+) -> Result<(StatusCode, Bytes), String> {
+    send(method, address, path, RequestOptions::default(), duration).await
 }
 
 /// Optional parts of a request.
 #[derive(Clone, Default)]
-pub struct Extra {
+pub struct RequestOptions {
     /// JSON body, or empty.
     pub body: Bytes,
     /// Value of the header `Authorization`.
@@ -34,19 +39,19 @@ pub async fn send(
     method: Method,
     address: &str,
     path: &str,
-    extra: Extra,
-    within: Duration,
+    options: RequestOptions,
+    duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let exchange = async { read_response(request(method, address, path, extra).await?, ANSWER_BYTES_MAX).await };
-    let late = |_| Err(format!("no response within {} ms", within.as_millis()));
-    timeout(within, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
+    let exchange = async { read_response(request(method, address, path, options).await?, RESPONSE_BYTES_MAX).await };
+    let late = |_| Err(format!("no response within {} ms", duration.as_millis()));
+    timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
 
 /// Timeouts of a download: for the head of the response, and for each further chunk.
 #[derive(Clone, Copy)]
-pub struct Pauses {
-    pub first: Duration,
-    pub next: Duration,
+pub struct DownloadTimeouts {
+    pub head: Duration,
+    pub chunk: Duration,
 }
 
 /// Streams a response of any length to `on_chunk`. If the status is not 200, `on_chunk` is not called, and the whole
@@ -55,20 +60,20 @@ pub async fn download(
     address: &str,
     path: &str,
     authorization: Option<HeaderValue>,
-    pauses: Pauses,
-    mut take: impl FnMut(&[u8]) -> Result<(), String>,
+    timeouts: DownloadTimeouts,
+    mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(StatusCode, Bytes), String> {
     let silent = |_| "timed out waiting for data".to_owned();
     let exchange = async {
-        let extra = Extra { body: Bytes::new(), authorization };
-        let response = timeout(pauses.first, request(Method::GET, address, path, extra)).await.map_err(silent)??;
+        let options = RequestOptions { body: Bytes::new(), authorization };
+        let response = timeout(timeouts.head, request(Method::GET, address, path, options)).await.map_err(silent)??;
         if response.status() != StatusCode::OK {
-            return timeout(pauses.next, read_response(response, ANSWER_BYTES_MAX)).await.map_err(silent)?;
+            return timeout(timeouts.chunk, read_response(response, RESPONSE_BYTES_MAX)).await.map_err(silent)?;
         }
         let mut body = response.into_body();
-        while let Some(frame) = timeout(pauses.next, body.frame()).await.map_err(silent)? {
+        while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(silent)? {
             let frame = frame.map_err(|error| format!("the response was cut off: {error}"))?;
-            frame.data_ref().map_or(Ok(()), |bytes| take(bytes))?;
+            frame.data_ref().map_or(Ok(()), |bytes| on_chunk(bytes))?;
         }
         Ok((StatusCode::OK, Bytes::new()))
     };
@@ -76,13 +81,18 @@ pub async fn download(
 }
 
 /// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
-pub async fn request(method: Method, address: &str, path: &str, extra: Extra) -> Result<Response<Incoming>, String> {
+pub async fn request(
+    method: Method,
+    address: &str,
+    path: &str,
+    options: RequestOptions,
+) -> Result<Response<Incoming>, String> {
     let scheme = if address.contains("://") { "" } else { "http://" };
     let request = Request::builder().method(method).uri(format!("{scheme}{address}{path}"));
-    let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(extra.body));
+    let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
     let mut request = request.map_err(|error| error.to_string())?;
-    request.headers_mut().extend(extra.authorization.map(|value| (header::AUTHORIZATION, value)));
-    HttpClient::direct(request.uri(), trust::given())?.send(request).await.map_err(|error| match () {
+    request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
+    HttpClient::direct(request.uri(), trusted_certs::tls_config())?.send(request).await.map_err(|error| match () {
         () if error.is_tls_handshake() => format!("{error}; --admin-ca FILE names a certificate to trust"),
         () if error.is_not_http() => {
             "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()

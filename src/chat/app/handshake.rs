@@ -11,7 +11,7 @@ use serde_json::{Value, value::RawValue};
 use crate::socketio::{SocketData, SocketRef};
 
 /// Decides whether a client is admitted.
-pub type Admit = Arc<dyn Fn(Handshake) -> BoxFuture<'static, Result<(), Refusal>> + Send + Sync>;
+pub type AdmissionCheck = Arc<dyn Fn(Handshake) -> BoxFuture<'static, Result<(), Refusal>> + Send + Sync>;
 
 /// A client that wants to connect to a namespace.
 #[derive(Clone)]
@@ -26,12 +26,12 @@ pub struct Handshake {
     pub address: IpAddr,
     pub(crate) auth: HandshakeAuth,
     pub(crate) socket: SocketRef,
-    pub(crate) findings: Arc<Mutex<Findings>>,
+    pub(crate) admission: Arc<Mutex<AdmissionState>>,
 }
 
 /// Results of the admission checks of one client.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct AdmissionState {
     pub user: Option<String>,
     pub data: SocketData,
     /// The message and the data of each refusal that was created. A check may create one that it does not return.
@@ -64,17 +64,17 @@ impl Handshake {
     /// Sets the client's user, for handlers, the chat and bans. The client keeps the rights that the setting `auth`
     /// gave it. It is refused if the name is not 1 to 128 bytes without control characters.
     pub fn set_user(&self, user: impl Into<String>) {
-        self.findings.lock().user = Some(user.into());
+        self.admission.lock().user = Some(user.into());
     }
 
     /// Sets a value of the socket's data: see [`SocketRef::set_data`](crate::SocketRef::set_data).
     pub fn set_data(&self, name: &str, value: impl Into<Value>) {
-        self.findings.lock().data.0.insert(name.to_owned(), value.into());
+        self.admission.lock().data.0.insert(name.to_owned(), value.into());
     }
 
     /// A value that an earlier check has set; `None` if there is none, or if it is not a `T`.
     pub fn data<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        self.findings.lock().data.get(name)
+        self.admission.lock().data.get(name)
     }
 
     /// The extensions of the socket, for values that are not JSON. Handlers take them as
@@ -87,7 +87,7 @@ impl Handshake {
     /// `err.message` and `err.data`.
     pub fn refusal(&self, message: impl Into<String>, data: impl Into<Value>) -> Refusal {
         let message = message.into();
-        self.findings.lock().refusals.push((message.clone(), data.into()));
+        self.admission.lock().refusals.push((message.clone(), data.into()));
         Refusal::Final(message)
     }
 }

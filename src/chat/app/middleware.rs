@@ -51,29 +51,29 @@ impl FromMessageParts<PeerAdapter> for Event {
     }
 }
 
-type Verdict = BoxFuture<'static, Result<(), String>>;
+type MiddlewareFuture = BoxFuture<'static, Result<(), String>>;
 
 /// Accepts an event, or refuses it with a reason.
 #[derive(Clone)]
-pub struct Middleware(Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Event) -> Verdict + Send + Sync>);
+pub struct Middleware(Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Event) -> MiddlewareFuture + Send + Sync>);
 
 impl Middleware {
-    pub fn new<F, Fut, E>(judge: F) -> Self
+    pub fn new<F, Fut, E>(check: F) -> Self
     where
         F: Fn(Arc<Socket<PeerAdapter>>, Event) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: Display,
     {
         Self(Arc::new(move |socket, event| {
-            judge(socket, event).map(|verdict| verdict.map_err(|why| why.to_string())).boxed()
+            check(socket, event).map(|verdict| verdict.map_err(|why| why.to_string())).boxed()
         }))
     }
 
     /// # Errors
     /// Returns the reason why the event is refused.
-    pub async fn judge(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
+    pub async fn check_event(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
         // A panic refuses the event. The panic hook has reported it.
-        let judged = AssertUnwindSafe(async { (self.0)(socket, event).await }).catch_unwind().await;
-        judged.unwrap_or_else(|_| Err("the server could not check this event".to_owned()))
+        let checked = AssertUnwindSafe(async { (self.0)(socket, event).await }).catch_unwind().await;
+        checked.unwrap_or_else(|_| Err("the server could not check this event".to_owned()))
     }
 }

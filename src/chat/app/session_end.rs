@@ -7,8 +7,8 @@ use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc, time::Durati
 
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use moim_raft::{
-    command::{Command, Holder, Sid, Unseated},
-    state::End,
+    command::{Command, SessionEpoch, Sid, UnseatReason},
+    state::EndedSession,
 };
 use socketioxide::socket;
 use tokio::{
@@ -17,15 +17,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::Team;
-use crate::{chat::Chat, client::work::Job};
+use super::AppHandlers;
+use crate::{chat::Chat, client::job_tracker::JobGuard};
 
 /// Interval between two polls for ended sessions.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of ended sessions that one poll reads, and of handlers that run at once.
-const CALLS_MAX: usize = 500;
+const HANDLER_CALLS_MAX: usize = 500;
 /// Timeout for the running handlers when the node stops, after its drain has waited for them.
-const LAST: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session that has ended permanently.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,22 +53,22 @@ pub enum EndReason {
     Disconnected,
 }
 
-impl From<Unseated> for EndReason {
-    fn from(why: Unseated) -> Self {
+impl From<UnseatReason> for EndReason {
+    fn from(why: UnseatReason) -> Self {
         match why {
-            Unseated::Expired | Unseated::Lost => Self::Expired,
-            Unseated::Evicted | Unseated::Resumed => Self::Replaced,
-            Unseated::Disconnected => Self::Disconnected,
-            Unseated::Closed => Self::Closed,
+            UnseatReason::Expired | UnseatReason::Lost => Self::Expired,
+            UnseatReason::Evicted | UnseatReason::Resumed => Self::Replaced,
+            UnseatReason::Disconnected => Self::Disconnected,
+            UnseatReason::Closed => Self::Closed,
         }
     }
 }
 
-pub type OnEnd = Arc<dyn Fn(SessionEnd) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type OnSessionEnd = Arc<dyn Fn(SessionEnd) -> BoxFuture<'static, ()> + Send + Sync>;
 
-impl Team {
-    fn on_end(&self, ns: &str) -> Option<Vec<OnEnd>> {
-        Some(self.of(ns)?.ended.clone()).filter(|handlers| !handlers.is_empty())
+impl AppHandlers {
+    fn session_end_handlers(&self, ns: &str) -> Option<Vec<OnSessionEnd>> {
+        Some(self.for_namespace(ns)?.ended.clone()).filter(|handlers| !handlers.is_empty())
     }
 }
 
@@ -78,37 +78,38 @@ impl Chat {
     ///
     /// # Errors
     /// If the proposal fails.
-    pub(crate) async fn await_end(&self, ns: &str, holder: &Holder) -> moim_raft::Result<()> {
-        let command = Command::AwaitEnd(holder.clone());
-        let is_due = self.team.on_end(ns).is_some()
+    pub(crate) async fn track_session_end(&self, ns: &str, epoch: &SessionEpoch) -> moim_raft::Result<()> {
+        let command = Command::AwaitEnd(epoch.clone());
+        let is_due = self.team.session_end_handlers(ns).is_some()
             // A cluster below that level does not keep the end. The command is proposed again when the client reconnects.
             && self.store.supports(command.level())
-            && !self.store.read(|state| state.is_end_awaited(&holder.sid));
+            && !self.store.read(|state| state.is_end_awaited(&epoch.sid));
         if is_due {
-            self.store.call(command).await?;
+            self.store.execute(command).await?;
         }
         Ok(())
     }
 }
 
 /// Calls the handlers of ended sessions until `stop`, and then waits for those that still run.
-pub(crate) async fn handle_ends(chat: Chat, stop: CancellationToken) {
-    if chat.team.by_namespace.values().all(|of| of.ended.is_empty()) {
+pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken) {
+    if chat.team.by_namespace.values().all(|handlers| handlers.ended.is_empty()) {
         return;
     }
-    let mut ends = HandledEnds { chat, calls: JoinSet::new(), known: HashSet::new(), handled: Vec::new(), seen: None };
-    let mut tick = interval(LOOK_EVERY);
+    let mut ends =
+        SessionEndWorker { chat, calls: JoinSet::new(), claimed: HashSet::new(), handled: Vec::new(), cursor: None };
+    let mut tick = interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = stop.cancelled() => break,
             Some(Ok(sid)) = ends.calls.join_next() => {
                 ends.handled.push(sid);
-                ends.forget().await;
+                ends.delete_handled().await;
             }
             _ = tick.tick() => {
-                ends.forget().await;
-                ends.look().await;
+                ends.delete_handled().await;
+                ends.claim_ends().await;
             }
         }
     }
@@ -116,73 +117,73 @@ pub(crate) async fn handle_ends(chat: Chat, stop: CancellationToken) {
         while let Some(Ok(sid)) = ends.calls.join_next().await {
             ends.handled.push(sid);
         }
-        ends.forget().await;
+        ends.delete_handled().await;
     };
-    if timeout(LAST, finish).await.is_err() {
+    if timeout(SHUTDOWN_TIMEOUT, finish).await.is_err() {
         tracing::warn!("the node stops before all handlers of ended sessions have returned. They are called again");
     }
 }
 
 /// Claims ended sessions for this node, and tracks their handlers.
-struct HandledEnds {
+struct SessionEndWorker {
     chat: Chat,
     /// Running handlers.
     calls: JoinSet<Sid>,
     /// Sessions whose handler runs, or has run while the state still has their end.
-    known: HashSet<Sid>,
+    claimed: HashSet<Sid>,
     handled: Vec<Sid>,
     /// Session after which the next poll continues, while there are more ends than one poll reads.
-    seen: Option<Sid>,
+    cursor: Option<Sid>,
 }
 
-impl HandledEnds {
+impl SessionEndWorker {
     /// Claims ended sessions that no node handles, and calls their handlers.
-    async fn look(&mut self) {
-        let mut page = self.page();
-        let places = CALLS_MAX.saturating_sub(self.known.len());
+    async fn claim_ends(&mut self) {
+        let mut page = self.read_page();
+        let free_slots = HANDLER_CALLS_MAX.saturating_sub(self.claimed.len());
         let free = page.iter().filter(|(end, is_taken)| !is_taken && self.handlers(end).is_some());
-        let free: Vec<Sid> = free.take(places).map(|(end, _)| end.sid.clone()).collect();
+        let free: Vec<Sid> = free.take(free_slots).map(|(end, _)| end.sid.clone()).collect();
         // If the proposal fails, a later poll finds the same ends.
-        if !free.is_empty() && self.chat.store.call(Command::TakeEnds(free)).await.is_ok() {
-            page = self.page();
+        if !free.is_empty() && self.chat.store.execute(Command::TakeEnds(free)).await.is_ok() {
+            page = self.read_page();
         }
-        self.seen = page.last().filter(|_| page.len() == CALLS_MAX).map(|(end, _)| end.sid.clone());
+        self.cursor = page.last().filter(|_| page.len() == HANDLER_CALLS_MAX).map(|(end, _)| end.sid.clone());
         let me = Some((self.chat.store.node(), self.chat.store.incarnation()));
         for (end, _) in page.into_iter().filter(|(end, _)| end.taken == me) {
             let Some(handlers) = self.handlers(&end) else { continue };
-            if self.known.insert(end.sid.clone()) {
-                self.calls.spawn(call(handlers, end, self.chat.hub.work().begin()));
+            if self.claimed.insert(end.sid.clone()) {
+                self.calls.spawn(call_handlers(handlers, end, self.chat.hub.work().begin()));
             }
         }
     }
 
     /// The next ends, each with `true` if a live node handles it.
-    fn page(&self) -> Vec<(End, bool)> {
+    fn read_page(&self) -> Vec<(EndedSession, bool)> {
         self.chat.store.read(|state| {
-            let ends = state.ends_after(self.seen.as_ref()).take(CALLS_MAX);
-            ends.map(|end| (state.is_taken(&end), end)).map(|(is_taken, end)| (end, is_taken)).collect()
+            let ends = state.session_ends_after(self.cursor.as_ref()).take(HANDLER_CALLS_MAX);
+            ends.map(|end| (state.is_end_claimed(&end), end)).map(|(is_taken, end)| (end, is_taken)).collect()
         })
     }
 
-    fn handlers(&self, end: &End) -> Option<Vec<OnEnd>> {
-        self.chat.team.on_end(end.ns.as_str())
+    fn handlers(&self, end: &EndedSession) -> Option<Vec<OnSessionEnd>> {
+        self.chat.team.session_end_handlers(end.ns.as_str())
     }
 
     /// Deletes the handled ends from the state. If the proposal fails, the next call retries.
-    async fn forget(&mut self) {
+    async fn delete_handled(&mut self) {
         while let Some(Ok(sid)) = self.calls.try_join_next() {
             self.handled.push(sid);
         }
         if self.handled.is_empty() {
             return;
         }
-        if self.chat.store.call(Command::ForgetEnds(self.handled.clone())).await.is_ok() {
-            self.handled.drain(..).for_each(|sid| _ = self.known.remove(&sid));
+        if self.chat.store.execute(Command::ForgetEnds(self.handled.clone())).await.is_ok() {
+            self.handled.drain(..).for_each(|sid| _ = self.claimed.remove(&sid));
         }
     }
 }
 
-async fn call(handlers: Vec<OnEnd>, end: End, _job: Job) -> Sid {
+async fn call_handlers(handlers: Vec<OnSessionEnd>, end: EndedSession, _job: JobGuard) -> Sid {
     // The panic hook has reported a panic. A second call would probably end in the same one.
     join_all(
         handlers.iter().map(|handler| AssertUnwindSafe(async { handler(end.clone().into()).await }).catch_unwind()),
@@ -191,8 +192,8 @@ async fn call(handlers: Vec<OnEnd>, end: End, _job: Job) -> Sid {
     end.sid
 }
 
-impl From<End> for SessionEnd {
-    fn from(end: End) -> Self {
+impl From<EndedSession> for SessionEnd {
+    fn from(end: EndedSession) -> Self {
         Self {
             // Sessions of this level have ids that are as long as a socket's.
             id: end.sid.as_str().parse().unwrap_or(socket::Sid::ZERO),

@@ -24,32 +24,34 @@ use socketioxide::{
 use socketioxide_core::adapter::Room;
 use tokio::sync::Notify;
 
-use super::{Of, Run, begin, handshake::HandshakeAuth, middleware::Event};
+use super::{HandlerFuture, NamespaceHandlers, handshake::HandshakeAuth, middleware::Event, start_handler};
 use crate::{
     chat::{
         Chat,
         delivery::seat::Seat,
-        wire::{refusal::Refused, server_events::ERROR},
+        wire::{refusal::ChatRefusal, server_events::ERROR_EVENT},
     },
-    client::{Transport, work::Job},
-    socketio::{PeerAdapter, SavedSocket, SocketRef, lifetimes, lifetimes::Lifetime},
+    client::{Transport, job_tracker::JobGuard},
+    socketio::{PeerAdapter, SavedSocket, SocketRef, lifetimes, lifetimes::LifetimeGuard},
 };
 
-pub type OnEvent = Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> Result<Run, String> + Send + Sync>;
+pub type OnEvent =
+    Arc<dyn Fn(Arc<Socket<PeerAdapter>>, Value, Option<i64>) -> Result<HandlerFuture, String> + Send + Sync>;
 
-pub type OnDisconnect = Box<dyn Fn(&Arc<Socket<PeerAdapter>>, DisconnectReason) -> Result<Run, String> + Send + Sync>;
+pub type OnDisconnect =
+    Box<dyn Fn(&Arc<Socket<PeerAdapter>>, DisconnectReason) -> Result<HandlerFuture, String> + Send + Sync>;
 
 /// The jobs of a running handler: one in the work of its client, and one in that of its node.
-pub type HandlerJobs = Arc<[Job; 2]>;
+pub type HandlerJobs = Arc<[JobGuard; 2]>;
 
 /// One socket's handlers. The socket keeps them in its extensions.
-pub struct Own {
+pub struct SocketHandlers {
     pub chat: Chat,
     pub seat: Arc<Seat>,
     /// The namespace's handlers, which all of its sockets have.
-    pub of: Arc<Of>,
+    pub of: Arc<NamespaceHandlers>,
     transport: Transport,
-    registered: Mutex<Registered>,
+    registered: Mutex<RegisteredHandlers>,
     /// Wakes the socket's worker, which may wait for a handler to be registered.
     changed: Notify,
     /// The rooms at the socket's end, for its disconnect handlers.
@@ -57,7 +59,7 @@ pub struct Own {
 }
 
 #[derive(Default)]
-pub struct Registered {
+pub struct RegisteredHandlers {
     pub by_name: HashMap<Cow<'static, str>, Vec<OnEvent>>,
     pub fallback: Vec<OnEvent>,
     pub disconnecting: Vec<OnDisconnect>,
@@ -66,83 +68,84 @@ pub struct Registered {
     /// The end of the socket, for as long as a connect handler may register a handler for it.
     end: Option<(Arc<Socket<PeerAdapter>>, DisconnectReason)>,
     /// True once no handler can be called any more.
-    is_over: bool,
+    is_closed: bool,
     /// Shared with the disconnect handlers that run.
-    lifetime: Option<Arc<Lifetime>>,
+    lifetime: Option<Arc<LifetimeGuard>>,
 }
 
 /// Progress of the connect handlers, which register the others.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ConnectProgress {
     #[default]
-    Due,
-    Runs,
-    Waits,
+    NotStarted,
+    Running,
+    Suspended,
     Done,
 }
 
 /// Guard for the phase in which the connect handlers run. The phase ends when it is dropped.
-pub struct Connecting {
-    own: Arc<Own>,
+pub struct ConnectPhase {
+    handlers: Arc<SocketHandlers>,
     _jobs: HandlerJobs,
 }
 
-impl Connecting {
+impl ConnectPhase {
     /// Runs the connect handlers. A client whose `auth` one of them cannot deserialize gets an error, and is
     /// disconnected. `last_node` had the session before.
     pub async fn run(self, socket: &Arc<Socket<PeerAdapter>>, last_node: Option<NodeId>) {
-        let Own { chat, seat, of, .. } = &*self.own;
-        if of.connect.is_empty() {
+        let SocketHandlers { chat, seat, of: ns_handlers, .. } = &*self.handlers;
+        if ns_handlers.connect.is_empty() {
             return;
         }
         chat.hub.ended_before(&seat.holder, last_node).await;
         let auth = socket.extensions.get::<HandshakeAuth>().and_then(|auth| auth.0);
         let auth = &auth.map(|json| Value::Str(json.get().to_owned().into(), None));
-        let mut all = pin!(try_join_all(of.connect.iter().map(|handler| async move {
+        let mut all = pin!(try_join_all(ns_handlers.connect.iter().map(|handler| async move {
             handler(socket, auth)?.await;
             Ok::<_, String>(())
         })));
         let handled = poll_fn(|cx| {
-            self.own.registered.lock().connect = ConnectProgress::Runs;
+            self.handlers.registered.lock().connect = ConnectProgress::Running;
             let polled = all.as_mut().poll(cx);
-            SavedSocket::catch_up_with(socket);
-            self.own.advance(|registered| registered.connect = ConnectProgress::Waits);
+            SavedSocket::save_changes_of(socket);
+            self.handlers.update_and_dispatch(|registered| registered.connect = ConnectProgress::Suspended);
             polled
         });
         if let Err(wrong) = handled.await {
-            let Refused { code, message, .. } = Refused::auth(wrong);
+            let ChatRefusal { code, message, .. } = ChatRefusal::bad_auth(wrong);
             tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
             // An error means that the client has gone already.
-            _ = socket.emit(ERROR, &json!({ "code": code, "message": message }));
+            _ = socket.emit(ERROR_EVENT, &json!({ "code": code, "message": message }));
             _ = lifetimes::disconnect(socket.clone().into());
         }
     }
 }
 
-impl Drop for Connecting {
+impl Drop for ConnectPhase {
     fn drop(&mut self) {
-        self.own.advance(|registered| registered.connect = ConnectProgress::Done);
+        self.handlers.update_and_dispatch(|registered| registered.connect = ConnectProgress::Done);
     }
 }
 
-impl Own {
+impl SocketHandlers {
     /// Creates a socket's handler table, and stores it in the socket's extensions.
     pub fn new(socket: &SocketRef, chat: &Chat, seat: &Arc<Seat>, transport: &Transport) -> Arc<Self> {
-        let of = chat.team.of(socket.ns());
+        let ns_handlers = chat.team.for_namespace(socket.ns());
         // A generic handler may replace the chat's disconnect handler, and then the end of the socket is not noticed here.
-        let is_watched = of.as_ref().is_some_and(|of| !of.is_generic);
-        let lifetime = is_watched.then(|| Arc::new(chat.hub.lifetimes().begin(seat.holder.clone(), transport.clone())));
-        let own = Arc::new(Self {
+        let is_watched = ns_handlers.as_ref().is_some_and(|ns_handlers| !ns_handlers.is_generic);
+        let lifetime =
+            is_watched.then(|| Arc::new(chat.hub.lifetimes().register(seat.holder.clone(), transport.clone())));
+        let app = Arc::new(Self {
             chat: chat.clone(),
             seat: seat.clone(),
-            of: of.unwrap_or_default(),
+            of: ns_handlers.unwrap_or_default(),
             transport: transport.clone(),
-            registered: Mutex::new(Registered { lifetime, ..Registered::default() }),
+            registered: Mutex::new(RegisteredHandlers { lifetime, ..RegisteredHandlers::default() }),
             changed: Notify::new(),
             left: OnceLock::new(),
         });
-        socket.extensions.insert(own.clone());
-        own
+        socket.extensions.insert(app.clone());
+        app
     }
 
     /// The handlers of a socket. `None` if it has no session, because the application serves its namespace with
@@ -152,35 +155,35 @@ impl Own {
     }
 
     /// Begins the phase of the connect handlers. `None` if the socket has ended already.
-    pub fn connecting(self: Arc<Self>) -> Option<Connecting> {
+    pub fn begin_connect_phase(self: Arc<Self>) -> Option<ConnectPhase> {
         let mut registered = self.registered.lock();
-        registered.connect = if registered.is_over { return None } else { ConnectProgress::Waits };
+        registered.connect = if registered.is_closed { return None } else { ConnectProgress::Suspended };
         drop(registered);
-        Some(Connecting { _jobs: self.begin_job(), own: self })
+        Some(ConnectPhase { _jobs: self.begin_job(), handlers: self })
     }
 
     pub fn begin_job(&self) -> HandlerJobs {
-        Arc::new([self.transport.work().handlers.begin(), self.chat.hub.work().begin()])
+        Arc::new([self.transport.app_work().handlers.begin(), self.chat.hub.work().begin()])
     }
 
     /// Adds a handler, unless it could never be called: it may hold its socket, which would be a reference cycle.
-    pub fn register(&self, add: impl FnOnce(&mut Registered)) {
+    pub fn register(&self, add: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
-        if !registered.is_over {
+        if !registered.is_closed {
             add(&mut registered);
             self.changed.notify_waiters();
         }
     }
 
     /// The handlers of an event; none if the event is the chat's. Waits while a connect handler may still register the first one.
-    pub async fn handlers(&self, event: &str) -> Vec<OnEvent> {
+    pub async fn event_handlers(&self, event: &str) -> Vec<OnEvent> {
         loop {
             // This future is created before the check, so that it notices every later change.
             let changed = self.changed.notified();
             let connect = {
-                let Registered { by_name, fallback, connect, .. } = &*self.registered.lock();
+                let RegisteredHandlers { by_name, fallback, connect, .. } = &*self.registered.lock();
                 match (by_name.get(event), connect) {
-                    (Some(handlers), ConnectProgress::Waits | ConnectProgress::Done) => return handlers.clone(),
+                    (Some(handlers), ConnectProgress::Suspended | ConnectProgress::Done) => return handlers.clone(),
                     (None, ConnectProgress::Done) => return self.of.events.get(event).unwrap_or(fallback).clone(),
                     _ => *connect,
                 }
@@ -188,7 +191,7 @@ impl Own {
             tokio::select! {
                 () = changed => {}
                 // A connect handler that has not begun by now never runs.
-                () = self.transport.closed(), if connect == ConnectProgress::Due => return Vec::new(),
+                () = self.transport.closed(), if connect == ConnectProgress::NotStarted => return Vec::new(),
             }
         }
     }
@@ -197,20 +200,20 @@ impl Own {
     ///
     /// # Errors
     /// The reason why the event is refused.
-    pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
+    pub async fn run_middleware(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> {
         for middleware in &self.of.middleware {
-            middleware.judge(socket.clone(), event.clone()).await?;
+            middleware.check_event(socket.clone(), event.clone()).await?;
         }
         Ok(())
     }
 
     /// Saves the rooms of a socket that is about to leave them.
-    pub fn leave(&self, socket: &Socket<PeerAdapter>) {
+    pub fn save_final_rooms(&self, socket: &Socket<PeerAdapter>) {
         self.left.get_or_init(|| socket.rooms());
     }
 
     /// The rooms that a socket had at its end; `None` before that.
-    pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
+    pub fn final_rooms(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
         match self.left.get()? {
             // A socket may end twice at once: a client that is disconnected closes its connection. socketioxide then takes the
             // rooms away without waiting for the first end.
@@ -220,43 +223,43 @@ impl Own {
     }
 
     /// Calls the disconnect handlers, also those that a connect handler registers later.
-    pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
-        self.advance(|registered| registered.end = Some((socket, reason)));
+    pub fn notify_disconnect(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
+        self.update_and_dispatch(|registered| registered.end = Some((socket, reason)));
     }
 
     /// Drops all handlers without calling any, because the successor process inherits the socket.
-    pub fn hand_over(&self) {
+    pub fn clear_for_upgrade(&self) {
         let _handlers = self.registered.lock().take_all();
     }
 
     /// Makes a change, and calls the disconnect handlers that are due after it.
-    fn advance(&self, change: impl FnOnce(&mut Registered)) {
+    fn update_and_dispatch(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         change(&mut registered);
         self.changed.notify_waiters();
-        let Some((socket, reason)) = registered.end.clone().filter(|_| registered.connect != ConnectProgress::Runs)
+        let Some((socket, reason)) = registered.end.clone().filter(|_| registered.connect != ConnectProgress::Running)
         else {
             return;
         };
         let mut due = std::mem::take(&mut registered.disconnecting);
         due.append(&mut registered.disconnect);
         let lifetime = registered.lifetime.clone();
-        let _others = (registered.connect != ConnectProgress::Waits).then(|| registered.take_all());
+        let _others = (registered.connect != ConnectProgress::Suspended).then(|| registered.take_all());
         drop(registered);
         SavedSocket::of(&socket).inspect(|saved| saved.freeze());
         for handler in due {
             match handler(&socket, reason) {
-                Ok(run) => begin(run, (lifetime.clone(), self.chat.hub.work().begin())),
+                Ok(run) => start_handler(run, (lifetime.clone(), self.chat.hub.work().begin())),
                 Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler is not called: {wrong}"),
             }
         }
     }
 }
 
-impl Registered {
+impl RegisteredHandlers {
     /// Takes all handlers out, so that they can be dropped without the lock.
     fn take_all(&mut self) -> Self {
-        std::mem::replace(self, Self { connect: ConnectProgress::Done, is_over: true, ..Self::default() })
+        std::mem::replace(self, Self { connect: ConnectProgress::Done, is_closed: true, ..Self::default() })
     }
 }
 
@@ -264,10 +267,10 @@ impl Chat {
     /// Saves the rooms that sockets have joined without the chat noticing: for sockets with generic handlers, or for
     /// `all`.
     pub fn save_sockets(&self, all: bool) {
-        if all || self.team.by_namespace.values().any(|of| of.is_generic) {
+        if all || self.team.by_namespace.values().any(|ns_handlers| ns_handlers.is_generic) {
             let sockets = self.seats.all().into_iter().filter_map(|seat| seat.socket());
-            let is_due = |socket: &SocketRef| all || Own::of(socket).is_some_and(|own| own.of.is_generic);
-            sockets.filter(is_due).for_each(|socket| SavedSocket::catch_up_with(&socket));
+            let is_due = |socket: &SocketRef| all || SocketHandlers::of(socket).is_some_and(|app| app.of.is_generic);
+            sockets.filter(is_due).for_each(|socket| SavedSocket::save_changes_of(&socket));
         }
     }
 }

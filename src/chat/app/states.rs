@@ -8,9 +8,9 @@ use std::{
 
 /// The values, by type. Each also has the name of the argument with which handlers take it.
 #[derive(Clone, Default)]
-pub struct States(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>);
+pub struct AppStateMap(HashMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>);
 
-impl States {
+impl AppStateMap {
     /// Adds other values. Returns the name of an argument whose value was replaced, if there is one.
     pub fn append(&mut self, others: Self) -> Option<&'static str> {
         others.0.into_iter().fold(None, |twice, (id, value)| self.0.insert(id, value).map(|(name, _)| name).or(twice))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use moim_raft::{
-    command::{Command, Holder, NodeId, PidHash, Position, Refusal, Reply, Sid, User},
+    command::{Command, NodeId, PidHash, Position, Refusal, Reply, SessionEpoch, Sid, User},
     state::{Session, State},
 };
 use sha2::{Digest, Sha256};
@@ -20,24 +20,24 @@ use crate::{
         Chat,
         delivery::seat::Seat,
         wire::{
-            random::{random, random_text},
-            server_events::Played,
+            random::{random_bytes, random_text},
+            server_events::PlayedEvent,
         },
     },
     client::Transport,
 };
 
 /// Maximum number of attempts to resume a session. An attempt fails if another connection resumes the session first.
-const RESUME_TRIES: usize = 8;
+const RESUME_ATTEMPTS_MAX: usize = 8;
 
 /// Reason why a client cannot be attached now. Transient reasons must not reach the client as a permanent refusal,
 /// because a stock client would not reconnect.
-pub enum PassingRefusal {
+pub enum AttachError {
     /// A transient failure. The caller must cut the transport, so that the client retries.
     Cut(&'static str),
     /// The user has as many connections as one user may have. Some of them may belong to clients that are gone, which
     /// the server has not noticed yet.
-    TooMany,
+    TooManySessions,
     /// The user is banned, for this reason. Only this refusal is permanent.
     Banned(String),
 }
@@ -47,15 +47,15 @@ pub struct Attachment {
     pub seat: Arc<Seat>,
     pub pid: String,
     /// Position up to which the client has received everything.
-    pub has: Position,
+    pub received_up_to: Position,
     /// Entries that the client missed.
-    pub replay: Vec<Played>,
+    pub replay: Vec<PlayedEvent>,
     /// An event for each room whose member events or changes cannot be replayed.
-    pub gaps: Vec<Played>,
+    pub gaps: Vec<PlayedEvent>,
     /// Time and cause of the loss of its transport. `None` if there was none.
-    pub resumed: Option<TransportLoss>,
+    pub transport_loss: Option<TransportLoss>,
     /// True if the connection was inherited in an upgrade in place, which the client must not notice.
-    pub is_carried: bool,
+    pub is_inherited: bool,
     pub former: FormerSession,
     /// Node that had the session before.
     pub last_node: Option<NodeId>,
@@ -66,136 +66,144 @@ pub struct Attachment {
 pub enum FormerSession {
     None,
     /// This session was resumed, but its replay would be incomplete.
-    Resumed(Holder),
+    Resumed(SessionEpoch),
     /// The client cannot recover, so its earlier session is unknown. A lost session of its user is assumed to be it.
     Lost,
 }
 
 /// Outcome of the attempt to resume a client's earlier session.
-pub(super) enum Resumed {
-    Whole(Box<Attachment>),
+pub(super) enum ResumeOutcome {
+    Recovered(Box<Attachment>),
     /// The session was resumed, but its replay would be incomplete. The caller has to end this session and open a new
     /// one.
-    NotWhole(Holder),
+    ReplayIncomplete(SessionEpoch),
     /// There is no such session, or this client may not resume it.
-    No,
+    NotResumed,
 }
 
 impl Chat {
     /// Resumes the client's earlier session if that is possible, and opens a new one otherwise.
-    pub(super) async fn attach(
+    pub(super) async fn attach_session(
         &self,
         client: &IdentifiedClient,
         transport: &Transport,
-    ) -> Result<Attachment, PassingRefusal> {
+    ) -> Result<Attachment, AttachError> {
         let resumed = match &client.pid {
-            Some(pid) => self.resume(client, pid, transport).await?,
-            None => Resumed::No,
+            Some(pid) => self.resume_session(client, pid, transport).await?,
+            None => ResumeOutcome::NotResumed,
         };
         match resumed {
-            Resumed::Whole(attachment) => {
+            ResumeOutcome::Recovered(attachment) => {
                 let seat = &attachment.seat;
-                self.complete(&seat.holder, &seat.user, client).await.inspect_err(|_| self.give_up(seat))?;
+                self.store_session_data(&seat.holder, &seat.user, client)
+                    .await
+                    .inspect_err(|_| self.release_seat(seat))?;
                 Ok(*attachment)
             }
-            Resumed::No => {
+            ResumeOutcome::NotResumed => {
                 let former = if client.recovery { FormerSession::None } else { FormerSession::Lost };
-                Ok(Attachment { former, ..self.open(client, transport).await? })
+                Ok(Attachment { former, ..self.open_session(client, transport).await? })
             }
-            Resumed::NotWhole(holder) => {
-                let opened = self.open(client, transport).await;
-                if let Err(PassingRefusal::TooMany) = opened {
+            ResumeOutcome::ReplayIncomplete(epoch) => {
+                let opened = self.open_session(client, transport).await;
+                if let Err(AttachError::TooManySessions) = opened {
                     // The old session counts as one of the user's connections. So it has to end before the new one can
                     // open.
-                    self.store.call(Command::Close(holder)).await.map_err(|_| PassingRefusal::Cut("no quorum"))?;
-                    return self.open(client, transport).await;
+                    self.store.execute(Command::Close(epoch)).await.map_err(|_| AttachError::Cut("no quorum"))?;
+                    return self.open_session(client, transport).await;
                 }
-                Ok(Attachment { former: FormerSession::Resumed(holder), ..opened? })
+                Ok(Attachment { former: FormerSession::Resumed(epoch), ..opened? })
             }
         }
     }
 
-    async fn open(&self, client: &IdentifiedClient, transport: &Transport) -> Result<Attachment, PassingRefusal> {
-        if self.is_crowded(&client.ns, &client.user) {
-            return Err(PassingRefusal::TooMany);
+    async fn open_session(&self, client: &IdentifiedClient, transport: &Transport) -> Result<Attachment, AttachError> {
+        if self.is_at_user_limit(&client.ns, &client.user) {
+            return Err(AttachError::TooManySessions);
         }
-        let sid = Sid::from_random(random());
+        let sid = Sid::from_random(random_bytes());
         let pid = random_text::<PID_CHARS>();
         let command = Command::Open {
             sid: sid.clone(),
             ns: client.ns.clone(),
             user: client.user.clone(),
             guest: client.guest,
-            pid: if client.recovery { pid_hash(&pid) } else { no_pid(&sid) },
+            pid: if client.recovery { pid_hash(&pid) } else { placeholder_pid_hash(&sid) },
         };
-        let _expected = self.seats.expect(&sid, &client.rights);
+        let _expected = self.seats.expect_attach(&sid, &client.rights);
         // A new session has generation 1, so the commands that complete it can follow in the same batch. The log refuses them
         // if it refuses the session.
-        let holder = Holder { sid: sid.clone(), generation: 1 };
-        let (opened, completed) = join(self.store.call(command), self.complete(&holder, &client.user, client)).await;
-        let applied = opened.map_err(|_| PassingRefusal::Cut("no quorum"))?;
+        let epoch = SessionEpoch { sid: sid.clone(), generation: 1 };
+        let (opened, completed) =
+            join(self.store.execute(command), self.store_session_data(&epoch, &client.user, client)).await;
+        let applied = opened.map_err(|_| AttachError::Cut("no quorum"))?;
         match applied.reply {
             Reply::Seated { generation, .. } => {
-                let seat = self.seat(Holder { sid, generation }, client, transport)?;
-                completed.inspect_err(|_| self.give_up(&seat))?;
+                let seat = self.bind_seat(SessionEpoch { sid, generation }, client, transport)?;
+                completed.inspect_err(|_| self.release_seat(&seat))?;
                 // The profile may have ended with the user's last session, after it was compared.
                 if self.auth.info.is_some() {
-                    self.describe(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
+                    self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
-                let (has, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
+                let (received_up_to, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
                 Ok(Attachment {
                     seat,
                     pid,
-                    has,
-                    resumed: None,
+                    received_up_to,
+                    transport_loss: None,
                     replay,
                     gaps,
-                    is_carried: false,
+                    is_inherited: false,
                     former,
                     last_node: None,
                 })
             }
-            Reply::Refused(Refusal::TooManySessions) => Err(PassingRefusal::TooMany),
-            Reply::Refused(Refusal::Banned) => Err(PassingRefusal::Banned(self.reason_of_ban(&client.user))),
+            Reply::Refused(Refusal::TooManySessions) => Err(AttachError::TooManySessions),
+            Reply::Refused(Refusal::Banned) => Err(AttachError::Banned(self.ban_reason(&client.user))),
             other => {
                 tracing::error!("the log gave an unexpected reply to a new session: {other:?}");
-                Err(PassingRefusal::Cut("an unexpected reply"))
+                Err(AttachError::Cut("an unexpected reply"))
             }
         }
     }
 
     /// Stores a session's additional data: the request to track its end, the backend's note, and its user's profile.
     /// All commands are proposed before the first one is awaited, so that they share a commit.
-    async fn complete(&self, holder: &Holder, user: &User, client: &IdentifiedClient) -> Result<(), PassingRefusal> {
-        self.note(holder, client.note.as_ref());
-        let described = self.describe(holder, &client.ns, user, client.info.as_deref(), client.guest);
-        let (awaited, ()) = join(self.await_end(client.ns.as_str(), holder), described).await;
-        awaited.map_err(|_| PassingRefusal::Cut("no quorum"))
+    async fn store_session_data(
+        &self,
+        epoch: &SessionEpoch,
+        user: &User,
+        client: &IdentifiedClient,
+    ) -> Result<(), AttachError> {
+        self.store_session_note(epoch, client.note.as_ref());
+        let profile_stored = self.store_profile(epoch, &client.ns, user, client.info.as_deref(), client.guest);
+        let (awaited, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
+        awaited.map_err(|_| AttachError::Cut("no quorum"))
     }
 
     /// Ends the session that the one of `seat` replaces. The seat must have been claimed: a session that ends before that is
     /// closed at once, and without the former one its user would be offline, although the client is about to return.
-    pub(super) async fn end_former(&self, seat: &Seat, former: FormerSession) {
+    pub(super) async fn end_former_session(&self, seat: &Seat, former: FormerSession) {
         match former {
             FormerSession::None => {}
-            FormerSession::Resumed(holder) => self.end_session(holder),
-            FormerSession::Lost => self.end_lost(seat).await,
+            FormerSession::Resumed(epoch) => self.end_session(epoch),
+            FormerSession::Lost => self.end_lost_session(seat).await,
         }
     }
 
     /// Ends this user's oldest lost session whose client cannot recover, assuming that this client is the one that
     /// returns. The session is resumed first, so that a deploy counts its client as recovered and not as lost.
-    async fn end_lost(&self, seat: &Seat) {
+    async fn end_lost_session(&self, seat: &Seat) {
         let lost = |state: &State| {
             let mut sessions = state.sessions_of(&seat.ns, &seat.user);
-            sessions.retain(|session| session.pid == no_pid(&session.sid) && !state.is_attached(session));
+            sessions.retain(|session| session.pid == placeholder_pid_hash(&session.sid) && !state.is_attached(session));
             sessions.into_iter().min_by_key(|session| session.first)
         };
-        for _ in 0..RESUME_TRIES {
+        for _ in 0..RESUME_ATTEMPTS_MAX {
             let Some(Session { sid, ns, user, pid, generation, .. }) = self.store.read(lost) else { return };
-            let read = Holder { sid: sid.clone(), generation };
-            match self.store.call(Command::Resume { read, ns, user, pid }).await.map(|applied| applied.reply) {
-                Ok(Reply::Seated { generation, .. }) => return self.end_session(Holder { sid, generation }),
+            let read = SessionEpoch { sid: sid.clone(), generation };
+            match self.store.execute(Command::Resume { read, ns, user, pid }).await.map(|applied| applied.reply) {
+                Ok(Reply::Seated { generation, .. }) => return self.end_session(SessionEpoch { sid, generation }),
                 // Another client of this user has ended it first.
                 Ok(Reply::Refused(Refusal::Moved | Refusal::UnknownSession)) => {}
                 _ => return,
@@ -203,31 +211,31 @@ impl Chat {
         }
     }
 
-    fn reason_of_ban(&self, user: &User) -> String {
-        let ban = self.store.read(|state| state.ban_of(user));
+    fn ban_reason(&self, user: &User) -> String {
+        let ban = self.store.read(|state| state.active_ban(user));
         let reason = ban.map(|ban| ban.reason).filter(|reason| !reason.is_empty());
         reason.unwrap_or_else(|| "an operator has banned this user".to_owned())
     }
 
     /// Returns the seat that the player made, and binds it to the client's transport.
-    fn seat(
+    fn bind_seat(
         &self,
-        holder: Holder,
+        epoch: SessionEpoch,
         client: &IdentifiedClient,
         transport: &Transport,
-    ) -> Result<Arc<Seat>, PassingRefusal> {
-        let seat = self.seats.get(&holder).ok_or(PassingRefusal::Cut("its seat is gone"))?;
+    ) -> Result<Arc<Seat>, AttachError> {
+        let seat = self.seats.get(&epoch).ok_or(AttachError::Cut("its seat is gone"))?;
         // Two connections of one session may arrive at the same time with different tokens. The seat may then have the
         // rights of the other one.
         let has_other_rights = || self.seats.rights(&seat.holder).is_none_or(|rights| rights != client.rights);
         if !seat.is_disconnected() && has_other_rights() {
-            self.give_up(&seat);
-            return Err(PassingRefusal::Cut("it has the rights of another connection"));
+            self.release_seat(&seat);
+            return Err(AttachError::Cut("it has the rights of another connection"));
         }
-        seat.reserve(transport, client.recovery);
+        seat.bind_transport(transport, client.recovery);
         if transport.is_closed() {
-            self.give_up(&seat);
-            return Err(PassingRefusal::Cut("it has gone"));
+            self.release_seat(&seat);
+            return Err(AttachError::Cut("it has gone"));
         }
         Ok(seat)
     }
@@ -239,6 +247,6 @@ pub(super) fn pid_hash(pid: &str) -> PidHash {
 
 /// Placeholder for the pid hash of a session whose client gets no pid. No client can send its preimage, because that
 /// does not have the length of a pid.
-fn no_pid(sid: &Sid) -> PidHash {
+fn placeholder_pid_hash(sid: &Sid) -> PidHash {
     pid_hash(&format!("no pid: {sid}"))
 }

@@ -2,7 +2,7 @@
 
 use moim_raft::{
     Ticket,
-    command::{Command, Holder},
+    command::{Command, SessionEpoch},
     level,
 };
 use serde_json::value::RawValue;
@@ -13,68 +13,71 @@ use super::{
 };
 use crate::{
     auth::{
-        Backend, Mode,
-        hook::{Admitted, Denied},
+        AuthMode, Backend,
+        hook::{AdmittedClient, HookDenial},
     },
-    chat::{Chat, wire::connect_error::Final},
+    chat::{Chat, wire::connect_error::ConnectRefusal},
     socketio::{SocketRef, service},
 };
 
 impl Chat {
     /// # Errors
     /// If the client is refused. `Cut` means that it may retry. Every other refusal is permanent.
-    pub(super) async fn identify(
+    pub(super) async fn authenticate(
         &self,
         socket: &SocketRef,
         auth: Option<&RawValue>,
-    ) -> Result<IdentifiedClient, Final> {
+    ) -> Result<IdentifiedClient, ConnectRefusal> {
         let connect = ConnectRequest::read(socket.ns(), auth, socket.req_parts())?;
         let pid = connect.pid().map(|pid| pid_hash(&pid));
         let client = match &self.auth.mode {
-            Mode::Open => {
-                let is_checked = self.team.of(socket.ns()).is_some_and(|of| !of.admit.is_empty());
-                connect.believed(&self.auth, is_checked).and_then(|identity| connect.client(&self.auth, identity))
+            AuthMode::Open => {
+                let is_checked =
+                    self.team.for_namespace(socket.ns()).is_some_and(|handlers| !handlers.admit.is_empty());
+                connect
+                    .claimed_identity(&self.auth, is_checked)
+                    .and_then(|identity| connect.into_client(&self.auth, identity))
             }
-            Mode::Tokens(tokens) => {
-                let identity = connect.by_token(tokens, self.time()).await?;
-                connect.client(&self.auth, identity)
+            AuthMode::Tokens(tokens) => {
+                let identity = connect.token_identity(tokens, self.cluster_time()).await?;
+                connect.into_client(&self.auth, identity)
             }
             // Boxed, because otherwise every task would reserve memory for this future.
-            Mode::Hook(hook) => Box::pin(self.ask_backend(hook, connect, socket)).await,
+            AuthMode::Hook(hook) => Box::pin(self.authenticate_by_hook(hook, connect, socket)).await,
         }?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
-        self.wait_for_turn(&self.turns, pid).await?;
-        Ok(IdentifiedClient { user: self.user_meant(client.user), ..client })
+        self.throttle_connect(&self.turns, pid).await?;
+        Ok(IdentifiedClient { user: self.resolve_user(client.user), ..client })
     }
 
-    async fn ask_backend(
+    async fn authenticate_by_hook(
         &self,
         hook: &Backend,
         connect: ConnectRequest<'_>,
         socket: &SocketRef,
-    ) -> Result<IdentifiedClient, Final> {
-        let transport = service::transport(socket).ok_or(Final::Cut)?;
+    ) -> Result<IdentifiedClient, ConnectRefusal> {
+        let transport = service::transport(socket).ok_or(ConnectRefusal::Cut)?;
         let note = connect.pid().and_then(|pid| {
             self.store.read(|state| {
                 let session = state.session_of_pid(&pid_hash(&pid)).filter(|session| session.ns == connect.ns)?;
-                state.note_of(&session.sid)
+                state.session_note(&session.sid)
             })
         });
-        let question = connect.question(transport.peer().ip())?;
-        let observe = |outcome, took| self.metrics.asked_hook(outcome, took);
-        let admitted = hook.admit(&question, note, self.time(), observe).await;
-        let Admitted { identity, note } = admitted.map_err(|denied| match denied {
-            Denied::Final(reason) => Final::Unauthorized(reason),
-            Denied::Passing => Final::Cut,
+        let request = connect.hook_request(transport.peer().ip())?;
+        let observe = |outcome, took| self.metrics.record_hook_request(outcome, took);
+        let admitted = hook.admit(&request, note, self.cluster_time(), observe).await;
+        let AdmittedClient { identity, note } = admitted.map_err(|denied| match denied {
+            HookDenial::Final(reason) => ConnectRefusal::Unauthorized(reason),
+            HookDenial::Passing => ConnectRefusal::Cut,
         })?;
-        Ok(IdentifiedClient { note, ..connect.client(&self.auth, Some(identity))? })
+        Ok(IdentifiedClient { note, ..connect.into_client(&self.auth, Some(identity))? })
     }
 
     /// Stores the backend's note with a session. If there is none when the client reconnects, the backend is called
     /// again.
-    pub(super) fn note(&self, by: &Holder, note: Option<&Vec<u8>>) {
+    pub(super) fn store_session_note(&self, by: &SessionEpoch, note: Option<&Vec<u8>>) {
         if let Some(note) = note.filter(|_| self.store.supports(level::SESSION_NOTES)) {
-            self.store.propose(Command::Note { by: by.clone(), note: note.clone() }, Ticket::nobody());
+            self.store.propose(Command::Note { by: by.clone(), note: note.clone() }, Ticket::detached());
         }
     }
 }

@@ -13,47 +13,47 @@ use moim_raft::command::PidHash;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    chat::{Chat, wire::connect_error::Final},
+    chat::{Chat, wire::connect_error::ConnectRefusal},
     limits::{
-        rate::{Meter, Rate},
-        reached::Limit,
-        shares::{Share, Shares},
+        address_quota::{AddressQuota, QuotaPermit},
+        hits::Limit,
+        rate::{Rate, RateMeter},
     },
 };
 
 /// Maximum delay of a client. If it would have to wait longer, its connection is closed, and it retries, perhaps on
 /// another node.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Rate limiter for CONNECTs to this node, with one meter for clients that return to a session, and one for all.
 #[derive(Default)]
-pub struct Turns {
-    returning: Meter,
-    all: Meter,
+pub struct ConnectLimiter {
+    returning: RateMeter,
+    all: RateMeter,
 }
 
-impl Turns {
+impl ConnectLimiter {
     /// Counts a client, and returns its delay. `None` if that is longer than `CONNECT_DELAY_MAX`.
-    fn next(&self, returns: bool, per_second: usize, now: Instant) -> Option<Duration> {
+    fn next_delay(&self, returns: bool, per_second: usize, now: Instant) -> Option<Duration> {
         let rate = Rate { per_second: per_second as u64, burst: per_second as u64 };
-        let behind_all = self.all.spend(1, rate, WAIT_MAX, now);
-        if returns { self.returning.spend(1, rate, WAIT_MAX, now) } else { behind_all }
+        let behind_all = self.all.spend(1, rate, CONNECT_DELAY_MAX, now);
+        if returns { self.returning.spend(1, rate, CONNECT_DELAY_MAX, now) } else { behind_all }
     }
 }
 
 /// Maximum number of CONNECTs to unserved namespaces that are in progress or wait for the rate limit.
-const ASKING_MAX: usize = 64;
+const UNSERVED_CONNECTS_MAX: usize = 64;
 
 /// Rate limiter for CONNECTs to namespaces that this node does not serve. Each causes a query to the other nodes.
-pub struct Unserved {
-    turns: Turns,
+pub struct UnservedLimiter {
+    limiter: ConnectLimiter,
     /// A client needs a permit of this quota before it counts against the rate limit, so no address uses up the rate.
-    places: Shares,
+    quota: AddressQuota,
 }
 
-impl Default for Unserved {
+impl Default for UnservedLimiter {
     fn default() -> Self {
-        Self { turns: Turns::default(), places: Shares::new(ASKING_MAX) }
+        Self { limiter: ConnectLimiter::default(), quota: AddressQuota::new(UNSERVED_CONNECTS_MAX) }
     }
 }
 
@@ -63,24 +63,29 @@ impl Chat {
     ///
     /// # Errors
     /// If too many clients are waiting.
-    pub(super) async fn wait_to_ask(&self, address: IpAddr) -> Result<Share, Final> {
-        let place = timeout(WAIT_MAX, self.unserved.places.wait(address)).await.map_err(|_| Final::Cut)?;
-        self.wait_for_turn(&self.unserved.turns, None).await?;
-        Ok(place)
+    pub(super) async fn throttle_unserved(&self, address: IpAddr) -> Result<QuotaPermit, ConnectRefusal> {
+        let permit =
+            timeout(CONNECT_DELAY_MAX, self.unserved.quota.acquire(address)).await.map_err(|_| ConnectRefusal::Cut)?;
+        self.throttle_connect(&self.unserved.limiter, None).await?;
+        Ok(permit)
     }
 
     /// Waits until one more client may connect.
     ///
     /// # Errors
     /// If too many clients are waiting.
-    pub(super) async fn wait_for_turn(&self, turns: &Turns, pid: Option<PidHash>) -> Result<(), Final> {
+    pub(super) async fn throttle_connect(
+        &self,
+        limiter: &ConnectLimiter,
+        pid: Option<PidHash>,
+    ) -> Result<(), ConnectRefusal> {
         let returns = pid.is_some_and(|pid| self.store.read(|state| state.session_of_pid(&pid).is_some()));
         let per_second = self.settings.handshakes;
-        let wait = turns.next(returns, per_second, Instant::now());
+        let wait = limiter.next_delay(returns, per_second, Instant::now());
         if wait == Some(Duration::ZERO) {
             return Ok(());
         }
-        if let Some(waited) = self.metrics.reached.count(Limit::Handshakes) {
+        if let Some(waited) = self.metrics.limit_hits.record(Limit::Handshakes) {
             tracing::warn!(
                 per_second,
                 waited,
@@ -88,7 +93,7 @@ impl Chat {
             );
         }
         // Boxed, because otherwise every task would reserve memory for this future.
-        Box::pin(sleep(wait.ok_or(Final::Cut)?)).await;
+        Box::pin(sleep(wait.ok_or(ConnectRefusal::Cut)?)).await;
         Ok(())
     }
 }
@@ -98,9 +103,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_that_return_go_first() {
-        let (turns, now) = (Turns::default(), Instant::now());
-        let next = |returns| turns.next(returns, 100, now).map(|wait| wait.as_millis());
+    fn returning_clients_have_priority() {
+        let (limiter, now) = (ConnectLimiter::default(), Instant::now());
+        let next = |returns| limiter.next_delay(returns, 100, now).map(|wait| wait.as_millis());
         assert!((0..100).all(|_| next(false) == Some(0)), "a second's worth at once");
         assert_eq!([next(false), next(true), next(false)], [Some(10), Some(0), Some(30)]);
         assert!((0..99).all(|_| next(true) == Some(0)));

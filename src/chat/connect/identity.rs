@@ -12,25 +12,25 @@ use serde_json::value::RawValue;
 
 use crate::{
     auth,
-    auth::{Authenticator, Identity, KeyPrint, Rights, TokenRefusal, Tokens, hook::HookQuestion},
-    chat::wire::{connect_error::Final, random::random_text},
+    auth::{Authenticator, Identity, Rights, ShortFingerprint, TokenRefusal, TokenVerifier, hook::HookRequest},
+    chat::wire::{connect_error::ConnectRefusal, random::random_text},
     client::request,
     json,
-    json::Object,
-    limits::seldom::Seldom,
-    socketio::name_rule,
+    json::RawObject,
+    limits::log_throttle::LogThrottle,
+    socketio::invalid_name_message,
 };
 
 /// Number of characters in each `pid` that this server gives out.
 pub const PID_CHARS: usize = 32;
 /// Members of a client's `auth` that concern only its session. The application's backend does not get them.
-const OWN_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
+const SESSION_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
 /// Members of `auth` in which clients often send their identity. They are ignored if the server trusts every client.
-const UNREAD_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
+const IGNORED_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
 /// Throttles the log line about clients whose identity is in such a member.
-static GUESTS: Seldom = Seldom::new(Duration::from_secs(3600));
+static GUEST_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 /// Number of random characters in the name of a guest.
-const GUEST_CHARS: usize = 12;
+const GUEST_NAME_CHARS: usize = 12;
 
 /// An authenticated client that waits for admission, with the pid and offset of its earlier session.
 pub struct IdentifiedClient {
@@ -42,7 +42,7 @@ pub struct IdentifiedClient {
     /// expires.
     pub expires: Option<Duration>,
     /// The key that has signed its token, if it comes from a file.
-    pub key: Option<KeyPrint>,
+    pub key: Option<ShortFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
     /// Session note from the application's backend, which has to be stored with the session.
@@ -53,59 +53,68 @@ pub struct IdentifiedClient {
     pub offset: Option<String>,
     /// True if it gets a `pid` and offsets: see [`can_recover`].
     pub recovery: bool,
-    pub came: Instant,
+    pub arrived_at: Instant,
 }
 
 /// A CONNECT as the client sent it.
 pub struct ConnectRequest<'a> {
     pub ns: Namespace,
-    auth: Option<Object<'a>>,
+    auth: Option<RawObject<'a>>,
     first_request: &'a Parts,
 }
 
 impl<'a> ConnectRequest<'a> {
     /// # Errors
     /// If the namespace's name is invalid.
-    pub fn read(ns: &str, auth: Option<&'a RawValue>, first_request: &'a Parts) -> Result<Self, Final> {
-        let ns = Namespace::new(ns).ok_or_else(|| Final::Unauthorized(name_rule("a namespace's name", ns)))?;
-        Ok(Self { ns, auth: auth.and_then(|auth| Object::read(auth.get())), first_request })
+    pub fn read(ns: &str, auth: Option<&'a RawValue>, first_request: &'a Parts) -> Result<Self, ConnectRefusal> {
+        let ns = Namespace::new(ns)
+            .ok_or_else(|| ConnectRefusal::Unauthorized(invalid_name_message("a namespace's name", ns)))?;
+        Ok(Self { ns, auth: auth.and_then(|auth| RawObject::read(auth.get())), first_request })
     }
 
-    fn given(&self, name: &str) -> Option<&'a str> {
-        self.auth.as_ref()?.given(name)
+    fn auth_field(&self, name: &str) -> Option<&'a str> {
+        self.auth.as_ref()?.get_non_null(name)
     }
 
-    fn text(&self, name: &str) -> Option<String> {
-        self.given(name).and_then(|json| serde_json::from_str(json).ok())
+    fn auth_string(&self, name: &str) -> Option<String> {
+        self.auth_field(name).and_then(|json| serde_json::from_str(json).ok())
     }
 
     /// Identity that the client claims, which is trusted without proof. `is_checked` is true if an admission check of
     /// the application may still set the user.
-    pub fn believed(&self, by: &Authenticator, is_checked: bool) -> Result<Option<Identity>, Final> {
-        let user = self.given("user").map(believed).transpose()?;
+    pub fn claimed_identity(
+        &self,
+        authenticator: &Authenticator,
+        is_checked: bool,
+    ) -> Result<Option<Identity>, ConnectRefusal> {
+        let user = self.auth_field("user").map(parse_claimed_user).transpose()?;
         if user.is_none()
             && !is_checked
-            && let Some(name) = UNREAD_FIELDS.into_iter().find(|name| self.given(name).is_some())
-            && GUESTS.is_due(name)
+            && let Some(name) = IGNORED_USER_FIELDS.into_iter().find(|name| self.auth_field(name).is_some())
+            && GUEST_LOG_THROTTLE.is_due(name)
         {
             tracing::info!(
                 "a client is a guest because its auth has `{name}` and no `user`. Others are not logged for an hour"
             );
         }
-        let info = self.auth.as_ref().and_then(|auth| auth::info(auth, by.info.as_deref()));
-        Ok(user.map(|user| Identity { info, ..by.without_token(user) }))
+        let info = self.auth.as_ref().and_then(|auth| auth::user_info(auth, authenticator.info.as_deref()));
+        Ok(user.map(|user| Identity { info, ..authenticator.tokenless_identity(user) }))
     }
 
     /// Identity from the client's token, verified at `time`. The token is in the client's `auth`, or else in a header.
-    pub async fn by_token(&self, tokens: &Tokens, time: Duration) -> Result<Option<Identity>, Final> {
+    pub async fn token_identity(
+        &self,
+        tokens: &TokenVerifier,
+        time: Duration,
+    ) -> Result<Option<Identity>, ConnectRefusal> {
         // An empty token counts as none, because pages often send one while no user is logged in. A value that is not a
         // string counts as an invalid token.
-        let given = self.given("token").filter(|token| *token != r#""""#);
-        let given = given.map(|json| self.text("token").unwrap_or_else(|| json.to_owned()));
+        let given = self.auth_field("token").filter(|token| *token != r#""""#);
+        let given = given.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
         let token = given.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
         tokens.admit(token, time).await.map_err(|why| match why {
-            why if why.is_passing() => Final::Cut,
-            why => Final::Unauthorized(why.to_string()),
+            why if why.is_transient() => ConnectRefusal::Cut,
+            why => ConnectRefusal::Unauthorized(why.to_string()),
         })
     }
 
@@ -113,15 +122,15 @@ impl<'a> ConnectRequest<'a> {
     ///
     /// # Errors
     /// If `auth` is nested too deep to be forwarded.
-    pub fn question(&self, address: IpAddr) -> Result<HookQuestion<'_>, Final> {
-        let members = self.auth.iter().flat_map(Object::members).filter(|(name, _)| !OWN_FIELDS.contains(name));
+    pub fn hook_request(&self, address: IpAddr) -> Result<HookRequest<'_>, ConnectRefusal> {
+        let members = self.auth.iter().flat_map(RawObject::members).filter(|(name, _)| !SESSION_FIELDS.contains(name));
         let auth = members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",");
         if json::is_too_deep(&auth) {
-            return Err(Final::Unauthorized(format!("auth: {}", json::TOO_DEEP)));
+            return Err(ConnectRefusal::Unauthorized(format!("auth: {}", json::TOO_DEEP_MESSAGE)));
         }
-        Ok(HookQuestion {
+        Ok(HookRequest {
             namespace: self.ns.as_str(),
-            auth: json::readable(&format!("{{{auth}}}")),
+            auth: json::replace_lone_surrogates(&format!("{{{auth}}}")),
             address,
             headers: &self.first_request.headers,
         })
@@ -129,29 +138,35 @@ impl<'a> ConnectRequest<'a> {
 
     /// The secret of the client's earlier session.
     pub fn pid(&self) -> Option<String> {
-        self.text("pid").filter(|pid| self.can_recover() && pid.len() == PID_CHARS)
+        self.auth_string("pid").filter(|pid| self.can_recover() && pid.len() == PID_CHARS)
     }
 
     fn can_recover(&self) -> bool {
-        can_recover(self.given("csr"), &self.first_request.uri)
+        can_recover(self.auth_field("csr"), &self.first_request.uri)
     }
 
     /// Builds the client. A client without an identity is a guest.
     ///
     /// # Errors
     /// If the client has no right to be in this namespace.
-    pub fn client(self, by: &Authenticator, identity: Option<Identity>) -> Result<IdentifiedClient, Final> {
+    pub fn into_client(
+        self,
+        authenticator: &Authenticator,
+        identity: Option<Identity>,
+    ) -> Result<IdentifiedClient, ConnectRefusal> {
         let guest = identity.is_none();
         let Identity { user, expires, rights, key, info } = match identity {
             Some(identity) => identity,
-            None => by.without_token(named(&format!("guest-{}", random_text::<GUEST_CHARS>()))?),
+            None => {
+                authenticator.tokenless_identity(parse_user(&format!("guest-{}", random_text::<GUEST_NAME_CHARS>()))?)
+            }
         };
-        if !rights.namespaces.cover(self.ns.as_str()) {
-            return Err(Final::Unauthorized(TokenRefusal::Namespace.to_string()));
+        if !rights.namespaces.matches(self.ns.as_str()) {
+            return Err(ConnectRefusal::Unauthorized(TokenRefusal::Namespace.to_string()));
         }
         // A client that has received nothing yet leaves the offset out. A value that is not a string cannot be from
         // this server: it becomes an empty offset, which no cluster knows.
-        let offset = self.given("offset").map(|_| self.text("offset").unwrap_or_default());
+        let offset = self.auth_field("offset").map(|_| self.auth_string("offset").unwrap_or_default());
         let (pid, recovery) = (self.pid(), self.can_recover());
         Ok(IdentifiedClient {
             ns: self.ns,
@@ -165,19 +180,19 @@ impl<'a> ConnectRequest<'a> {
             pid,
             offset,
             recovery,
-            came: Instant::now(),
+            arrived_at: Instant::now(),
         })
     }
 }
 
 /// Reads the name of the user that a client claims to be. `user` is JSON.
-fn believed(user: &str) -> Result<User, Final> {
-    let name = json::text(user);
-    named(&name.map_err(|other| Final::Unauthorized(format!("auth.user is {other} instead of text")))?)
+fn parse_claimed_user(user: &str) -> Result<User, ConnectRefusal> {
+    let name = json::parse_name(user);
+    parse_user(&name.map_err(|other| ConnectRefusal::Unauthorized(format!("auth.user is {other} instead of text")))?)
 }
 
-pub fn named(name: &str) -> Result<User, Final> {
-    User::new(name).ok_or_else(|| Final::Unauthorized(name_rule("a user's name", name)))
+pub fn parse_user(name: &str) -> Result<User, ConnectRefusal> {
+    User::new(name).ok_or_else(|| ConnectRefusal::Unauthorized(invalid_name_message("a user's name", name)))
 }
 
 /// True if a client gets a `pid` with its CONNECT reply, and an offset with each event that is stored. Every client
@@ -198,12 +213,12 @@ mod tests {
 
     use super::*;
     use crate::{
-        auth::Mode,
+        auth::AuthMode,
         config::{Auth, Config, Jwt},
     };
 
     /// First requests of stock clients, as their source code builds them, and whether the client gets offsets.
-    const CLIENTS: [(&str, &str, bool); 11] = [
+    const STOCK_CLIENTS: [(&str, &str, bool); 11] = [
         ("socket.io-client 4.8.4", "EIO=4&transport=polling&t=q5v2m1x8", true),
         ("socket.io-client 4.8.4, WebSocket", "EIO=4&transport=websocket", true),
         ("socket.io-client 4.8.4 with a query", "room=transport&EIO=4&transport=websocket", true),
@@ -218,36 +233,39 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn a_guest_is_who_has_no_token_and_not_who_has_a_wrong_one() {
+    async fn missing_token_makes_a_guest_and_invalid_token_is_refused() {
         let reads = async |guests: bool, auth: &str| {
             let jwt = Jwt { guests, ..Config::default().jwt };
             let config = Config { auth: Some(Auth::Jwt), jwt, ..Config::default() };
-            let by = Authenticator::open(&config).unwrap();
+            let authenticator = Authenticator::open(&config).unwrap();
             let auth = RawValue::from_string(auth.to_owned()).unwrap();
             let (request, ()) = Request::get("/socket.io/?EIO=4&transport=polling").body(()).unwrap().into_parts();
             let connect = ConnectRequest::read("/", Some(&auth), &request)?;
-            let Mode::Tokens(tokens) = &by.mode else { panic!("the mode requires tokens") };
-            let identity = connect.by_token(tokens, auth::now()).await?;
-            let client = connect.client(&by, identity)?;
+            let AuthMode::Tokens(tokens) = &authenticator.mode else { panic!("the mode requires tokens") };
+            let identity = connect.token_identity(tokens, auth::now()).await?;
+            let client = connect.into_client(&authenticator, identity)?;
             Ok(client.guest && client.user.as_str().starts_with("guest-"))
         };
         for none in ["{}", r#"{"token":null}"#, r#"{"token":""}"#, r#"{"user":"ada"}"#] {
             assert!(matches!(reads(true, none).await, Ok(true)), "{none}");
-            assert!(matches!(reads(false, none).await, Err(Final::Unauthorized(why)) if why == "no token"), "{none}");
+            assert!(
+                matches!(reads(false, none).await, Err(ConnectRefusal::Unauthorized(why)) if why == "no token"),
+                "{none}"
+            );
         }
         // A page that could not get a token may send the error instead.
-        assert!(matches!(reads(true, r#"{"token":{"error":"login"}}"#).await, Err(Final::Cut)));
+        assert!(matches!(reads(true, r#"{"token":{"error":"login"}}"#).await, Err(ConnectRefusal::Cut)));
         for wrong in [r#"{"token":"ada"}"#, r#"{"token":7}"#] {
             assert!(
-                matches!(reads(true, wrong).await, Err(Final::Unauthorized(why)) if why == "malformed token"),
+                matches!(reads(true, wrong).await, Err(ConnectRefusal::Unauthorized(why)) if why == "malformed token"),
                 "{wrong}"
             );
         }
     }
 
     #[test]
-    fn who_cannot_use_an_offset_gets_none() {
-        for (client, query, expected) in CLIENTS {
+    fn client_that_cannot_recover_gets_no_offsets() {
+        for (client, query, expected) in STOCK_CLIENTS {
             let uri: Uri = format!("/socket.io/?{query}").parse().unwrap();
             assert_eq!(can_recover(None, &uri), expected, "{client}");
             assert_eq!(can_recover(Some("null"), &uri), expected, "{client}");

@@ -9,28 +9,28 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::command::{Command, Holder, Namespace, Position, Reply};
+use moim_raft::command::{Command, Namespace, Position, Reply, SessionEpoch};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    attach::{Attachment, PassingRefusal, Resumed},
+    attach::{AttachError, Attachment, ResumeOutcome},
     identity::IdentifiedClient,
 };
 use crate::{
-    auth::{KeyPrint, Rights},
-    chat::{Chat, wire::connect_error::Final},
+    auth::{Rights, ShortFingerprint},
+    chat::{Chat, wire::connect_error::ConnectRefusal},
     client::Transport,
     socketio::{PeerAdapter, SocketRef, service},
-    workarounds::dynamic_namespaces::Pattern,
+    workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
 /// A client's seat in one namespace, as stored in the record of an [upgrade](crate::node::upgrade).
 #[derive(Serialize, Deserialize)]
-pub struct CarriedSeat {
+pub struct InheritedSeat {
     /// The session's epoch: its sid and generation.
-    pub holder: Holder,
+    pub holder: SessionEpoch,
     pub ns: Namespace,
     /// True if the client gets offsets.
     pub recovery: bool,
@@ -39,7 +39,7 @@ pub struct CarriedSeat {
     pub expires: Option<Duration>,
     /// The key that has signed the token, if it comes from a file.
     #[serde(default)]
-    pub key: Option<KeyPrint>,
+    pub key: Option<ShortFingerprint>,
     /// The `auth` of the client's handshake, for application handlers.
     #[serde(default)]
     pub auth: Option<Box<RawValue>>,
@@ -48,16 +48,16 @@ pub struct CarriedSeat {
 /// The seats of one client, in the request that opens its session for socketioxide. Each is taken by the first CONNECT
 /// to its namespace. Any later CONNECT comes from the client itself.
 #[derive(Clone)]
-pub struct Carried(Arc<Mutex<Vec<CarriedSeat>>>, Position);
+pub struct InheritedSeats(Arc<Mutex<Vec<InheritedSeat>>>, Position);
 
-impl Carried {
+impl InheritedSeats {
     /// The seats, and the position up to which everything has been written to them.
-    pub fn new(seats: Vec<CarriedSeat>, played: Position) -> Self {
+    pub fn new(seats: Vec<InheritedSeat>, played: Position) -> Self {
         Self(Arc::new(Mutex::new(seats)), played)
     }
 
     /// Takes the seat that this socket continues, if there is one.
-    pub fn take(socket: &SocketRef) -> Option<(CarriedSeat, Position)> {
+    pub fn take(socket: &SocketRef) -> Option<(InheritedSeat, Position)> {
         let Self(seats, played) = socket.req_parts().extensions.get()?;
         let mut seats = seats.lock();
         let nth = seats.iter().position(|seat| seat.ns.as_str() == socket.ns())?;
@@ -67,14 +67,14 @@ impl Carried {
 
 impl Chat {
     /// The middleware for a socket that continues a seat. `pattern` is that of its namespace, if there is one.
-    pub(super) async fn carry_on(
+    pub(super) async fn continue_inherited_seat(
         &self,
         socket: SocketRef,
-        seat: CarriedSeat,
+        seat: InheritedSeat,
         played: Position,
-        pattern: Option<&Pattern<PeerAdapter>>,
-    ) -> Result<(), Final> {
-        let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
+        pattern: Option<&DynamicNamespaces<PeerAdapter>>,
+    ) -> Result<(), ConnectRefusal> {
+        let Some(transport) = service::transport(&socket) else { return Err(ConnectRefusal::Cut) };
         // The pattern has to count this client, because it removes a namespace without clients when it refuses another
         // one.
         let is_kept = pattern.is_none_or(|pattern| pattern.admit(socket.ns()));
@@ -83,14 +83,14 @@ impl Chat {
             false => Err("its namespace cannot be kept"),
         };
         match attached {
-            Ok((client, attachment)) => self.seat_socket(&socket, &transport, &client, attachment, Vec::new()),
+            Ok((client, attachment)) => self.prepare_socket(&socket, &transport, &client, attachment, Vec::new()),
             Err(why) => {
                 tracing::info!(
                     peer = %transport.peer(),
                     "the connection of a client is closed, and the client reconnects, because it could not be kept in the upgrade: {why}"
                 );
                 transport.cut();
-                Err(Final::Cut)
+                Err(ConnectRefusal::Cut)
             }
         }
     }
@@ -98,15 +98,15 @@ impl Chat {
     async fn reattach(
         &self,
         socket: &SocketRef,
-        seat: CarriedSeat,
+        seat: InheritedSeat,
         played: Position,
         transport: &Transport,
     ) -> Result<(IdentifiedClient, Attachment), &'static str> {
-        let CarriedSeat { holder, ns, recovery, rights, expires, key, auth } = seat;
+        let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth } = seat;
         if key.is_some_and(|key| !self.auth.has_key(key)) {
             return Err("the key of its token is not in jwt.keys any more");
         }
-        let before = self.store.read(|state| state.session(&holder.sid)).filter(|session| session.holder() == holder);
+        let before = self.store.read(|state| state.session(&epoch.sid)).filter(|session| session.epoch() == epoch);
         let before = before.ok_or("another node has its session, or it has ended")?;
         let client = IdentifiedClient {
             ns: ns.clone(),
@@ -120,30 +120,31 @@ impl Chat {
             pid: None,
             offset: Some(self.encoder.offset(played)),
             recovery,
-            came: Instant::now(),
+            arrived_at: Instant::now(),
         };
-        let admitted = self.admit(socket, client, auth).await.ok().filter(|client| client.user == before.user);
+        let admitted =
+            self.run_admission_checks(socket, client, auth).await.ok().filter(|client| client.user == before.user);
         let client = admitted.ok_or("the new program does not admit it as the same user")?;
-        let _expected = self.seats.expect(&before.sid, &client.rights);
-        let keep = Command::Keep(holder.clone());
+        let _expected = self.seats.expect_attach(&before.sid, &client.rights);
+        let keep = Command::Keep(epoch.clone());
         let command = match self.store.supports(keep.level()) {
             true => keep,
             // `Resume` is enough below that level: no deploy is recorded there, in which the session would count as moved.
-            false => Command::Resume { read: holder, ns, user: before.user.clone(), pid: before.pid },
+            false => Command::Resume { read: epoch, ns, user: before.user.clone(), pid: before.pid },
         };
-        let applied = self.store.call(command).await.map_err(|_| "no quorum")?;
+        let applied = self.store.execute(command).await.map_err(|_| "no quorum")?;
         let Reply::Seated { generation, .. } = applied.reply else { return Err("its session cannot be resumed") };
-        let holder = Holder { sid: before.sid.clone(), generation };
-        match self.recover(&client, "", transport, holder, &before, &applied) {
-            Ok(Resumed::Whole(attachment)) => {
-                Ok((client, Attachment { is_carried: true, resumed: None, ..*attachment }))
+        let epoch = SessionEpoch { sid: before.sid.clone(), generation };
+        match self.recover_session(&client, "", transport, epoch, &before, &applied) {
+            Ok(ResumeOutcome::Recovered(attachment)) => {
+                Ok((client, Attachment { is_inherited: true, transport_loss: None, ..*attachment }))
             }
-            Ok(Resumed::NotWhole(holder)) => {
-                self.losses.report(holder);
+            Ok(ResumeOutcome::ReplayIncomplete(epoch)) => {
+                self.losses.report(epoch);
                 Err("the messages that it missed cannot be replayed")
             }
-            Err(PassingRefusal::Cut(why)) => Err(why),
-            Ok(Resumed::No) | Err(_) => Err("its session cannot be resumed"),
+            Err(AttachError::Cut(why)) => Err(why),
+            Ok(ResumeOutcome::NotResumed) | Err(_) => Err("its session cannot be resumed"),
         }
     }
 }

@@ -6,16 +6,16 @@ use moim_raft::command::Namespace;
 use serde_json::value::RawValue;
 use socketioxide::{extract::TryData, handler::ConnectHandler};
 
-use super::{Connected, inherited::Carried};
+use super::{ConnectedSocket, inherited::InheritedSeats};
 use crate::{
-    chat::{Chat, wire::connect_error::Final},
+    chat::{Chat, wire::connect_error::ConnectRefusal},
     socketio::{SocketIo, SocketRef, namespaces::is_pattern, service},
-    workarounds::dynamic_namespaces::Pattern,
+    workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
 /// Registers the chat in a namespace. A name with a part in braces is a pattern for dynamic namespaces.
 pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
-    register_with_carried(chat, io, ns, &BTreeSet::new())
+    register_with_inherited(chat, io, ns, &BTreeSet::new())
 }
 
 /// The same as [`register`]. A pattern also registers those of its namespaces that are `inherited`: they have clients
@@ -23,46 +23,46 @@ pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
 ///
 /// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
 /// last would be cut (see `Hub::add_adapter`).
-pub(crate) fn register_with_carried(
+pub(crate) fn register_with_inherited(
     chat: &Chat,
     io: &SocketIo,
     ns: &str,
-    carried: &BTreeSet<Namespace>,
+    inherited: &BTreeSet<Namespace>,
 ) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
     let (on_middleware, on_connect) = (chat.clone(), chat.clone());
-    let pattern = is_pattern(ns).then(|| Arc::new(Pattern::new(io, ns)));
-    let of_middleware = pattern.clone();
+    let pattern = is_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
+    let middleware_pattern = pattern.clone();
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
-        let (chat, pattern) = (on_middleware.clone(), of_middleware.clone());
+        let (chat, pattern) = (on_middleware.clone(), middleware_pattern.clone());
         async move {
-            if let Some((seat, played)) = Carried::take(&socket) {
-                return chat.carry_on(socket, seat, played, pattern.as_deref()).await;
+            if let Some((seat, played)) = InheritedSeats::take(&socket) {
+                return chat.continue_inherited_seat(socket, seat, played, pattern.as_deref()).await;
             }
             let auth = auth.0.ok();
-            let client = match chat.identify(&socket, auth.as_deref()).await {
-                Ok(client) => chat.admit(&socket, client, auth).await,
+            let client = match chat.authenticate(&socket, auth.as_deref()).await {
+                Ok(client) => chat.run_admission_checks(&socket, client, auth).await,
                 refused => refused,
             };
-            let Some(pattern) = pattern else { return chat.connecting(socket, client).await };
+            let Some(pattern) = pattern else { return chat.prepare_connect(socket, client).await };
             let ns = socket.ns().to_owned();
             let client = client.inspect_err(|_| pattern.reject(&ns));
-            let client = client.and_then(|client| pattern.admit(&ns).then_some(client).ok_or(Final::Cut));
-            let _kept = pattern.keep(&ns);
-            chat.connecting(socket, client).await
+            let client = client.and_then(|client| pattern.admit(&ns).then_some(client).ok_or(ConnectRefusal::Cut));
+            let _kept = pattern.begin_connect(&ns);
+            chat.prepare_connect(socket, client).await
         }
     };
-    let handler = move |socket: Connected| {
+    let handler = move |socket: ConnectedSocket| {
         let chat = on_connect.clone();
-        async move { chat.connected(socket).await }
+        async move { chat.handle_connect(socket).await }
     };
     let Some(pattern) = pattern else {
         io.ns(ns.to_owned(), handler.with(middleware));
         return Ok(());
     };
-    for name in carried.iter().map(Namespace::as_str).filter(|name| chat.hub.pattern_of(name) == Some(ns)) {
+    for name in inherited.iter().map(Namespace::as_str).filter(|name| chat.hub.pattern_of(name) == Some(ns)) {
         io.ns(name.to_owned(), handler.clone().with(middleware.clone()));
         // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
         // If the pattern is full, the clients of this namespace will have to reconnect.
@@ -77,30 +77,30 @@ pub(crate) fn register_with_carried(
 /// have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
 /// retries, perhaps on a node that does.
 pub fn register_unserved(chat: &Chat, io: &SocketIo) {
-    let (asking, of) = (chat.clone(), io.clone());
+    let (shared_chat, shared_io) = (chat.clone(), io.clone());
     let middleware = move |socket: SocketRef| {
-        let (chat, io) = (asking.clone(), of.clone());
+        let (chat, io) = (shared_chat.clone(), shared_io.clone());
         async move {
             let ns = &socket.ns().to_owned();
-            let Some(transport) = service::transport(&socket) else { return Err(Final::Cut) };
-            let refusal = match chat.wait_to_ask(transport.peer().ip()).await {
+            let Some(transport) = service::transport(&socket) else { return Err(ConnectRefusal::Cut) };
+            let refusal = match chat.throttle_unserved(transport.peer().ip()).await {
                 Err(cut) => cut,
-                Ok(_place) => match chat.hub.is_served_elsewhere(ns).await {
-                    true => Final::Cut,
-                    false => Final::InvalidNamespace,
+                Ok(_permit) => match chat.hub.is_served_elsewhere(ns).await {
+                    true => ConnectRefusal::Cut,
+                    false => ConnectRefusal::InvalidNamespace,
                 },
             };
             // socketioxide has made the namespace for this client, and would keep it for ever.
-            if ns != MAIN {
+            if ns != MAIN_NAMESPACE {
                 io.delete_ns(ns);
             }
-            chat.connecting(socket, Err(refusal)).await
+            chat.prepare_connect(socket, Err(refusal)).await
         }
     };
     let handler = async |_: SocketRef| {};
     let others = |pattern| io.dyn_ns(pattern, handler.with(middleware.clone())).is_ok();
-    if !chat.hub.serves(MAIN) {
-        io.ns(MAIN, handler.with(middleware.clone()));
+    if !chat.hub.serves(MAIN_NAMESPACE) {
+        io.ns(MAIN_NAMESPACE, handler.with(middleware.clone()));
     }
     // The first pattern matches everything but "/". It conflicts with one such as `/{tenant}`; the second does not.
     if !others("/{*unserved}") && !others("/{first}/{*unserved}") {
@@ -109,4 +109,4 @@ pub fn register_unserved(chat: &Chat, io: &SocketIo) {
 }
 
 /// The main namespace, which always exists for a client.
-const MAIN: &str = "/";
+const MAIN_NAMESPACE: &str = "/";

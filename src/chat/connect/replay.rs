@@ -9,36 +9,36 @@ use super::identity::IdentifiedClient;
 use crate::chat::{
     Chat,
     delivery::seat::Seat,
-    wire::{server_events, server_events::Played},
+    wire::{server_events, server_events::PlayedEvent},
 };
 
 impl Chat {
     /// The events of a replay that the client may read, in order of position.
-    pub(super) fn replayed(&self, seat: &Seat, client: &IdentifiedClient, missed: &Replay) -> Vec<Played> {
+    pub(super) fn replay_events(&self, seat: &Seat, client: &IdentifiedClient, missed: &Replay) -> Vec<PlayedEvent> {
         let Replay { entries, changes, marks, broadcasts, skipped, .. } = missed;
         let may_read = |room: &Room| client.rights.may_read(room.as_str()) || self.seats.is_granted(&seat.holder, room);
-        let mut events: Vec<(Position, Played)> = Vec::new();
+        let mut events: Vec<(Position, PlayedEvent)> = Vec::new();
         for (room, entry) in entries.iter().filter(|(room, _)| may_read(room)) {
-            events.push((entry.position, self.encoder.played(room, entry)));
+            events.push((entry.position, self.encoder.encode_entry(room, entry)));
         }
         for (room, at, change) in changes.iter().filter(|(room, ..)| may_read(room)) {
-            events.push((*at, self.encoder.changed(room, *at, change, true)));
+            events.push((*at, self.encoder.encode_change(room, *at, change, true)));
         }
         for (room, mark) in marks.iter().filter(|(room, _)| may_read(room)) {
-            events.push((mark.position, self.encoder.marked(room, mark.position, mark.message)));
+            events.push((mark.position, self.encoder.encode_read_mark(room, mark.position, mark.message)));
         }
-        events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.broadcast(*at, event))));
-        events.extend(skipped.filter(|_| client.recovery).map(|at| (at, self.encoder.skipped(at))));
+        events.extend(broadcasts.iter().map(|(at, event)| (*at, self.encoder.encode_broadcast(*at, event))));
+        events.extend(skipped.filter(|_| client.recovery).map(|at| (at, self.encoder.encode_offset_only(at))));
         events.sort_by_key(|(position, _)| *position);
         events.into_iter().map(|(_, event)| event).collect()
     }
 
     /// One event for each room whose replay omits member events or changes.
-    pub(super) fn gaps(&self, seat: &Seat, missed: &Replay) -> Vec<Played> {
+    pub(super) fn gap_events(&self, seat: &Seat, missed: &Replay) -> Vec<PlayedEvent> {
         let is_in = |room: &&Room| seat.rooms.binary_search(room).is_ok();
         let count = |room| self.store.read(|state| state.room(&seat.ns, room).map_or(0, |record| record.members));
-        let members = missed.untold.iter().filter(is_in).map(|room| server_events::members(room, count(room)));
-        let changes = missed.missed.iter().filter(is_in).map(server_events::missed);
-        members.chain(changes).map(|event| Played { with_offset: event.clone(), plain: event }).collect()
+        let members = missed.untold.iter().filter(is_in).map(|room| server_events::member_count(room, count(room)));
+        let changes = missed.missed.iter().filter(is_in).map(server_events::missed_event);
+        members.chain(changes).map(|event| PlayedEvent { with_offset: event.clone(), plain: event }).collect()
     }
 }

@@ -6,51 +6,51 @@
 
 use std::time::Instant;
 
-use moim_raft::{limits::DEAD_AFTER, state::Session};
+use moim_raft::{limits::DEAD_NODE_TIMEOUT, state::Session};
 
 use crate::{
     chat::{Chat, delivery::seat::Seat},
-    observe::metrics::Cause,
+    observe::metrics::GapCause,
 };
 
 /// Time and cause of the loss of a session's transport.
 #[derive(Clone, Copy, Debug)]
 pub struct TransportLoss {
     pub since: Instant,
-    pub cause: Cause,
+    pub cause: GapCause,
 }
 
 impl Chat {
     /// Determines when and why a session lost its transport. `before` is the session before it was resumed, and
     /// `arrived_at` is the time at which the client connected.
-    pub(super) fn away(&self, seat: &Seat, before: &Session, came: Instant) -> TransportLoss {
+    pub(super) fn transport_loss(&self, seat: &Seat, before: &Session, arrived_at: Instant) -> TransportLoss {
         let (over, draining) = self.store.read(|state| {
-            let draining = state.drain().is_some_and(|held| held.node == before.node);
+            let draining = state.drain_token().is_some_and(|held| held.node == before.node);
             (!state.is_live(before.node, before.incarnation), draining)
         });
         let recorded = seat.gap.map(|gap| seat.made - gap);
-        let died = self.last_sign(before, over);
+        let died = self.last_node_activity(before, over);
         match (recorded, died) {
             // The node recorded the loss, or its process has not ended. So it was alive when the transport was lost.
             (Some(since), _) if before.lost_at.is_some() || !over => {
-                TransportLoss { since, cause: if draining { Cause::Drain } else { Cause::Lost } }
+                TransportLoss { since, cause: if draining { GapCause::Drain } else { GapCause::Lost } }
             }
             (Some(since), died) => {
-                TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: Cause::Killed }
+                TransportLoss { since: died.map_or(since, |died| died.min(since)), cause: GapCause::Killed }
             }
-            (None, Some(since)) => TransportLoss { since, cause: Cause::Killed },
-            (None, None) => TransportLoss { since: came, cause: Cause::Takeover },
+            (None, Some(since)) => TransportLoss { since, cause: GapCause::Killed },
+            (None, None) => TransportLoss { since: arrived_at, cause: GapCause::Takeover },
         }
     }
 
     /// Time of the last activity of a session's node, if that is another node and seems to be dead.
-    fn last_sign(&self, session: &Session, over: bool) -> Option<Instant> {
-        let signs = self.store.signs(session.node);
-        let ago = match (signs.heard, signs.gone) {
+    fn last_node_activity(&self, session: &Session, over: bool) -> Option<Instant> {
+        let liveness = self.store.liveness(session.node);
+        let ago = match (liveness.heard, liveness.gone) {
             // The node is back: the connection that ended belonged to its old process.
             (Some(heard), Some(gone)) if over && heard < gone => gone,
-            (Some(_), Some(gone)) if signs.is_gone() => gone,
-            (Some(heard), _) if over || heard >= DEAD_AFTER => heard,
+            (Some(_), Some(gone)) if liveness.is_gone() => gone,
+            (Some(heard), _) if over || heard >= DEAD_NODE_TIMEOUT => heard,
             _ => return None,
         };
         Instant::now().checked_sub(ago).filter(|_| session.node != self.store.node())

@@ -5,11 +5,11 @@
 
 use moim_raft::command::{Namespace, User};
 
-use crate::{chat::Chat, limits::reached::Limit};
+use crate::{chat::Chat, limits::hits::Limit};
 
 impl Chat {
     /// True if the user has as many connections to the namespace as one user may have.
-    pub(super) fn is_crowded(&self, ns: &Namespace, user: &User) -> bool {
+    pub(super) fn is_at_user_limit(&self, ns: &Namespace, user: &User) -> bool {
         let max = self.settings.connections_per_user;
         self.store.read(|state| {
             // The number of sessions is checked first. Most users are far below the limit, so their sessions need not
@@ -21,9 +21,9 @@ impl Chat {
 
     /// Counts a client that is refused because its user has too many connections. Logs this for the operator, at most
     /// once a minute.
-    pub(super) fn note_crowd(&self, ns: &Namespace, user: &User) {
-        self.metrics.connection_refused("too_many_sessions");
-        if let Some(refused) = self.metrics.reached.count(Limit::ConnectionsPerUser) {
+    pub(super) fn report_user_limit(&self, ns: &Namespace, user: &User) {
+        self.metrics.count_refused_connection("too_many_sessions");
+        if let Some(refused) = self.metrics.limit_hits.record(Limit::ConnectionsPerUser) {
             let connections = self.store.read(|state| state.sids_of_user(ns, user).len());
             let max = self.settings.connections_per_user;
             tracing::warn!(

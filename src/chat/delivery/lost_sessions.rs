@@ -11,73 +11,73 @@ use std::{collections::HashSet, time::Duration};
 
 use moim_raft::{
     Store,
-    command::{Command, Holder},
+    command::{Command, SessionEpoch},
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of losses in one command.
-const SLICE: usize = 1000;
+const BATCH_MAX: usize = 1000;
 /// Delay before a failed proposal is retried.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Losses that are not in the log yet. Their number is bounded by the sessions of this node.
-pub struct Losses {
-    waiting: Mutex<HashSet<Holder>>,
-    news: Notify,
-    open: watch::Sender<usize>,
+pub struct LostSessions {
+    pending: Mutex<HashSet<SessionEpoch>>,
+    wakeup: Notify,
+    pending_count: watch::Sender<usize>,
 }
 
-impl Default for Losses {
+impl Default for LostSessions {
     fn default() -> Self {
-        Self { waiting: Mutex::default(), news: Notify::new(), open: watch::channel(0).0 }
+        Self { pending: Mutex::default(), wakeup: Notify::new(), pending_count: watch::channel(0).0 }
     }
 }
 
-impl Losses {
+impl LostSessions {
     /// Reports a loss. Idempotent.
-    pub fn report(&self, holder: Holder) {
-        let mut waiting = self.waiting.lock();
-        waiting.insert(holder);
-        self.open.send_replace(waiting.len());
-        drop(waiting);
-        self.news.notify_one();
+    pub fn report(&self, epoch: SessionEpoch) {
+        let mut pending = self.pending.lock();
+        pending.insert(epoch);
+        self.pending_count.send_replace(pending.len());
+        drop(pending);
+        self.wakeup.notify_one();
     }
 
     /// Waits until all reported losses are in the log.
-    pub async fn settled(&self) {
+    pub async fn wait_until_committed(&self) {
         // No error is possible, because the sender lives as long as `self`.
-        _ = self.open.subscribe().wait_for(|open| *open == 0).await;
+        _ = self.pending_count.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// Proposes the reported losses, until `token` is cancelled.
     pub async fn run(&self, store: &Store, token: &CancellationToken) {
         let work = async {
             loop {
-                let slice = self.slice();
-                if slice.is_empty() {
-                    self.news.notified().await;
+                let batch = self.next_batch();
+                if batch.is_empty() {
+                    self.wakeup.notified().await;
                     continue;
                 }
-                match store.call(Command::Lost(slice.clone())).await {
-                    Ok(_) => self.done(&slice),
-                    Err(_) => tokio::time::sleep(RETRY).await,
+                match store.execute(Command::Lost(batch.clone())).await {
+                    Ok(_) => self.remove_committed(&batch),
+                    Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         };
         token.run_until_cancelled(work).await;
     }
 
-    fn slice(&self) -> Vec<Holder> {
-        self.waiting.lock().iter().take(SLICE).cloned().collect()
+    fn next_batch(&self) -> Vec<SessionEpoch> {
+        self.pending.lock().iter().take(BATCH_MAX).cloned().collect()
     }
 
-    fn done(&self, slice: &[Holder]) {
-        let mut waiting = self.waiting.lock();
-        for holder in slice {
-            waiting.remove(holder);
+    fn remove_committed(&self, batch: &[SessionEpoch]) {
+        let mut pending = self.pending.lock();
+        for epoch in batch {
+            pending.remove(epoch);
         }
-        self.open.send_replace(waiting.len());
+        self.pending_count.send_replace(pending.len());
     }
 }

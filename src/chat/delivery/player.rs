@@ -21,25 +21,25 @@ use std::{sync::Arc, time::Duration};
 use moim_raft::{
     NodeId, Play, Ticket,
     command::{Effect, Position},
-    state::Applied,
+    state::AppliedCommand,
 };
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
 };
 
-use self::backpressure::PlayerPace;
-use super::seats::{Seats, Touched};
-use crate::observe::{events::Events, report::Report};
+use self::backpressure::WaitBudget;
+use super::seats::{FanoutWriter, Seats};
+use crate::observe::{events::EventBuffer, session_report::SessionReport};
 
 /// Maximum time that seats hold events before they are flushed.
-const HOLD: Duration = Duration::from_millis(25);
+const FLUSH_DELAY: Duration = Duration::from_millis(25);
 
 /// Observers that record the played commands.
 #[derive(Default)]
-pub struct Records {
-    pub report: Report,
-    pub events: Events,
+pub struct PlayObservers {
+    pub report: SessionReport,
+    pub events: EventBuffer,
 }
 
 /// Plays everything from the feed until the store closes it, or up to the position that `last` returns. `leader` finds
@@ -47,27 +47,27 @@ pub struct Records {
 pub async fn play(
     mut feed: mpsc::Receiver<Play>,
     seats: Arc<Seats>,
-    records: &Records,
+    observers: &PlayObservers,
     leader: impl Fn(u64) -> Option<NodeId>,
     last: impl Future<Output = Position>,
 ) -> Position {
-    let (mut pace, mut touched, mut due) = (PlayerPace::new(Instant::now()), Touched::default(), None);
-    let (mut asked, mut last, mut played) = (std::pin::pin!(last), None, Position(0));
+    let (mut budget, mut fanout, mut due) = (WaitBudget::new(Instant::now()), FanoutWriter::default(), None);
+    let (mut stop_position, mut last, mut played) = (std::pin::pin!(last), None, Position(0));
     loop {
         if last.is_some_and(|last| played >= last) {
-            touched.flush();
+            fanout.flush();
             return played;
         }
         let play = tokio::select! {
             biased;
-            position = &mut asked, if last.is_none() => {
+            position = &mut stop_position, if last.is_none() => {
                 last = Some(position);
                 continue;
             }
-            () = until(due) => {
+            () = sleep_until_due(due) => {
                 due = None;
-                touched.flush();
-                pace.ease(&std::mem::take(&mut touched.half_full)).await;
+                fanout.flush();
+                budget.wait_for_writers(&std::mem::take(&mut fanout.half_full)).await;
                 continue;
             }
             play = feed.recv() => play,
@@ -77,30 +77,30 @@ pub async fn play(
                 let count = commands.len();
                 for (nth, (applied, ticket)) in commands.into_iter().enumerate() {
                     played = applied.position;
-                    touched.may_gather = nth + 1 < count || !feed.is_empty();
-                    play_one(&seats, records, applied, ticket, &mut touched);
-                    pace.ease(&std::mem::take(&mut touched.half_full)).await;
+                    fanout.may_gather = nth + 1 < count || !feed.is_empty();
+                    play_command(&seats, observers, applied, ticket, &mut fanout);
+                    budget.wait_for_writers(&std::mem::take(&mut fanout.half_full)).await;
                 }
             }
-            Some(Play::Led(term)) => records.events.note_leader(term, leader(term)),
+            Some(Play::Led(term)) => observers.events.record_leader(term, leader(term)),
             Some(Play::Installed) => {
-                records.events.forget();
+                observers.events.clear();
                 tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
-                seats.let_all_go();
+                seats.evict_all();
             }
             None => return played,
         }
         if feed.is_empty() {
-            touched.flush_messages();
-            pace.ease(&std::mem::take(&mut touched.half_full)).await;
+            fanout.flush_messages();
+            budget.wait_for_writers(&std::mem::take(&mut fanout.half_full)).await;
         }
-        if due.is_none() && !touched.holding.is_empty() {
-            due = Some(Instant::now() + HOLD);
+        if due.is_none() && !fanout.holding.is_empty() {
+            due = Some(Instant::now() + FLUSH_DELAY);
         }
     }
 }
 
-async fn until(due: Option<Instant>) {
+async fn sleep_until_due(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => std::future::pending().await,
@@ -108,14 +108,20 @@ async fn until(due: Option<Instant>) {
 }
 
 /// Plays one command and completes its ticket.
-fn play_one(seats: &Seats, records: &Records, mut applied: Applied, ticket: Ticket, touched: &mut Touched) {
-    records.events.note(&applied);
+fn play_command(
+    seats: &Seats,
+    observers: &PlayObservers,
+    mut applied: AppliedCommand,
+    ticket: Ticket,
+    fanout: &mut FanoutWriter,
+) {
+    observers.events.record(&applied);
     let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());
     if !applied.effects.iter().all(is_message) {
-        touched.flush_messages();
+        fanout.flush_messages();
     }
     for effect in std::mem::take(&mut applied.effects) {
-        records.report.note(&applied, &effect);
+        observers.report.record(&applied, &effect);
         if let Effect::Down { node, incarnation } = &effect
             && *node == seats.node()
             && !seats.is_empty()
@@ -124,12 +130,12 @@ fn play_one(seats: &Seats, records: &Records, mut applied: Applied, ticket: Tick
                 incarnation,
                 "the cluster has declared this node down. Its clients are disconnected, and recover"
             );
-            seats.let_all_go();
+            seats.evict_all();
         }
-        seats.play(applied.position, effect, touched);
+        seats.play(applied.position, effect, fanout);
     }
     if ticket.resumes_task() {
-        touched.flush_messages();
+        fanout.flush_messages();
     }
-    ticket.answer(Ok(&applied));
+    ticket.resolve(Ok(&applied));
 }

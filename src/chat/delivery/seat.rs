@@ -22,67 +22,67 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::command::{Holder, Namespace, Position, Room, User};
+use moim_raft::command::{Namespace, Position, Room, SessionEpoch, User};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntCounter;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use self::ack_queue::AnswerQueue;
+use self::ack_queue::AckQueue;
 use crate::{
-    auth::KeyPrint,
-    chat::wire::server_events::Played,
+    auth::ShortFingerprint,
+    chat::wire::server_events::PlayedEvent,
     client::Transport,
-    socketio::{Ack, Encoded, Outlet, SocketRef, lifetimes},
+    socketio::{Ack, EncodedEvent, Outlet, SocketRef, lifetimes},
 };
 
 /// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
 /// queue (backpressure).
-const COMMANDS_MAX: u32 = 512;
+const COMMANDS_IN_FLIGHT_MAX: u32 = 512;
 
 /// One packet on its way to a socket.
 enum SeatPacket {
     /// An event of the log. Clients that disabled recovery get it without the offset.
-    Event(Played),
+    Event(PlayedEvent),
     /// An event that is not in the log, so it never has an offset.
-    Live(Encoded),
+    Unlogged(EncodedEvent),
     Ack(Ack, Box<RawValue>),
 }
 
 /// A command's slot in the order of acks, held from its proposal to its ack.
-pub struct CommandTurn {
+pub struct AckSlot {
     number: u64,
     permit: OwnedSemaphorePermit,
 }
 
-struct PendingAnswer {
+struct PendingAck {
     ack: Ack,
     body: Box<RawValue>,
     permit: OwnedSemaphorePermit,
 }
 
-enum Stage {
+enum SeatStage {
     /// There is no socket yet, or its replay is still being written.
     Waiting {
         queue: VecDeque<SeatPacket>,
         bytes: usize,
-        taken: bool,
+        claimed: bool,
     },
-    Live(Live),
+    Live(LiveSocket),
     Gone,
 }
 
 /// The socket of a live seat.
-struct Live {
+struct LiveSocket {
     outlet: Outlet,
     /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
-    held: Vec<Encoded>,
+    held: Vec<EncodedEvent>,
 }
 
 /// The queue and the state of one attached session on this node.
 pub struct Seat {
     /// The session's epoch: its sid and generation.
-    pub holder: Holder,
+    pub holder: SessionEpoch,
     pub ns: Namespace,
     pub user: User,
     /// Position at which the session was attached. Entries up to it are replayed, later ones are played.
@@ -94,7 +94,7 @@ pub struct Seat {
     /// Time that the session was without a transport before this seat, if the log knows it.
     pub gap: Option<Duration>,
     bounds: SeatBounds,
-    stage: Mutex<Stage>,
+    stage: Mutex<SeatStage>,
     /// Wakes tasks that wait in [`Seat::replay_finished`].
     settled: Notify,
     transport: Mutex<Option<Transport>>,
@@ -105,12 +105,12 @@ pub struct Seat {
     /// expires.
     expires: Mutex<Option<Duration>>,
     /// The key that has signed the client's token, if it comes from a file.
-    key: Mutex<Option<KeyPrint>>,
+    key: Mutex<Option<ShortFingerprint>>,
     /// Size of the client's unprocessed events, in bytes.
-    backlog: AtomicUsize,
-    answers: Mutex<AnswerQueue<PendingAnswer>>,
+    backlog_bytes: AtomicUsize,
+    acks: Mutex<AckQueue<PendingAck>>,
     /// One permit for each command that is not acked yet.
-    commands: Arc<Semaphore>,
+    command_permits: Arc<Semaphore>,
 }
 
 /// Limits of a seat.
@@ -123,7 +123,7 @@ pub struct SeatBounds {
 
 /// Effect of a packet on the queue of its socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fill {
+pub enum QueueChange {
     Unchanged,
     /// The queue became more than half full with this packet.
     HalfFull,
@@ -133,20 +133,20 @@ pub enum Fill {
 
 /// The seat has ended: its client has left the namespace, or its transport has ended or is about to.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Gone;
+pub struct SeatGone;
 
 impl Seat {
     pub fn new(
-        holder: Holder,
+        epoch: SessionEpoch,
         ns: Namespace,
         user: User,
         seam: Position,
         rooms: Vec<Room>,
         bounds: SeatBounds,
     ) -> Self {
-        let stage = Stage::Waiting { queue: VecDeque::new(), bytes: 0, taken: false };
+        let stage = SeatStage::Waiting { queue: VecDeque::new(), bytes: 0, claimed: false };
         Self {
-            holder,
+            holder: epoch,
             ns,
             user,
             seam,
@@ -161,18 +161,18 @@ impl Seat {
             disconnected: false.into(),
             expires: Mutex::default(),
             key: Mutex::default(),
-            backlog: AtomicUsize::new(0),
-            commands: Arc::new(Semaphore::new(COMMANDS_MAX as usize)),
-            answers: Mutex::default(),
+            backlog_bytes: AtomicUsize::new(0),
+            command_permits: Arc::new(Semaphore::new(COMMANDS_IN_FLIGHT_MAX as usize)),
+            acks: Mutex::default(),
         }
     }
 
     /// Sets the session's transport, which is cut when the seat is evicted, and whether the client wants offsets.
-    pub fn reserve(&self, transport: &Transport, recovery: bool) {
+    pub fn bind_transport(&self, transport: &Transport, recovery: bool) {
         self.recovery.store(recovery, Ordering::Relaxed);
-        transport.belongs_to(self.user.as_str());
+        transport.set_user(self.user.as_str());
         *self.transport.lock() = Some(transport.clone());
-        if matches!(*self.stage.lock(), Stage::Gone) && !self.is_disconnected() {
+        if matches!(*self.stage.lock(), SeatStage::Gone) && !self.is_disconnected() {
             transport.cut();
         }
     }
@@ -183,35 +183,35 @@ impl Seat {
     }
 
     /// The key that has signed the client's token, if it comes from a file.
-    pub fn key(&self) -> Option<KeyPrint> {
+    pub fn signing_key(&self) -> Option<ShortFingerprint> {
         *self.key.lock()
     }
 
     /// Sets the expiry of the client's identity, and the key that has signed its token.
-    pub fn is_proved(&self, expires: Option<Duration>, key: Option<KeyPrint>) {
+    pub fn set_credentials(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) {
         (*self.expires.lock(), *self.key.lock()) = (expires, key);
     }
 
     /// Adds a queued event of the client to the backlog. Returns the backlog's size in bytes.
     pub fn begin_event(&self, bytes: usize) -> usize {
-        self.backlog.fetch_add(bytes, Ordering::Relaxed) + bytes
+        self.backlog_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
 
     /// Removes a processed or refused event from the backlog. Returns true if the backlog is empty now.
     pub fn end_event(&self, bytes: usize) -> bool {
-        self.backlog.fetch_sub(bytes, Ordering::AcqRel) == bytes
+        self.backlog_bytes.fetch_sub(bytes, Ordering::AcqRel) == bytes
     }
 
     /// True if all events of the client were processed. The acks of its commands may still be pending.
     pub fn is_idle(&self) -> bool {
-        self.backlog.load(Ordering::Acquire) == 0
+        self.backlog_bytes.load(Ordering::Acquire) == 0
     }
 
     /// Waits until the replay has been written, or the seat has ended.
-    pub async fn settled(&self) {
+    pub async fn replay_finished(&self) {
         loop {
             let notified = self.settled.notified();
-            if !matches!(*self.stage.lock(), Stage::Waiting { .. }) {
+            if !matches!(*self.stage.lock(), SeatStage::Waiting { .. }) {
                 return;
             }
             notified.await;
@@ -224,72 +224,76 @@ impl Seat {
     }
 
     /// The encoding of an event that this seat's client gets.
-    pub fn form_of<'a>(&self, event: &'a Played) -> &'a Encoded {
+    pub fn encoding_of<'a>(&self, event: &'a PlayedEvent) -> &'a EncodedEvent {
         if self.wants_offsets() { &event.with_offset } else { &event.plain }
     }
 
     /// Waits until half of the queue is free again, or the seat's transport has ended.
-    pub async fn eased(&self) {
+    pub async fn wait_for_capacity(&self) {
         if let Some(transport) = self.transport() {
-            transport.drained(self.half()).await;
+            transport.drained(self.half_queue_bytes()).await;
         }
     }
 
-    fn half(&self) -> usize {
+    fn half_queue_bytes(&self) -> usize {
         self.bounds.queue_bytes_max / 2
     }
 
     /// Reserves a command's ack slot. Call it before each command is proposed, in the order in which the client sent
     /// them.
-    pub async fn begin_command(&self) -> CommandTurn {
-        let permit = self.commands.clone().acquire_owned().await.expect("this semaphore is never closed");
-        CommandTurn { number: self.answers.lock().begin(), permit }
+    pub async fn begin_command(&self) -> AckSlot {
+        let permit = self.command_permits.clone().acquire_owned().await.expect("this semaphore is never closed");
+        AckSlot { number: self.acks.lock().reserve_slot(), permit }
     }
 
     /// Acks a command as soon as all earlier ones are acked. A played command is acked at once.
-    pub fn answer(&self, turn: CommandTurn, ack: Ack, body: Box<RawValue>) {
-        let mut answers = self.answers.lock();
-        for PendingAnswer { ack, body, permit } in
-            answers.put(turn.number, PendingAnswer { ack, body, permit: turn.permit })
+    pub fn ack_command(&self, slot: AckSlot, ack: Ack, body: Box<RawValue>) {
+        let mut acks = self.acks.lock();
+        for PendingAck { ack, body, permit } in
+            acks.fill_slot(slot.number, PendingAck { ack, body, permit: slot.permit })
         {
             // An error means that the seat is gone, and nobody waits for the ack.
-            _ = self.ack(ack, body);
+            _ = self.write_ack(ack, body);
             drop(permit);
         }
     }
 
     /// Waits until every command of this seat is acked. No other command begins while the permit is held.
-    pub async fn quiet(&self) -> OwnedSemaphorePermit {
-        self.commands.clone().acquire_many_owned(COMMANDS_MAX).await.expect("this semaphore is never closed")
+    pub async fn quiesce(&self) -> OwnedSemaphorePermit {
+        self.command_permits
+            .clone()
+            .acquire_many_owned(COMMANDS_IN_FLIGHT_MAX)
+            .await
+            .expect("this semaphore is never closed")
     }
 
     /// True from the end of the replay until the seat ends.
     pub fn is_live(&self) -> bool {
-        matches!(*self.stage.lock(), Stage::Live(_))
+        matches!(*self.stage.lock(), SeatStage::Live(_))
     }
 
     /// True once the seat has ended. The log may not know it yet.
     pub fn has_ended(&self) -> bool {
-        matches!(*self.stage.lock(), Stage::Gone)
+        matches!(*self.stage.lock(), SeatStage::Gone)
     }
 
     /// Ends the seat and its transport.
-    pub fn let_go(&self) {
+    pub fn evict(&self) {
         self.vacate();
-        self.cut();
+        self.cut_transport();
     }
 
     /// Ends the seat with a DISCONNECT packet, after which a stock client does not reconnect. If there is no socket
     /// yet, the task that attaches the socket has to disconnect it: see [`Seat::is_disconnected`].
     pub fn disconnect(&self) {
         self.disconnected.store(true, Ordering::Release);
-        let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Gone);
+        let stage = std::mem::replace(&mut *self.stage.lock(), SeatStage::Gone);
         self.settled.notify_waiters();
         match stage {
             // The stage is not locked here, because the socket's disconnect handler locks it.
-            Stage::Live(live) => _ = lifetimes::disconnect(live.outlet.socket().clone()),
-            Stage::Waiting { .. } => {}
-            Stage::Gone => self.cut(),
+            SeatStage::Live(live) => _ = lifetimes::disconnect(live.outlet.socket().clone()),
+            SeatStage::Waiting { .. } => {}
+            SeatStage::Gone => self.cut_transport(),
         }
     }
 
@@ -300,16 +304,16 @@ impl Seat {
 
     /// Ends the seat, and leaves the transport open for its other namespaces.
     pub fn vacate(&self) {
-        self.leave(self.stage.lock());
+        self.mark_gone(self.stage.lock());
     }
 
-    fn leave(&self, mut stage: MutexGuard<'_, Stage>) {
-        *stage = Stage::Gone;
+    fn mark_gone(&self, mut stage: MutexGuard<'_, SeatStage>) {
+        *stage = SeatStage::Gone;
         drop(stage);
         self.settled.notify_waiters();
     }
 
-    fn cut(&self) {
+    fn cut_transport(&self) {
         if let Some(transport) = &*self.transport.lock() {
             transport.cut();
         }
@@ -318,24 +322,24 @@ impl Seat {
     /// The seat's socket. `None` unless the seat is live.
     pub fn socket(&self) -> Option<SocketRef> {
         match &*self.stage.lock() {
-            Stage::Live(live) => Some(live.outlet.socket().clone()),
+            SeatStage::Live(live) => Some(live.outlet.socket().clone()),
             _ => None,
         }
     }
 
     /// True until [`Seat::claim`] was called.
-    pub fn is_free(&self) -> bool {
-        matches!(&*self.stage.lock(), Stage::Waiting { taken: false, .. })
+    pub fn is_unclaimed(&self) -> bool {
+        matches!(&*self.stage.lock(), SeatStage::Waiting { claimed: false, .. })
     }
 
     /// True if the socket has ended while its transport is still open.
-    pub fn is_left(&self) -> bool {
-        let has_ended = |live: &Live| !live.outlet.socket().connected();
-        !self.is_cut_off() && matches!(&*self.stage.lock(), Stage::Live(live) if has_ended(live))
+    pub fn has_left_namespace(&self) -> bool {
+        let has_ended = |live: &LiveSocket| !live.outlet.socket().connected();
+        !self.is_transport_closed() && matches!(&*self.stage.lock(), SeatStage::Live(live) if has_ended(live))
     }
 
     /// True if its transport has ended, even if socketioxide does not know it yet.
-    pub fn is_cut_off(&self) -> bool {
+    pub fn is_transport_closed(&self) -> bool {
         self.transport.lock().as_ref().is_some_and(Transport::is_closed)
     }
 

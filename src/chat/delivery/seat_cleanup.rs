@@ -2,7 +2,7 @@
 
 use moim_raft::{
     Ticket,
-    command::{Command, Holder},
+    command::{Command, SessionEpoch},
 };
 
 use super::seat::Seat;
@@ -11,15 +11,15 @@ use crate::{chat::Chat, client::Transport};
 impl Chat {
     /// Ends the sessions of sockets that have left without the chat noticing: a handler that is generic over
     /// socketioxide's `SocketRef` can replace the chat's disconnect handler.
-    pub fn end_left(&self) {
+    pub fn end_orphaned_sessions(&self) {
         if self.team.is_empty() {
             return;
         }
-        for seat in self.seats.all().into_iter().filter(|seat| seat.is_left()) {
+        for seat in self.seats.all().into_iter().filter(|seat| seat.has_left_namespace()) {
             seat.vacate();
             match seat.transport().filter(Transport::is_websocket) {
                 Some(transport) => {
-                    transport.left(seat.ns.as_str());
+                    transport.forget_namespace(seat.ns.as_str());
                     self.end_session(seat.holder.clone());
                 }
                 // The client may also have timed out. Then it reconnects.
@@ -30,20 +30,20 @@ impl Chat {
 
     /// Releases a seat that nobody needs. A new session whose seat was never claimed is closed. Every other session is
     /// reported as lost, and expires unless its client returns.
-    pub fn give_up(&self, seat: &Seat) {
-        let holder = seat.holder.clone();
-        if holder.generation > 1 || !seat.is_free() {
-            return self.losses.report(holder);
+    pub fn release_seat(&self, seat: &Seat) {
+        let epoch = seat.holder.clone();
+        if epoch.generation > 1 || !seat.is_unclaimed() {
+            return self.losses.report(epoch);
         }
-        self.end_session(holder);
+        self.end_session(epoch);
     }
 
     /// Ends a session. If the proposal fails, the session is reported as lost, and expires like any other.
-    pub fn end_session(&self, holder: Holder) {
-        let (chat, close) = (self.clone(), Command::Close(holder.clone()));
+    pub fn end_session(&self, epoch: SessionEpoch) {
+        let (chat, close) = (self.clone(), Command::Close(epoch.clone()));
         let ticket = Ticket::new(move |outcome| {
             if outcome.is_err() {
-                chat.losses.report(holder);
+                chat.losses.report(epoch);
             }
         });
         self.store.propose(close, ticket);

@@ -19,50 +19,51 @@ use std::{
 
 use moim_raft::{
     NodeId,
-    command::{Holder, Namespace, Room, Sid, User},
+    command::{Namespace, Room, SessionEpoch, Sid, User},
 };
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 
-pub use self::fanout::Touched;
-use self::tables::{Expectation, SeatRooms, SeatTables};
+pub use self::fanout::FanoutWriter;
+use self::tables::{PendingAttach, SeatRooms, SeatTables};
 use super::seat::Seat;
 use crate::{
-    auth::Rights, chat::wire::server_events::Encoder, client::Transport, observe::metrics::Metrics, socketio::Encoded,
+    auth::Rights, chat::wire::server_events::EventEncoder, client::Transport, observe::metrics::Metrics,
+    socketio::EncodedEvent,
 };
 
 /// Timeout for a new seat to be claimed for its socket.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The seats of this node, and the rooms of each.
 pub struct Seats {
     node: NodeId,
     queue_bytes_max: usize,
-    encoder: Encoder,
-    slow: IntCounter,
+    encoder: EventEncoder,
+    slow_consumers: IntCounter,
     delivered: IntCounter,
     tables: Mutex<SeatTables>,
 }
 
 impl Seats {
     /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
-    pub fn new(node: NodeId, queue_bytes_max: usize, encoder: Encoder, metrics: &Metrics) -> Self {
+    pub fn new(node: NodeId, queue_bytes_max: usize, encoder: EventEncoder, metrics: &Metrics) -> Self {
         let (slow, delivered) = (metrics.slow_consumers(), metrics.delivered());
-        Self { node, queue_bytes_max, encoder, slow, delivered, tables: Mutex::default() }
+        Self { node, queue_bytes_max, encoder, slow_consumers: slow, delivered, tables: Mutex::default() }
     }
 
     /// The seat of this session and generation, if it is on this node.
-    pub fn get(&self, holder: &Holder) -> Option<Arc<Seat>> {
+    pub fn get(&self, epoch: &SessionEpoch) -> Option<Arc<Seat>> {
         let tables = self.tables.lock();
-        let seat = match tables.seats.get(&holder.sid) {
-            Some(place) => &place.seat,
-            None => tables.expected.get(&holder.sid)?.disconnected.as_ref()?,
+        let seat = match tables.seats.get(&epoch.sid) {
+            Some(record) => &record.seat,
+            None => tables.expected.get(&epoch.sid)?.disconnected.as_ref()?,
         };
-        (seat.holder.generation == holder.generation).then(|| seat.clone())
+        (seat.holder.generation == epoch.generation).then(|| seat.clone())
     }
 
     pub fn all(&self) -> Vec<Arc<Seat>> {
-        self.tables.lock().seats.values().map(|place| place.seat.clone()).collect()
+        self.tables.lock().seats.values().map(|record| record.seat.clone()).collect()
     }
 
     pub fn node(&self) -> NodeId {
@@ -78,72 +79,73 @@ impl Seats {
     }
 
     /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
-    fn read<T>(&self, holder: &Holder, read: impl FnOnce(&SeatRooms) -> T) -> Option<T> {
-        self.tables.lock().seats.get(&holder.sid).filter(|place| place.seat.holder == *holder).map(read)
+    fn read<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatRooms) -> T) -> Option<T> {
+        self.tables.lock().seats.get(&epoch.sid).filter(|record| record.seat.holder == *epoch).map(read)
     }
 
     /// Rooms in which a seat receives.
-    pub fn rooms(&self, holder: &Holder) -> HashSet<Room> {
-        self.read(holder, |place| place.rooms().cloned().collect()).unwrap_or_default()
+    pub fn rooms(&self, epoch: &SessionEpoch) -> HashSet<Room> {
+        self.read(epoch, |record| record.rooms().cloned().collect()).unwrap_or_default()
     }
 
-    pub fn receives_in(&self, holder: &Holder, room: &Room) -> bool {
-        self.read(holder, |place| place.receives_in(room)).unwrap_or(false)
+    pub fn receives_in(&self, epoch: &SessionEpoch, room: &Room) -> bool {
+        self.read(epoch, |record| record.receives_in(room)).unwrap_or(false)
     }
 
     /// The same as [`Seats::rooms`], plus the user's rooms that only this session has left.
-    pub fn readable(&self, holder: &Holder) -> Vec<Room> {
-        let readable = |place: &SeatRooms| {
-            place.member_of.union(&place.entered).filter(|room| place.may_read(room)).cloned().collect()
+    pub fn readable_rooms(&self, epoch: &SessionEpoch) -> Vec<Room> {
+        let readable = |record: &SeatRooms| {
+            record.member_of.union(&record.entered).filter(|room| record.may_read(room)).cloned().collect()
         };
-        self.read(holder, readable).unwrap_or_default()
+        self.read(epoch, readable).unwrap_or_default()
     }
 
     /// Sets the rights of a session that is about to be attached to this node. Keep the guard until it is attached.
-    pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> Expected<'_> {
+    pub fn expect_attach(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> {
         let mut tables = self.tables.lock();
-        let new = || Expectation { rights: rights.clone(), waiting: 0, disconnected: None };
+        let new = || PendingAttach { rights: rights.clone(), waiting: 0, disconnected: None };
         let expected = tables.expected.entry(sid.clone()).or_insert_with(new);
         expected.rights = rights.clone();
         expected.waiting += 1;
-        Expected { seats: self, sid: sid.clone() }
+        PendingAttachGuard { seats: self, sid: sid.clone() }
     }
 
     /// Rights of a seat's session.
-    pub fn rights(&self, holder: &Holder) -> Option<Arc<Rights>> {
-        self.read(holder, |place| place.rights.clone())
+    pub fn rights(&self, epoch: &SessionEpoch) -> Option<Arc<Rights>> {
+        self.read(epoch, |record| record.rights.clone())
     }
 
     /// True if a seat's session needs no right for the room.
-    pub fn is_granted(&self, holder: &Holder, room: &Room) -> bool {
-        self.read(holder, |place| place.granted.contains(room)).unwrap_or(false)
+    pub fn is_granted(&self, epoch: &SessionEpoch, room: &Room) -> bool {
+        self.read(epoch, |record| record.granted.contains(room)).unwrap_or(false)
     }
 
     /// Changes the rights of a seat's session, and with them the rooms that it receives in.
-    pub fn limit(&self, holder: &Holder, rights: Arc<Rights>) {
+    pub fn set_rights(&self, epoch: &SessionEpoch, rights: Arc<Rights>) {
         let mut tables = self.tables.lock();
-        let Some(place) = tables.seats.get_mut(&holder.sid).filter(|place| place.seat.holder == *holder) else {
+        let Some(record) = tables.seats.get_mut(&epoch.sid).filter(|record| record.seat.holder == *epoch) else {
             return;
         };
-        place.rights = rights;
-        let (ns, rooms) = (place.seat.ns.clone(), place.member_of.union(&place.entered).cloned().collect::<Vec<_>>());
+        record.rights = rights;
+        let (ns, rooms) =
+            (record.seat.ns.clone(), record.member_of.union(&record.entered).cloned().collect::<Vec<_>>());
         for room in rooms {
-            tables.settle(&holder.sid, &ns, &room);
+            tables.update_room_index(&epoch.sid, &ns, &room);
         }
     }
 
     /// Sends an event that may be lost to the room's seats on this node, except one.
-    pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &Encoded) {
+    pub fn send_volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) {
         for seat in self.in_room(ns, room) {
             if Some(&seat.holder.sid) != except {
-                seat.volatile(event);
+                seat.write_volatile(event);
             }
         }
     }
 
     /// The seats of this node that are in one of these rooms, or belong to one of these users, or have one of these
     /// sids. Each is returned once.
-    pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> {
+    pub fn matching(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> {
         let tables = self.tables.lock();
         let in_rooms = rooms.iter().filter_map(|room| tables.by_room.get(&(ns.clone(), room.clone())));
         let of_users = users.iter().filter_map(|user| tables.by_user.get(&(ns.clone(), user.clone()))).flatten();
@@ -160,22 +162,22 @@ impl Seats {
     }
 
     /// Evicts every seat, which also cuts its transport.
-    pub fn let_all_go(&self) {
+    pub fn evict_all(&self) {
         let tables = std::mem::take(&mut *self.tables.lock());
-        for place in tables.seats.into_values() {
-            place.seat.let_go();
+        for record in tables.seats.into_values() {
+            record.seat.evict();
         }
     }
 
     /// Seats whose transport has ended, or that got no socket in time.
     pub fn abandoned(&self) -> Vec<Arc<Seat>> {
-        let late = |seat: &Seat| seat.is_free() && seat.made.elapsed() >= PATIENCE;
-        self.all().into_iter().filter(|seat| seat.is_cut_off() || late(seat)).collect()
+        let late = |seat: &Seat| seat.is_unclaimed() && seat.made.elapsed() >= CLAIM_TIMEOUT;
+        self.all().into_iter().filter(|seat| seat.is_transport_closed() || late(seat)).collect()
     }
 
     /// The seats on one transport, one for each of its namespaces.
-    pub fn on(&self, transport: &Transport) -> Vec<Arc<Seat>> {
-        let is_on = |seat: &Arc<Seat>| seat.transport().is_some_and(|of| of.same(transport));
+    pub fn on_transport(&self, transport: &Transport) -> Vec<Arc<Seat>> {
+        let is_on = |seat: &Arc<Seat>| seat.transport().is_some_and(|other| other.is_same(transport));
         self.all().into_iter().filter(is_on).collect()
     }
 
@@ -191,12 +193,12 @@ impl Seats {
 }
 
 /// Keeps a pending attach registered until it is dropped: see [`Seats::expect_attach`].
-pub struct Expected<'a> {
+pub struct PendingAttachGuard<'a> {
     seats: &'a Seats,
     sid: Sid,
 }
 
-impl Drop for Expected<'_> {
+impl Drop for PendingAttachGuard<'_> {
     fn drop(&mut self) {
         let mut tables = self.seats.tables.lock();
         if let Some(expected) = tables.expected.get_mut(&self.sid) {

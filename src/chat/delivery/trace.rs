@@ -9,18 +9,18 @@
 
 use std::time::Instant;
 
-use moim_raft::{command::RoomEntry, state::Applied};
+use moim_raft::{command::RoomEntry, state::AppliedCommand};
 
 /// Logs that a message was acknowledged. `from` is the sender's session, or a label if there is none. `arrived_at` is
 /// the time at which the event or request reached this node.
-pub fn acknowledged(applied: &Applied, from: &str, came: Instant) {
+pub fn log_acknowledged(applied: &AppliedCommand, from: &str, arrived_at: Instant) {
     if applied.is_new_message() {
-        let took_ms = came.elapsed().as_millis() as u64;
+        let took_ms = arrived_at.elapsed().as_millis() as u64;
         tracing::debug!(target: "moim::message", id = %applied.position, from, took_ms, "acknowledged to its sender");
     }
 }
 
-pub fn sent(entry: &RoomEntry, sockets: usize) {
+pub fn log_sent(entry: &RoomEntry, sockets: usize) {
     if entry.what.message().is_some() {
         tracing::debug!(target: "moim::message", id = %entry.position, sockets, "sent to the sockets of this node");
     }

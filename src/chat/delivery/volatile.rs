@@ -8,18 +8,18 @@ use crate::{
     chat::{
         Chat,
         wire::{
-            refusal::{RELAYED_TOO_LARGE, Refused},
+            refusal::{ChatRefusal, RELAYED_TOO_LARGE},
             server_events,
         },
     },
     peer::{PeerNotice, RoomEvent},
-    socketio::{Encoded, Reach},
+    socketio::{EncodedEvent, TargetNodes},
 };
 
 impl Chat {
     /// # Errors
     /// The same as for [`Chat::send_volatile`].
-    pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), Refused> {
+    pub fn send_typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> {
         self.send_volatile(ns, room, from, "typing", &server_events::typing_body(room, user))
     }
 
@@ -34,18 +34,18 @@ impl Chat {
         from: &Sid,
         name: &str,
         body: &RawValue,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ChatRefusal> {
         let event =
             RoomEvent { ns: ns.clone(), room: room.clone(), name: name.to_owned(), body: body.get().to_owned() };
-        self.hub.tell(Reach::Everywhere, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
-        self.seats.volatile(ns, room, Some(from), &Encoded::new(name, &[body]));
+        self.hub.tell(TargetNodes::All, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
+        self.seats.send_volatile(ns, room, Some(from), &EncodedEvent::new(name, &[body]));
         Ok(())
     }
 
     /// Sends an event from another node to the room's sockets on this node.
     pub fn receive_volatile(&self, event: RoomEvent) {
-        if let Ok(encoded) = Encoded::from_json(&event.name, event.body) {
-            self.seats.volatile(&event.ns, &event.room, None, &encoded);
+        if let Ok(encoded) = EncodedEvent::from_json(&event.name, event.body) {
+            self.seats.send_volatile(&event.ns, &event.room, None, &encoded);
         }
     }
 }

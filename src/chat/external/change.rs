@@ -8,22 +8,22 @@ use std::{
 use moim_raft::{
     command::{Command, Position, Refusal, Reply, Stamp},
     level::Level,
-    state::Applied,
+    state::AppliedCommand,
 };
 use tokio::time::{sleep, timeout};
 
 use crate::chat::{Chat, delivery::trace};
 
 /// Timeout for a change to be committed and played.
-const LOG: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the cluster's level to support a command. The leader of a new cluster needs a moment to learn that all
 /// nodes do.
-const KNOWN_TO_ALL: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(50);
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a change was not made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotDone {
+pub enum ChangeError {
     /// The log has refused it, and nothing was changed.
     Refused(Refusal),
     /// These nodes run a version that does not know the command, so it was not proposed. The list is empty if the
@@ -33,7 +33,7 @@ pub enum NotDone {
     Unavailable(String),
 }
 
-impl fmt::Display for NotDone {
+impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Refused(Refusal::NotFound) => "there is no such room, or it holds nothing of that kind",
@@ -59,43 +59,43 @@ impl fmt::Display for NotDone {
 
 impl Chat {
     /// Writes a command to the log and waits until this node has played it.
-    pub async fn change(&self, command: Command) -> Result<Applied, NotDone> {
+    pub async fn commit_change(&self, command: Command) -> Result<AppliedCommand, ChangeError> {
         let level = command.level();
-        let known_to_all = async {
+        let level_supported = async {
             while !self.store.supports(level) {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(KNOWN_TO_ALL, known_to_all).await.is_err() {
-            return Err(NotDone::NotKnown(self.nodes_without(level)));
+        if timeout(LEVEL_TIMEOUT, level_supported).await.is_err() {
+            return Err(ChangeError::NotKnown(self.nodes_without_level(level)));
         }
         let late = "the log accepts nothing now; it is done as soon as there is a quorum";
-        let applied = timeout(LOG, self.store.call(command)).await;
-        let applied = applied.map_err(|_| NotDone::Unavailable(late.to_owned()))?;
-        let applied = applied.map_err(|e| NotDone::Unavailable(e.why().to_owned()))?;
+        let applied = timeout(COMMIT_TIMEOUT, self.store.execute(command)).await;
+        let applied = applied.map_err(|_| ChangeError::Unavailable(late.to_owned()))?;
+        let applied = applied.map_err(|e| ChangeError::Unavailable(e.why().to_owned()))?;
         match &applied.reply {
-            Reply::Refused(refusal) => Err(NotDone::Refused(*refusal)),
+            Reply::Refused(refusal) => Err(ChangeError::Refused(*refusal)),
             _ => Ok(applied),
         }
     }
 
     /// Names of the nodes whose version does not know a level yet.
-    fn nodes_without(&self, level: Level) -> Vec<String> {
+    fn nodes_without_level(&self, level: Level) -> Vec<String> {
         let mut nodes = self.store.read(|state| state.nodes());
         nodes.retain(|node| !node.info.levels.contains(level));
         nodes.into_iter().map(|node| node.info.name).collect()
     }
 
-    /// Posts a message that no client sends. `command` comes from [`ExternalMessage`](super::post::ExternalMessage),
+    /// Posts a message that no client sends. `command` comes from [`ExternalMessage`](super::post_message::ExternalMessage),
     /// and `by` labels the message's origin in this node's log lines. Returns the id and the time of the message.
-    pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), NotDone> {
-        let came = Instant::now();
-        let applied = self.change(command).await?;
-        self.metrics.applied(&applied);
-        trace::acknowledged(&applied, by, came);
+    pub async fn post_message(&self, command: Command, by: &str) -> Result<(Position, Stamp), ChangeError> {
+        let arrived_at = Instant::now();
+        let applied = self.commit_change(command).await?;
+        self.metrics.record_applied(&applied);
+        trace::log_acknowledged(&applied, by, arrived_at);
         match applied.reply {
             Reply::Published { position, at } => Ok((position, at)),
-            other => Err(NotDone::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),
+            other => Err(ChangeError::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),
         }
     }
 }

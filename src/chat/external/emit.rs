@@ -20,15 +20,15 @@ use crate::{
         wire::{
             names,
             names::{SentName, main_namespace},
-            refusal::Refused,
+            refusal::ChatRefusal,
             server_events,
-            server_events::Played,
+            server_events::PlayedEvent,
         },
     },
     peer,
     peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
     protocol::reserved,
-    socketio::Encoded,
+    socketio::EncodedEvent,
 };
 
 /// Maximum number of rooms, users and sids together in one request.
@@ -88,47 +88,57 @@ impl Emit {
 
     /// # Errors
     /// If the request has no targets, too many or conflicting ones, or an empty or reserved event name.
-    pub fn check(&self) -> Result<(), Refused> {
+    pub fn check(&self) -> Result<(), ChatRefusal> {
         match self.rooms.len() + self.users.len() + self.sids.len() {
             0 if self.all => {}
-            0 => return Err(Refused::wrong("name rooms, users or sids to send it to, or say \"all\": true")),
-            _ if self.all => return Err(Refused::wrong("say either \"all\": true, or rooms, users and sids")),
+            0 => {
+                return Err(ChatRefusal::invalid_request(
+                    "name rooms, users or sids to send it to, or say \"all\": true",
+                ));
+            }
+            _ if self.all => {
+                return Err(ChatRefusal::invalid_request("say either \"all\": true, or rooms, users and sids"));
+            }
             1..=TARGETS_MAX => {}
-            _ => return Err(Refused::wrong(format!("at most {TARGETS_MAX} rooms, users and sids in one request"))),
+            _ => {
+                return Err(ChatRefusal::invalid_request(format!(
+                    "at most {TARGETS_MAX} rooms, users and sids in one request"
+                )));
+            }
         }
         match &*self.event {
-            "" => Err(Refused::wrong("event is empty: give the name that clients listen to")),
-            taken if reserved::is_sent(taken) => {
-                Err(Refused::wrong(format!("the event {taken:?} is not free to be used")))
+            "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
+            taken if reserved::is_server_event(taken) => {
+                Err(ChatRefusal::invalid_request(format!("the event {taken:?} is not free to be used")))
             }
             _ => Ok(()),
         }
     }
 
     /// Sends the event to the named sockets of all nodes.
-    pub async fn send(mut self, chat: &Chat) -> Result<Emitted, Refused> {
+    pub async fn send(mut self, chat: &Chat) -> Result<Emitted, ChatRefusal> {
         self.check()?;
-        self.rooms = self.rooms.into_iter().map(|room| chat.room_meant(&self.ns, room)).collect();
-        self.users = self.users.into_iter().map(|user| chat.user_meant(user)).collect();
+        self.rooms = self.rooms.into_iter().map(|room| chat.resolve_room(&self.ns, room)).collect();
+        self.users = self.users.into_iter().map(|user| chat.resolve_user(user)).collect();
         // A node of an earlier version forwards the arguments as they are.
         if !chat.store.supports(level::OFFSET_RESTORE) && self.encoded().with_null().is_some() {
-            self.args.push(server_events::raw(&()));
+            self.args.push(server_events::to_raw_json(&()));
         }
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
-        let told = live.map(|node| {
+        let sent = live.map(|node| {
             let emit = self.clone();
             async move {
                 let sockets = match node.id == chat.store.node() {
-                    true => Some(emit.here(chat)),
-                    false => emit.there(chat, node.id).await,
+                    true => Some(emit.send_locally(chat)),
+                    false => emit.send_to_node(chat, node.id).await,
                 };
                 sockets.ok_or(node.info.name)
             }
         });
         let (mut sockets, mut unreachable) = (0, Vec::new());
-        for told in join_all(told).await {
-            match told {
-                Ok(there) => sockets += there,
+        for sent in join_all(sent).await {
+            match sent {
+                Ok(count) => sockets += count,
                 Err(name) => unreachable.push(name),
             }
         }
@@ -137,32 +147,32 @@ impl Emit {
 
     /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not
     /// respond.
-    async fn there(self, chat: &Chat, node: NodeId) -> Option<usize> {
+    async fn send_to_node(self, chat: &Chat, node: NodeId) -> Option<usize> {
         let response = peer::request(&chat.store, node, &PeerRequest::Emit(Json::of(&self)), QUERY_TIMEOUT).await?;
         if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
     }
 
     /// Sends the event to the named sockets of this node, and returns their number.
-    pub fn here(self, chat: &Chat) -> usize {
+    pub fn send_locally(self, chat: &Chat) -> usize {
         let seats: Vec<_> = match self.all {
             true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
-            false => chat.seats.named(&self.ns, &self.rooms, &self.users, &self.sids),
+            false => chat.seats.matching(&self.ns, &self.rooms, &self.users, &self.sids),
         };
         let plain = self.encoded();
-        let event = Played { with_offset: plain.with_null().unwrap_or_else(|| plain.clone()), plain };
+        let event = PlayedEvent { with_offset: plain.with_null().unwrap_or_else(|| plain.clone()), plain };
         for seat in &seats {
-            let event = seat.form_of(&event);
+            let event = seat.encoding_of(&event);
             match self.volatile {
-                true => seat.volatile(event),
+                true => seat.write_volatile(event),
                 // A seat that cannot accept the event closes itself. Its client reconnects and recovers, but misses
                 // this event.
-                false => _ = seat.live(event),
+                false => _ = seat.write_unlogged(event),
             }
         }
         seats.len()
     }
 
-    fn encoded(&self) -> Encoded {
-        Encoded::new(&self.event, &self.args.iter().map(|arg| &**arg).collect::<Vec<_>>())
+    fn encoded(&self) -> EncodedEvent {
+        EncodedEvent::new(&self.event, &self.args.iter().map(|arg| &**arg).collect::<Vec<_>>())
     }
 }

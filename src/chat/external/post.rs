@@ -3,12 +3,12 @@
 use moim_raft::command::{Command, MID_CHARS_MAX, Namespace, Room, User};
 
 use crate::{
-    chat::wire::{payload, payload::SentMessage, refusal::Refused},
-    json::{Object, TOO_DEEP, is_too_deep},
+    chat::wire::{payload, payload::IncomingMessage, refusal::ChatRefusal},
+    json::{RawObject, TOO_DEEP_MESSAGE, is_too_deep},
 };
 
 /// A message to be posted.
-pub struct Posted<'a> {
+pub struct ExternalMessage<'a> {
     pub ns: Namespace,
     pub room: Room,
     /// Sender: a user, or [`User::SERVER`].
@@ -20,50 +20,64 @@ pub struct Posted<'a> {
     pub mid: Option<String>,
 }
 
-impl Posted<'_> {
+impl ExternalMessage<'_> {
     /// Validates the message by the same rules as a client's, and builds the command that posts it.
-    pub fn command(self, bytes_max: usize) -> Result<Command, Refused> {
+    pub fn into_command(self, bytes_max: usize) -> Result<Command, ChatRefusal> {
         let Self { ns, room, user, text, fields, mid } = self;
         if mid.as_ref().is_some_and(|mid| !(1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
-            return Err(Refused::wrong(format!("mid has 1 to {MID_CHARS_MAX} characters")));
+            return Err(ChatRefusal::invalid_request(format!("mid has 1 to {MID_CHARS_MAX} characters")));
         }
-        let fields = fields.map_or(Ok(String::new()), members)?;
-        post(ns, room, user, SentMessage { text: text.to_owned(), fields, mid }, bytes_max)
+        let fields = fields.map_or(Ok(String::new()), parse_fields)?;
+        checked_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
     }
 }
 
 /// Builds the command that posts an application's message. `json` is the text, or an object like the one that a client
 /// sends with `message`; its `room` is ignored.
-pub fn said(ns: Namespace, room: Room, user: User, json: &str, bytes_max: usize) -> Result<Command, Refused> {
-    let Some(object) = Object::read(json) else {
+pub fn command_from_json(
+    ns: Namespace,
+    room: Room,
+    user: User,
+    json: &str,
+    bytes_max: usize,
+) -> Result<Command, ChatRefusal> {
+    let Some(object) = RawObject::read(json) else {
         let (text, fields) = (json.to_owned(), String::new());
-        return post(ns, room, user, SentMessage { text, fields, mid: None }, bytes_max);
+        return checked_command(ns, room, user, IncomingMessage { text, fields, mid: None }, bytes_max);
     };
     let text = object.get("text").ok_or_else(|| {
-        Refused::wrong(
+        ChatRefusal::invalid_request(
             "text is missing: a message is a text, or an object such as { \"text\": \"hello\", \"type\": \"note\" }",
         )
     })?;
-    let mid = payload::mid(&object).map_err(Refused::wrong)?;
-    let fields = payload::fields(object.members()).map_err(Refused::wrong)?;
-    post(ns, room, user, SentMessage { text: text.to_owned(), fields, mid }, bytes_max)
+    let mid = payload::parse_mid(&object).map_err(ChatRefusal::invalid_request)?;
+    let fields = payload::custom_fields(object.members()).map_err(ChatRefusal::invalid_request)?;
+    checked_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
 }
 
-fn post(ns: Namespace, room: Room, user: User, message: SentMessage, bytes_max: usize) -> Result<Command, Refused> {
-    let SentMessage { text, fields, mid } = message.within(bytes_max)?;
+fn checked_command(
+    ns: Namespace,
+    room: Room,
+    user: User,
+    message: IncomingMessage,
+    bytes_max: usize,
+) -> Result<Command, ChatRefusal> {
+    let IncomingMessage { text, fields, mid } = message.check_size(bytes_max)?;
     if [&text, &fields].into_iter().any(|json| is_too_deep(json)) {
-        return Err(Refused::wrong(TOO_DEEP));
+        return Err(ChatRefusal::invalid_request(TOO_DEEP_MESSAGE));
     }
     Ok(Command::Post { ns, room, user, text, fields, mid })
 }
 
 /// The members of an object, as JSON without its braces.
-fn members(json: &str) -> Result<String, Refused> {
-    let object =
-        Object::read(json).ok_or_else(|| Refused::wrong("fields is an object, such as { \"type\": \"note\" }"))?;
-    match object.members().find(|(name, _)| payload::is_servers(name)) {
-        Some((name, _)) => Err(Refused::wrong(format!("fields cannot have {name:?}: the server writes it"))),
-        None => Ok(payload::joined(object.members())),
+fn parse_fields(json: &str) -> Result<String, ChatRefusal> {
+    let object = RawObject::read(json)
+        .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
+    match object.members().find(|(name, _)| payload::is_reserved_field(name)) {
+        Some((name, _)) => {
+            Err(ChatRefusal::invalid_request(format!("fields cannot have {name:?}: the server writes it")))
+        }
+        None => Ok(payload::join_fields(object.members())),
     }
 }
 
@@ -71,14 +85,14 @@ fn members(json: &str) -> Result<String, Refused> {
 mod tests {
     use super::*;
 
-    fn command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, Refused> {
+    fn command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
         let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
         let mid = mid.map(str::to_owned);
-        Posted { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.command(bytes_max)
+        ExternalMessage { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.into_command(bytes_max)
     }
 
     #[test]
-    fn other_members_are_an_object_without_names_of_the_server() {
+    fn fields_must_be_an_object_without_reserved_names() {
         let Ok(Command::Post { text, fields, .. }) = command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
         else {
             panic!("it is a message")
@@ -92,26 +106,26 @@ mod tests {
     }
 
     #[test]
-    fn a_program_says_a_text_or_the_object_of_a_client() {
-        let say = |json: &str| {
+    fn app_posts_a_text_or_a_message_object() {
+        let parse = |json: &str| {
             let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
-            match said(ns, room, User::SERVER, json, 100)? {
+            match command_from_json(ns, room, User::SERVER, json, 100)? {
                 Command::Post { text, fields, mid, .. } => Ok((text, fields, mid)),
                 other => panic!("{other:?}"),
             }
         };
-        assert_eq!(say(r#""hello""#), Ok((r#""hello""#.into(), String::new(), None)));
-        assert_eq!(say("[1,2]"), Ok(("[1,2]".into(), String::new(), None)));
+        assert_eq!(parse(r#""hello""#), Ok((r#""hello""#.into(), String::new(), None)));
+        assert_eq!(parse("[1,2]"), Ok(("[1,2]".into(), String::new(), None)));
         let object = r#"{"room":"other","text":{"a":1},"type":"note","mid":"m","id":"x"}"#;
-        assert_eq!(say(object), Ok((r#"{"a":1}"#.into(), r#""type":"note""#.into(), Some("m".into()))));
+        assert_eq!(parse(object), Ok((r#"{"a":1}"#.into(), r#""type":"note""#.into(), Some("m".into()))));
         for (json, wrong) in [(r#"{"type":"note"}"#, "text is missing"), (r#"{"text":1,"mid":7}"#, "mid is not")] {
-            let refused: Refused = say(json).unwrap_err();
+            let refused: ChatRefusal = parse(json).unwrap_err();
             assert!(refused.code == "bad_request" && refused.message.starts_with(wrong), "{refused:?}");
         }
     }
 
     #[test]
-    fn size_and_mid_have_the_bounds_of_clients() {
+    fn size_and_mid_have_the_same_limits_as_for_clients() {
         assert_eq!(command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
         assert!(command(Some(r#"{"a":1}"#), None, 12).is_ok());
         let long = "x".repeat(65);

@@ -7,15 +7,15 @@ use moim_raft::{
 use serde_json::{json, value::RawValue};
 
 use crate::chat::wire::{
-    refusal::{Refused, SESSION_MOVED},
-    server_events::{self, Counts},
+    refusal::{ChatRefusal, SESSION_MOVED},
+    server_events::{self, EmojiCounts},
 };
 
 /// Maximum number of members that the ack of a `join` names.
-const MEMBERS_IN_ACK: usize = 100;
+const ACK_MEMBERS_MAX: usize = 100;
 
 /// The part of a command that its ack repeats.
-pub enum Subject {
+pub enum AckSubject {
     Room(Room),
     Message(Position),
     User(User),
@@ -23,33 +23,34 @@ pub enum Subject {
     None,
 }
 
-impl Subject {
+impl AckSubject {
     /// Translates the reply to the command into the body of the client's ack.
-    pub fn answer(&self, store: &Store, ns: &Namespace, reply: &Reply) -> Result<Box<RawValue>, Refused> {
+    pub fn ack_body(&self, store: &Store, ns: &Namespace, reply: &Reply) -> Result<Box<RawValue>, ChatRefusal> {
         Ok(match (reply, self) {
             // Only a `leave` names a room and is refused for this reason. It is idempotent: the client may have retried
             // it, because it got no ack for the first one.
             (Reply::Done | Reply::Refused(Refusal::NotMember), Self::Room(room)) => {
-                server_events::ok(&json!({ "room": room }))
+                server_events::ok_ack(&json!({ "room": room }))
             }
-            (Reply::Done, Self::Message(id)) => server_events::ok(&json!({ "id": id.to_string() })),
-            (Reply::Done, Self::User(user)) => server_events::ok(&json!({ "user": user })),
+            (Reply::Done, Self::Message(id)) => server_events::ok_ack(&json!({ "id": id.to_string() })),
+            (Reply::Done, Self::User(user)) => server_events::ok_ack(&json!({ "user": user })),
             (Reply::Joined { count }, Self::Room(room)) => {
                 // The members are read from the current state, which may be newer than this join. Later changes to the
                 // room are played after this ack. So the client may get `joined` for a user whom it knows already, or
                 // `left` for a user whom it does not know.
-                let users = store.read(|state| state.members(ns, room, None, MEMBERS_IN_ACK));
-                server_events::ok(&json!({ "room": room, "count": count, "users": users }))
+                let users = store.read(|state| state.members(ns, room, None, ACK_MEMBERS_MAX));
+                server_events::ok_ack(&json!({ "room": room, "count": count, "users": users }))
             }
             (Reply::Published { position: id, at } | Reply::Edited { message: id, at }, _) => {
-                server_events::ok(&json!({ "id": id.to_string(), "at": at }))
+                server_events::ok_ack(&json!({ "id": id.to_string(), "at": at }))
             }
             (Reply::Direct { room, position, at }, _) => {
-                server_events::ok(&json!({ "id": position.to_string(), "at": at, "room": room }))
+                server_events::ok_ack(&json!({ "id": position.to_string(), "at": at, "room": room }))
             }
-            (Reply::Reacted(counts), Self::Message(id)) => {
-                server_events::ok(&server_events::ReactionCounts { id: id.to_string(), reactions: Counts(counts) })
-            }
+            (Reply::Reacted(counts), Self::Message(id)) => server_events::ok_ack(&server_events::ReactionAck {
+                id: id.to_string(),
+                reactions: EmojiCounts(counts),
+            }),
             (Reply::Refused(refusal), _) => return Err((*refusal).into()),
             // These replies do not fit the command.
             (Reply::Done | Reply::Joined { .. } | Reply::Reacted(_) | Reply::Seated { .. } | Reply::Unfinished, _) => {

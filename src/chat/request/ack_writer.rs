@@ -14,9 +14,9 @@ use serde_json::value::RawValue;
 
 use crate::{
     chat::{
-        delivery::seat::{CommandTurn, Seat},
+        delivery::seat::{AckSlot, Seat},
         wire::{
-            refusal::{RATE_LIMITED, Refused},
+            refusal::{ChatRefusal, RATE_LIMITED},
             server_events,
         },
     },
@@ -24,55 +24,55 @@ use crate::{
 };
 
 /// Maximum number of `moim:error` events that one client gets within [`ERROR_WINDOW`].
-const ERRORS_MAX: u32 = 5;
-const PERIOD: Duration = Duration::from_secs(1);
+const ERROR_EVENTS_MAX: u32 = 5;
+const ERROR_WINDOW: Duration = Duration::from_secs(1);
 
 /// Writes the acks of one client's events.
-pub struct AnswerWriter {
+pub struct AckWriter {
     seat: Arc<Seat>,
-    errors: Mutex<Errors>,
+    errors: Mutex<ErrorWindow>,
 }
 
 /// Counts the `moim:error` events of the current window.
-struct Errors {
+struct ErrorWindow {
     since: Instant,
     count: u32,
 }
 
-impl AnswerWriter {
+impl AckWriter {
     pub fn new(seat: Arc<Seat>) -> Self {
-        Self { seat, errors: Mutex::new(Errors { since: Instant::now(), count: 0 }) }
+        Self { seat, errors: Mutex::new(ErrorWindow { since: Instant::now(), count: 0 }) }
     }
 
     /// Acks an event as soon as all earlier ones have been acked.
-    pub fn answer(&self, turn: CommandTurn, event: &str, ack: Ack, answer: Result<Box<RawValue>, Refused>) {
-        let answer = answer.unwrap_or_else(|refused| self.refusal(event, &ack, &refused));
-        self.seat.answer(turn, ack, answer);
+    pub fn write_ack(&self, slot: AckSlot, event: &str, ack: Ack, body: Result<Box<RawValue>, ChatRefusal>) {
+        let body = body.unwrap_or_else(|refused| self.report_refusal(event, &ack, &refused));
+        self.seat.ack_command(slot, ack, body);
     }
 
     /// Refuses an event that was not queued, because the queue is full or the client sends too fast. Such an event has
     /// no ack slot, so its ack does not wait for earlier ones.
-    pub fn turn_away(&self, event: &str, ack: Ack) {
-        let answer = self.refusal(event, &ack, &RATE_LIMITED);
+    pub fn reject_rate_limited(&self, event: &str, ack: Ack) {
+        let body = self.report_refusal(event, &ack, &RATE_LIMITED);
         // An error means that the seat is gone, so nobody waits for the ack.
-        _ = self.seat.ack(ack, answer);
+        _ = self.seat.write_ack(ack, body);
     }
 
-    fn refusal(&self, event: &str, ack: &Ack, refused: &Refused) -> Box<RawValue> {
+    fn report_refusal(&self, event: &str, ack: &Ack, refused: &ChatRefusal) -> Box<RawValue> {
         // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
         // endless loop.
-        if !ack.is_wanted() && event != server_events::ERROR && self.may_send_error() {
-            _ = self.seat.live(&server_events::error(Some(event), refused));
+        if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {
+            _ = self.seat.write_unlogged(&server_events::error(Some(event), refused));
         }
-        server_events::refused(refused)
+        server_events::refusal_ack(refused)
     }
 
     fn may_send_error(&self) -> bool {
         let mut errors = self.errors.lock();
-        if errors.since.elapsed() >= PERIOD {
-            *errors = Errors { since: Instant::now(), count: 0 };
+        if errors.since.elapsed() >= ERROR_WINDOW {
+            *errors = ErrorWindow { since: Instant::now(), count: 0 };
         }
         errors.count += 1;
-        errors.count <= ERRORS_MAX
+        errors.count <= ERROR_EVENTS_MAX
     }
 }

@@ -9,31 +9,32 @@ use socketioxide::{
 };
 
 use super::{
-    Worker,
-    inbox::{ClientEvent, parts},
+    EventWorker,
+    inbox::{ClientEvent, split_event},
 };
 use crate::{
     chat::{
         app::{
-            Own, begin, middleware,
+            SocketHandlers, middleware,
             socket_handlers::{HandlerJobs, OnEvent},
+            start_handler,
         },
-        wire::refusal::{Refused, cut},
+        wire::refusal::{ChatRefusal, truncate},
     },
-    limits::seldom::Seldom,
+    limits::log_throttle::LogThrottle,
     socketio::{Ack, PeerAdapter, SavedSocket},
     workarounds::event_name,
 };
 
 /// An event as socketioxide delivers it, which may have an application handler.
-pub struct Call {
+pub struct AppEvent {
     pub socket: Arc<Socket<PeerAdapter>>,
     pub data: Value,
     pub id: Option<i64>,
     pub jobs: HandlerJobs,
 }
 
-impl Call {
+impl AppEvent {
     /// Size of the event with its attachments.
     pub fn bytes(&self) -> usize {
         match &self.data {
@@ -45,7 +46,7 @@ impl Call {
     }
 
     /// Converts this into the form that the chat processes.
-    pub fn event(self) -> ClientEvent {
+    pub fn into_client_event(self) -> ClientEvent {
         ClientEvent::new(&self.socket, self.data, self.id)
     }
 
@@ -55,15 +56,15 @@ impl Call {
 
     fn name(&self) -> String {
         match &self.data {
-            Value::Str(text, _) => parts(&event_name::unmarked(text)).0,
+            Value::Str(text, _) => split_event(&event_name::strip_mark(text)).0,
             Value::Bytes(_) => String::new(),
         }
     }
 }
 
-fn unmarked(data: Value) -> Value {
+fn unmark_event_name(data: Value) -> Value {
     match data {
-        Value::Str(text, attachments) => match event_name::unmarked(&text) {
+        Value::Str(text, attachments) => match event_name::strip_mark(&text) {
             Cow::Borrowed(_) => Value::Str(text, attachments),
             Cow::Owned(text) => Value::Str(text.into(), attachments),
         },
@@ -74,15 +75,15 @@ fn unmarked(data: Value) -> Value {
 /// The end of a socket.
 pub struct SocketEnd {
     /// The application's handlers on this socket.
-    pub own: Arc<Own>,
+    pub own: Arc<SocketHandlers>,
     pub socket: Arc<Socket<PeerAdapter>>,
     pub reason: DisconnectReason,
 }
 
 impl SocketEnd {
     /// Calls the application's disconnect handlers.
-    pub fn tell(self) {
-        self.own.disconnected(self.socket, self.reason);
+    pub fn notify_handlers(self) {
+        self.own.notify_disconnect(self.socket, self.reason);
     }
 }
 
@@ -90,23 +91,27 @@ impl SocketEnd {
 ///
 /// # Errors
 /// If none of them can.
-fn begin_all(name: &str, handlers: &[OnEvent], Call { socket, data, id, jobs }: Call) -> Result<(), Refused> {
-    static UNREAD: Seldom = Seldom::new(Duration::from_secs(60));
-    let (data, mut refusals) = (unmarked(data), Vec::new());
+fn start_handlers(
+    name: &str,
+    handlers: &[OnEvent],
+    AppEvent { socket, data, id, jobs }: AppEvent,
+) -> Result<(), ChatRefusal> {
+    static BAD_ARGUMENTS_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+    let (data, mut refusals) = (unmark_event_name(data), Vec::new());
     for handler in handlers {
         match handler(socket.clone(), data.clone(), id) {
             Ok(run) => {
                 let socket = socket.clone();
-                begin(run.map(move |()| SavedSocket::catch_up_with(&socket)).boxed(), jobs.clone());
+                start_handler(run.map(move |()| SavedSocket::save_changes_of(&socket)).boxed(), jobs.clone());
             }
-            Err(wrong) => refusals.push(Refused::arguments(name, wrong)),
+            Err(wrong) => refusals.push(ChatRefusal::bad_arguments(name, wrong)),
         }
     }
     // The reason is left out, because it may repeat what the client has sent.
-    if !refusals.is_empty() && UNREAD.is_due(&cut(name)) {
+    if !refusals.is_empty() && BAD_ARGUMENTS_THROTTLE.is_due(&truncate(name)) {
         tracing::warn!(
             ns = socket.ns(),
-            event = cut(name),
+            event = truncate(name),
             "a handler is not called, because it takes other arguments than the event has"
         );
     }
@@ -116,35 +121,35 @@ fn begin_all(name: &str, handlers: &[OnEvent], Call { socket, data, id, jobs }: 
     }
 }
 
-impl Worker {
+impl EventWorker {
     /// Dispatches an event to the application's handlers, or to the chat if there are none. Returns `Break` if the
     /// client's token expired while the event waited for its handler.
-    pub(crate) async fn hand_out(&mut self, call: Call) -> ControlFlow<()> {
-        let (Some(own), Some(transport)) = (self.own.clone(), self.seat.transport()) else {
+    pub(crate) async fn dispatch_app_event(&mut self, call: AppEvent) -> ControlFlow<()> {
+        let (Some(app), Some(transport)) = (self.app.clone(), self.seat.transport()) else {
             return ControlFlow::Continue(());
         };
         let name = call.name();
         let handlers = tokio::select! {
             biased;
             () = self.token_expired() => return ControlFlow::Break(()),
-            handlers = own.handlers(&name) => handlers,
+            handlers = app.event_handlers(&name) => handlers,
         };
         let event = || middleware::Event { name: name.clone(), data: call.data.clone() };
-        if !own.of.middleware.is_empty()
-            && let Err(why) = own.judge(&call.socket, event()).await
+        if !app.of.middleware.is_empty()
+            && let Err(why) = app.run_middleware(&call.socket, event()).await
         {
-            self.answer(&name, call.ack(), Err(Refused::by_program(why))).await;
+            self.send_ack(&name, call.ack(), Err(ChatRefusal::by_app(why))).await;
             return ControlFlow::Continue(());
         }
         if !handlers.is_empty() {
             let ack = call.ack();
-            if let Err(refused) = begin_all(&name, &handlers, call) {
-                self.answer(&name, ack, Err(refused)).await;
+            if let Err(refused) = start_handlers(&name, &handlers, call) {
+                self.send_ack(&name, ack, Err(refused)).await;
             }
-        } else if transport.take_event() {
-            self.carry_out(call.event()).await;
+        } else if transport.admit_event() {
+            self.process_event(call.into_client_event()).await;
         } else {
-            self.answers.turn_away(&name, call.event().ack);
+            self.acks.reject_rate_limited(&name, call.into_client_event().ack);
         }
         ControlFlow::Continue(())
     }

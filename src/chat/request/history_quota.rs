@@ -11,27 +11,27 @@ use std::{
 use moim_raft::command::User;
 use parking_lot::Mutex;
 
-use crate::limits::rate::{Meter, Rate};
+use crate::limits::rate::{Rate, RateMeter};
 
 /// Period in which a user may use the whole quota.
 const PERIOD_SECONDS: u64 = 3600;
 /// Number of users below which idle ones are not pruned.
-const USERS_MIN: usize = 1024;
+const PRUNE_USERS_MIN: usize = 1024;
 
 /// The history quota: meters the bytes that each user has added to histories recently.
-pub struct HistoryGrowth {
+pub struct HistoryQuota {
     rate: Rate,
-    users: Mutex<Users>,
+    users: Mutex<UserMeters>,
 }
 
 #[derive(Default)]
-struct Users {
-    spent: HashMap<User, Meter>,
+struct UserMeters {
+    spent: HashMap<User, RateMeter>,
     /// Number of users at which idle ones are pruned next.
-    forget_at: usize,
+    prune_at: usize,
 }
 
-impl HistoryGrowth {
+impl HistoryQuota {
     /// Each user may add `bytes` an hour.
     pub fn new(bytes: usize) -> Self {
         let burst = bytes as u64;
@@ -40,7 +40,7 @@ impl HistoryGrowth {
 
     /// Charges a message of `bytes`. Returns false if the user's quota is exhausted. `grows` returns whether the room's
     /// history grows by the message, and is called only for users who have used half of their quota.
-    pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool {
+    pub fn try_charge(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool {
         let is_within = |part: u64| {
             let rate = Rate { burst: self.rate.burst / part, ..self.rate };
             self.spend(user, bytes as u64, rate, now)
@@ -50,13 +50,13 @@ impl HistoryGrowth {
 
     fn spend(&self, user: &User, bytes: u64, rate: Rate, now: Instant) -> bool {
         let mut users = self.users.lock();
-        let Users { spent, forget_at } = &mut *users;
+        let UserMeters { spent, prune_at } = &mut *users;
         if let Some(meter) = spent.get(user) {
             return meter.spend(bytes, rate, Duration::ZERO, now).is_some();
         }
-        if spent.len() >= (*forget_at).max(USERS_MIN) {
-            spent.retain(|_, meter| !meter.is_empty(now));
-            *forget_at = 2 * spent.len();
+        if spent.len() >= (*prune_at).max(PRUNE_USERS_MIN) {
+            spent.retain(|_, meter| !meter.is_replenished(now));
+            *prune_at = 2 * spent.len();
         }
         spent.entry(user.clone()).or_default().spend(bytes, rate, Duration::ZERO, now).is_some()
     }
@@ -67,24 +67,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_has_a_share_and_a_full_room_costs_nothing() {
-        let (growth, now) = (HistoryGrowth::new(36_000), Instant::now());
+    fn quota_is_per_user_and_full_rooms_are_free() {
+        let (quota, now) = (HistoryQuota::new(36_000), Instant::now());
         let [eve, ada] = ["eve", "ada"].map(|name| User::new(name).unwrap());
-        let take =
-            |user: &User, grows: bool, after: u64| growth.take(user, 1000, now + Duration::from_secs(after), || grows);
-        assert_eq!((0..100).filter(|_| take(&eve, true, 0)).count(), 36);
-        assert!(take(&eve, false, 0) && !take(&eve, true, 90) && take(&eve, true, 110));
-        assert!((0..1000).all(|_| take(&ada, false, 0)));
-        assert_eq!((0..100).filter(|_| take(&ada, true, 0)).count(), 18, "half of it stays for other rooms");
+        let charge = |user: &User, grows: bool, after: u64| {
+            quota.try_charge(user, 1000, now + Duration::from_secs(after), || grows)
+        };
+        assert_eq!((0..100).filter(|_| charge(&eve, true, 0)).count(), 36);
+        assert!(charge(&eve, false, 0) && !charge(&eve, true, 90) && charge(&eve, true, 110));
+        assert!((0..1000).all(|_| charge(&ada, false, 0)));
+        assert_eq!((0..100).filter(|_| charge(&ada, true, 0)).count(), 18, "half of it stays for other rooms");
     }
 
     #[test]
-    fn users_who_have_used_nothing_lately_are_forgotten() {
-        let (growth, now) = (HistoryGrowth::new(36_000), Instant::now());
+    fn idle_users_are_pruned() {
+        let (quota, now) = (HistoryQuota::new(36_000), Instant::now());
         for n in 0..10_000_u64 {
             let user = User::new(n.to_string()).unwrap();
-            assert!(growth.take(&user, 1000, now + Duration::from_secs(n), || true));
+            assert!(quota.try_charge(&user, 1000, now + Duration::from_secs(n), || true));
         }
-        assert!(growth.users.lock().spent.len() <= 2 * USERS_MIN);
+        assert!(quota.users.lock().spent.len() <= 2 * PRUNE_USERS_MIN);
     }
 }

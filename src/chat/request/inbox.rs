@@ -17,13 +17,13 @@ use socketioxide::{
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::{
-    Worker,
-    ack_writer::AnswerWriter,
-    app_event::{Call, SocketEnd},
+    EventWorker,
+    ack_writer::AckWriter,
+    app_event::{AppEvent, SocketEnd},
 };
 use crate::{
     auth::Rights,
-    chat::{Chat, app::Own, delivery::seat::Seat},
+    chat::{Chat, app::SocketHandlers, delivery::seat::Seat},
     client::Transport,
     json,
     socketio::{Ack, PeerAdapter, SocketRef, lifetimes},
@@ -31,9 +31,9 @@ use crate::{
 };
 
 /// Maximum number of events of one socket that may wait. Further ones are refused.
-const EVENTS_MAX: usize = 16_384;
+const QUEUE_EVENTS_MAX: usize = 16_384;
 /// Maximum total size of one socket's unprocessed events, in bytes.
-const BYTES_MAX: usize = 8 << 20;
+const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// An event as the client sent it.
 pub struct ClientEvent {
@@ -47,7 +47,7 @@ impl ClientEvent {
     pub fn new(socket: &Arc<Socket<PeerAdapter>>, mut data: Value, id: Option<i64>) -> Self {
         let Ok(ack) = Ack::from_message_parts(socket, &mut data, &id);
         let (json, is_binary) = match data {
-            Value::Str(text, attachments) => (event_name::unmarked(&text).into_owned(), attachments.is_some()),
+            Value::Str(text, attachments) => (event_name::strip_mark(&text).into_owned(), attachments.is_some()),
             Value::Bytes(_) => (String::new(), true),
         };
         Self { json, is_binary, ack }
@@ -61,9 +61,9 @@ impl ClientEvent {
 
 /// Returns the name and the first argument of an event, `["name", args…]`. A name that is not a string is converted to
 /// text.
-pub fn parts(json: &str) -> (String, Option<&str>) {
+pub fn split_event(json: &str) -> (String, Option<&str>) {
     let args: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
-    let name = args.first().map(|name| json::text(name.get()).unwrap_or_else(|_| name.get().to_owned()));
+    let name = args.first().map(|name| json::parse_name(name.get()).unwrap_or_else(|_| name.get().to_owned()));
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
 }
 
@@ -71,7 +71,7 @@ pub fn parts(json: &str) -> (String, Option<&str>) {
 enum ClientJob {
     Event(Box<ClientEvent>),
     /// An event that may have an application handler.
-    Call(Box<Call>),
+    AppEvent(Box<AppEvent>),
     /// The end of the session, because the client or a handler has called `disconnect()`.
     Close,
     /// The end of a socket for which the application may have a disconnect handler. Always the last job.
@@ -81,28 +81,28 @@ enum ClientJob {
 /// Registers the handlers of a socket. Call it in the middleware, so that they are there before the client can send
 /// anything after its CONNECT reply.
 pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Arc<Seat>, rights: Arc<Rights>) {
-    let (queue, jobs) = mpsc::channel(EVENTS_MAX);
-    let answers = Arc::new(AnswerWriter::new(seat.clone()));
-    let own = (!chat.team.is_empty()).then(|| Own::new(socket, chat, &seat, transport));
-    let worker = Worker { chat: chat.clone(), seat: seat.clone(), answers: answers.clone(), rights, own: own.clone() };
-    chat.tasks.spawn(work(worker, jobs, transport.clone()));
+    let (queue, jobs) = mpsc::channel(QUEUE_EVENTS_MAX);
+    let acks = Arc::new(AckWriter::new(seat.clone()));
+    let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
+    let worker = EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), rights, app: app.clone() };
+    chat.tasks.spawn(run_worker(worker, jobs, transport.clone()));
     socket.on_fallback(Inbox {
         transport: transport.clone(),
         seat: seat.clone(),
         queue: queue.clone(),
-        answers,
-        own: own.clone(),
+        acks,
+        app: app.clone(),
     });
-    socket.on_disconnect(Goodbye { chat: chat.clone(), transport: transport.clone(), seat, queue, own });
+    socket.on_disconnect(DisconnectListener { chat: chat.clone(), transport: transport.clone(), seat, queue, app });
 }
 
 /// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
 /// are boxed, because otherwise the task of every idle socket would reserve memory for them.
-async fn work(mut worker: Worker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
+async fn run_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
     let seat = worker.seat.clone();
-    let is_done = |size| {
+    let finish_event = |size| {
         if seat.end_event(size) {
-            transport.has_become_idle();
+            transport.notify_idle();
         }
     };
     loop {
@@ -118,26 +118,26 @@ async fn work(mut worker: Worker, mut jobs: mpsc::Receiver<ClientJob>, transport
             Some(ClientJob::Close) => worker.chat.end_session(worker.seat.holder.clone()),
             Some(ClientJob::Event(event)) => {
                 let size = event.size();
-                Box::pin(worker.carry_out(*event)).await;
-                is_done(size);
+                Box::pin(worker.process_event(*event)).await;
+                finish_event(size);
             }
-            Some(ClientJob::Call(call)) => {
+            Some(ClientJob::AppEvent(call)) => {
                 let size = call.bytes();
-                let next = Box::pin(worker.hand_out(*call)).await;
-                is_done(size);
+                let next = Box::pin(worker.dispatch_app_event(*call)).await;
+                finish_event(size);
                 if next.is_break() {
                     break;
                 }
             }
-            Some(ClientJob::End(end)) => return end.tell(),
+            Some(ClientJob::End(end)) => return end.notify_handlers(),
         }
     }
-    Box::pin(worker.let_go()).await;
+    Box::pin(worker.close_connection()).await;
     while let Some(job) = jobs.recv().await {
         match job {
             ClientJob::Close => worker.chat.end_session(worker.seat.holder.clone()),
-            ClientJob::End(end) => return end.tell(),
-            ClientJob::Event(_) | ClientJob::Call(_) => {}
+            ClientJob::End(end) => return end.notify_handlers(),
+            ClientJob::Event(_) | ClientJob::AppEvent(_) => {}
         }
     }
 }
@@ -147,27 +147,27 @@ struct Inbox {
     transport: Transport,
     seat: Arc<Seat>,
     queue: mpsc::Sender<ClientJob>,
-    answers: Arc<AnswerWriter>,
+    acks: Arc<AckWriter>,
     /// The application's handlers, if the socket may have any.
-    own: Option<Arc<Own>>,
+    app: Option<Arc<SocketHandlers>>,
 }
 
 impl MessageHandler<PeerAdapter, Inbox> for Inbox {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
-        if let Some(own) = &self.own {
+        if let Some(app) = &self.app {
             // An event whose ack could no longer be written is not started, so that the client can retry it.
-            if id.is_none() || !self.transport.work().is_closing() {
-                self.queue_call(Call { socket, data, id, jobs: own.begin_job() });
+            if id.is_none() || !self.transport.app_work().is_closing() {
+                self.queue_app_event(AppEvent { socket, data, id, jobs: app.begin_job() });
             }
             return;
         }
         let event = ClientEvent::new(&socket, data, id);
-        if self.seat.begin_event(event.size()) > BYTES_MAX || !self.transport.take_event() {
-            return self.turn_away(event);
+        if self.seat.begin_event(event.size()) > QUEUE_BYTES_MAX || !self.transport.admit_event() {
+            return self.reject_event(event);
         }
         if let Err(TrySendError::Full(ClientJob::Event(event))) = self.queue.try_send(ClientJob::Event(Box::new(event)))
         {
-            self.turn_away(*event);
+            self.reject_event(*event);
         }
     }
 }
@@ -175,51 +175,51 @@ impl MessageHandler<PeerAdapter, Inbox> for Inbox {
 impl Inbox {
     /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
     /// to be a chat event.
-    fn queue_call(&self, call: Call) {
+    fn queue_app_event(&self, call: AppEvent) {
         let size = call.bytes();
-        let fits = self.seat.begin_event(size) <= BYTES_MAX;
+        let fits = self.seat.begin_event(size) <= QUEUE_BYTES_MAX;
         let refused = match fits.then(|| self.queue.try_reserve()) {
-            Some(Ok(place)) => return place.send(ClientJob::Call(Box::new(call))),
+            Some(Ok(permit)) => return permit.send(ClientJob::AppEvent(Box::new(call))),
             Some(Err(TrySendError::Closed(()))) => return,
-            Some(Err(TrySendError::Full(()))) | None => call.event(),
+            Some(Err(TrySendError::Full(()))) | None => call.into_client_event(),
         };
         self.seat.end_event(size);
-        self.answers.turn_away(&parts(&refused.json).0, refused.ack);
+        self.acks.reject_rate_limited(&split_event(&refused.json).0, refused.ack);
     }
 
-    fn turn_away(&self, event: ClientEvent) {
+    fn reject_event(&self, event: ClientEvent) {
         self.seat.end_event(event.size());
-        let (name, _) = parts(&event.json);
-        self.answers.turn_away(&name, event.ack);
+        let (name, _) = split_event(&event.json);
+        self.acks.reject_rate_limited(&name, event.ack);
     }
 }
 
 /// The disconnect handler of a socket. If the disconnect is deliberate, the handler is synchronous: socketioxide
 /// removes the socket from the namespace only after the handler has returned. A CONNECT that arrives earlier is ignored
 /// and gets no reply, for which a stock client would wait forever.
-struct Goodbye {
+struct DisconnectListener {
     chat: Chat,
     transport: Transport,
     seat: Arc<Seat>,
     queue: mpsc::Sender<ClientJob>,
-    own: Option<Arc<Own>>,
+    app: Option<Arc<SocketHandlers>>,
 }
 
-impl Goodbye {
+impl DisconnectListener {
     /// Queues the application's disconnect handler behind the handlers of everything that the client sent before.
-    fn tell_own(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
-        let Some(own) = &self.own else { return };
-        own.leave(socket);
-        let end = SocketEnd { own: own.clone(), socket: socket.clone(), reason };
+    fn notify_app(&self, socket: &Arc<Socket<PeerAdapter>>, reason: DisconnectReason) {
+        let Some(app) = &self.app else { return };
+        app.save_final_rooms(socket);
+        let end = SocketEnd { own: app.clone(), socket: socket.clone(), reason };
         match self.queue.try_reserve() {
-            Ok(place) => place.send(ClientJob::End(Box::new(end))),
+            Ok(permit) => permit.send(ClientJob::End(Box::new(end))),
             // Application code is not called here, because the task that has ended the socket may hold a lock.
-            Err(_) => _ = self.chat.tasks.spawn(async { end.tell() }),
+            Err(_) => _ = self.chat.tasks.spawn(async { end.notify_handlers() }),
         }
     }
 }
 
-impl DisconnectHandler<PeerAdapter, Goodbye> for Goodbye {
+impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
     fn call_with_defer(
         &self,
         socket: Arc<Socket<PeerAdapter>>,
@@ -235,21 +235,21 @@ impl DisconnectHandler<PeerAdapter, Goodbye> for Goodbye {
             // after it. The call below would delete the record of that CONNECT, so it is only made if the server ended
             // the session.
             if reason == DisconnectReason::ServerNSDisconnect {
-                self.transport.left(socket.ns());
+                self.transport.forget_namespace(socket.ns());
             }
             if self.queue.try_send(ClientJob::Close).is_err() {
-                chat.give_up(&seat);
+                chat.release_seat(&seat);
             }
-            self.tell_own(&socket, reason);
+            self.notify_app(&socket, reason);
             return remove(socket);
         }
-        self.tell_own(&socket, reason);
+        self.notify_app(&socket, reason);
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {
             // The connection failed, for example because of a missing pong or an invalid packet. If the client polls,
             // nothing else notifies the transport.
             transport.cut();
-            chat.give_up(&seat);
+            chat.release_seat(&seat);
             remove(socket);
         });
     }

@@ -8,78 +8,79 @@ use std::{collections::HashMap, time::Duration};
 
 use moim_raft::{
     Store,
-    command::{Command, Mark, Namespace, Position, Room, User},
+    command::{Command, Namespace, Position, ReadMark, Room, User},
 };
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
 /// Delay after a proposal, in which further marks are batched.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of marks in one command.
-const SLICE: usize = 1000;
+const BATCH_MAX: usize = 1000;
 
-type ByRoom = HashMap<Room, Position>;
+type MarksByRoom = HashMap<Room, Position>;
 
 /// Marks that wait for the log. Their number is bounded by the rooms of this node's users.
 #[derive(Default)]
-pub struct Marks {
-    waiting: Mutex<HashMap<(Namespace, User), ByRoom>>,
-    news: Notify,
+pub struct PendingReadMarks {
+    pending: Mutex<HashMap<(Namespace, User), MarksByRoom>>,
+    wakeup: Notify,
 }
 
-impl Marks {
-    pub fn add(&self, Mark { ns, user, room, message }: Mark) {
-        let mut waiting = self.waiting.lock();
-        let newest = waiting.entry((ns, user)).or_default().entry(room).or_default();
+impl PendingReadMarks {
+    pub fn add(&self, ReadMark { ns, user, room, message }: ReadMark) {
+        let mut pending = self.pending.lock();
+        let newest = pending.entry((ns, user)).or_default().entry(room).or_default();
         *newest = message.max(*newest);
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Proposes the marks as they come. Never ends.
     pub async fn run(&self, store: &Store) {
         loop {
-            self.news.notified().await;
+            self.wakeup.notified().await;
             self.flush(store).await;
-            sleep(GATHER).await;
+            sleep(BATCH_INTERVAL).await;
         }
     }
 
     /// Waits until all marks are committed, or their proposal has failed.
     pub async fn flush(&self, store: &Store) {
-        let all: Vec<Mark> = self.waiting.lock().iter().flat_map(listed).collect();
+        let all: Vec<ReadMark> = self.pending.lock().iter().flat_map(marks_of_user).collect();
         self.propose(store, all).await;
     }
 
-    /// The same as [`Marks::flush`] for the marks of one user.
-    pub async fn flush_of(&self, store: &Store, ns: &Namespace, user: &User) {
-        let whose = (ns.clone(), user.clone());
-        let own: Vec<Mark> = self.waiting.lock().get_key_value(&whose).into_iter().flat_map(listed).collect();
-        self.propose(store, own).await;
+    /// The same as [`PendingReadMarks::flush`] for the marks of one user.
+    pub async fn flush_user(&self, store: &Store, ns: &Namespace, user: &User) {
+        let key = (ns.clone(), user.clone());
+        let marks: Vec<ReadMark> =
+            self.pending.lock().get_key_value(&key).into_iter().flat_map(marks_of_user).collect();
+        self.propose(store, marks).await;
     }
 
     /// Proposes marks. They stay pending until they are committed, so a failed proposal is retried.
-    async fn propose(&self, store: &Store, marks: Vec<Mark>) {
-        for slice in marks.chunks(SLICE) {
-            if store.call(Command::Read(slice.to_vec())).await.is_err() {
-                return self.news.notify_one();
+    async fn propose(&self, store: &Store, marks: Vec<ReadMark>) {
+        for batch in marks.chunks(BATCH_MAX) {
+            if store.execute(Command::Read(batch.to_vec())).await.is_err() {
+                return self.wakeup.notify_one();
             }
-            slice.iter().for_each(|mark| self.forget(mark));
+            batch.iter().for_each(|mark| self.remove_committed(mark));
         }
     }
 
     /// Removes a committed mark, unless it has advanced meanwhile.
-    fn forget(&self, Mark { ns, user, room, message }: &Mark) {
-        let (mut waiting, whose) = (self.waiting.lock(), (ns.clone(), user.clone()));
-        let Some(rooms) = waiting.get_mut(&whose).filter(|rooms| rooms.get(room) == Some(message)) else { return };
+    fn remove_committed(&self, ReadMark { ns, user, room, message }: &ReadMark) {
+        let (mut pending, key) = (self.pending.lock(), (ns.clone(), user.clone()));
+        let Some(rooms) = pending.get_mut(&key).filter(|rooms| rooms.get(room) == Some(message)) else { return };
         rooms.remove(room);
         if rooms.is_empty() {
-            waiting.remove(&whose);
+            pending.remove(&key);
         }
     }
 }
 
-fn listed(((ns, user), rooms): (&(Namespace, User), &ByRoom)) -> impl Iterator<Item = Mark> {
-    rooms.iter().map(|(room, message)| Mark {
+fn marks_of_user(((ns, user), rooms): (&(Namespace, User), &MarksByRoom)) -> impl Iterator<Item = ReadMark> {
+    rooms.iter().map(|(room, message)| ReadMark {
         ns: ns.clone(),
         user: user.clone(),
         room: room.clone(),
@@ -92,15 +93,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_mark_waits_until_the_log_has_it() {
+    fn newest_mark_stays_pending_until_committed() {
         let (ns, user, room) = (Namespace::new("/").unwrap(), User::new("ada").unwrap(), Room::new("r").unwrap());
-        let mark = |at| Mark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: Position(at) };
-        let marks = Marks::default();
-        let waiting = || marks.waiting.lock().iter().flat_map(listed).collect::<Vec<_>>();
+        let mark = |at| ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: Position(at) };
+        let marks = PendingReadMarks::default();
+        let pending = || marks.pending.lock().iter().flat_map(marks_of_user).collect::<Vec<_>>();
         [5, 9, 7].into_iter().for_each(|at| marks.add(mark(at)));
-        marks.forget(&mark(5));
-        assert_eq!(waiting(), [mark(9)]);
-        marks.forget(&mark(9));
-        assert!(marks.waiting.lock().is_empty());
+        marks.remove_committed(&mark(5));
+        assert_eq!(pending(), [mark(9)]);
+        marks.remove_committed(&mark(9));
+        assert!(marks.pending.lock().is_empty());
     }
 }

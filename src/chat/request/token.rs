@@ -7,25 +7,25 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::Worker;
+use super::EventWorker;
 use crate::{
-    auth::{Mode, TokenRefusal},
+    auth::{AuthMode, TokenRefusal},
     chat::{
         Chat,
         delivery::{graceful_close, seat::Seat},
         wire::{
             payload::EventPayload,
-            refusal::{Refused, UNREADABLE_KEYS},
+            refusal::{ChatRefusal, UNREADABLE_KEYS},
         },
     },
 };
 
 impl Chat {
     /// Closes the connections of clients whose token was signed with a key that was removed from its file. Never ends.
-    pub async fn watch_keys(&self) {
+    pub async fn watch_removed_keys(&self) {
         loop {
-            self.auth.lost_key().await;
-            let is_void = |seat: &Arc<Seat>| seat.key().is_some_and(|key| !self.auth.has_key(key));
+            self.auth.key_removed().await;
+            let is_void = |seat: &Arc<Seat>| seat.signing_key().is_some_and(|key| !self.auth.has_key(key));
             let void = self.seats.transports().into_iter().filter(|(_, seats)| seats.iter().any(is_void));
             let closing: Vec<_> = void.map(|(transport, seats)| graceful_close::close(transport, seats)).collect();
             tracing::info!(
@@ -37,27 +37,29 @@ impl Chat {
     }
 }
 
-impl Worker {
+impl EventWorker {
     /// Accepts a new token of the same user.
-    pub(super) async fn renew(&mut self, payload: &EventPayload<'_>) -> Result<Value, Refused> {
+    pub(super) async fn renew_token(&mut self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
         let token = payload.token()?;
-        let Mode::Tokens(tokens) = &self.chat.auth.mode else {
-            return Err(payload.wrong("this server asks for no tokens (its setting auth is not jwt)"));
+        let AuthMode::Tokens(tokens) = &self.chat.auth.mode else {
+            return Err(payload.bad_request("this server asks for no tokens (its setting auth is not jwt)"));
         };
-        let identity = tokens.check(&token, self.chat.time()).await.map_err(|why| match why {
+        let identity = tokens.check(&token, self.chat.cluster_time()).await.map_err(|why| match why {
             TokenRefusal::NoKeys => UNREADABLE_KEYS,
-            why => Refused::token(why),
+            why => ChatRefusal::bad_token(why),
         })?;
-        if self.chat.user_meant(identity.user) != self.seat.user {
-            return Err(Refused::token("it belongs to another user, who needs a separate connection"));
+        if self.chat.resolve_user(identity.user) != self.seat.user {
+            return Err(ChatRefusal::bad_token("it belongs to another user, who needs a separate connection"));
         }
-        if !identity.rights.namespaces.cover(self.seat.ns.as_str()) {
-            return Err(Refused::token(TokenRefusal::Namespace));
+        if !identity.rights.namespaces.matches(self.seat.ns.as_str()) {
+            return Err(ChatRefusal::bad_token(TokenRefusal::Namespace));
         }
-        self.chat.seats.limit(&self.seat.holder, identity.rights.clone());
+        self.chat.seats.set_rights(&self.seat.holder, identity.rights.clone());
         self.rights = identity.rights;
-        self.seat.is_proved(identity.expires, identity.key);
-        self.chat.describe(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false).await;
+        self.seat.set_credentials(identity.expires, identity.key);
+        self.chat
+            .store_profile(&self.seat.holder, &self.seat.ns, &self.seat.user, identity.info.as_deref(), false)
+            .await;
         Ok(json!({ "expires": identity.expires.map(|expires| expires.as_secs()) }))
     }
 
@@ -66,7 +68,7 @@ impl Worker {
         let Some(expires) = self.seat.expires() else { return std::future::pending().await };
         loop {
             // The time left is recalculated after the wait, because the wall clock may have been changed.
-            match self.chat.auth.time_left(expires, self.chat.time()) {
+            match self.chat.auth.time_left(expires, self.chat.cluster_time()) {
                 Duration::ZERO => return,
                 left => sleep(left).await,
             }
@@ -74,10 +76,10 @@ impl Worker {
     }
 
     /// Closes the client's connection gracefully, with all its namespaces, as a planned stop of the node does.
-    pub(super) async fn let_go(&self) {
+    pub(super) async fn close_connection(&self) {
         if let Some(transport) = self.seat.transport() {
             tracing::debug!(peer = %transport.peer(), "a client's token has expired: it has to connect again");
-            let seats = self.chat.seats.on(&transport);
+            let seats = self.chat.seats.on_transport(&transport);
             graceful_close::close(transport, seats).await;
         }
     }

@@ -8,35 +8,40 @@ use futures_util::future::BoxFuture;
 use moim_raft::command::Room;
 use serde_json::value::RawValue;
 
-use super::Worker;
+use super::EventWorker;
 use crate::{
     chat::wire::{
         payload::EventPayload,
-        refusal::{NOT_MEMBER, Refused},
+        refusal::{ChatRefusal, NOT_MEMBER},
     },
     socketio::Ack,
 };
 
-impl Worker {
+impl EventWorker {
     /// Acks with a view of this node's state, after everything that the client sent before has been played. The ack may
     /// be large, so the state is read only when the client has received most of what was written to it (backpressure).
-    pub(super) async fn show(&self, event: &str, ack: Ack, view: BoxFuture<'_, Result<Box<RawValue>, Refused>>) {
+    pub(super) async fn ack_with_view(
+        &self,
+        event: &str,
+        ack: Ack,
+        view: BoxFuture<'_, Result<Box<RawValue>, ChatRefusal>>,
+    ) {
         // These waits come before the state is read. Otherwise events that happen during the waits would be missing
         // from the ack, but reach the client before it.
-        self.seat.settled().await;
-        self.seat.eased().await;
-        let quiet = self.seat.quiet().await;
+        self.seat.replay_finished().await;
+        self.seat.wait_for_capacity().await;
+        let permit = self.seat.quiesce().await;
         match view.await {
-            Ok(view) => _ = self.seat.page(ack, &view),
+            Ok(view) => _ = self.seat.write_page(ack, &view),
             Err(refused) => {
-                drop(quiet);
-                self.answer(event, ack, Err(refused)).await;
+                drop(permit);
+                self.send_ack(event, ack, Err(refused)).await;
             }
         }
     }
 
     /// Returns the room if this client receives in it.
-    fn room(&self, payload: &EventPayload) -> Result<Room, Refused> {
+    fn joined_room(&self, payload: &EventPayload) -> Result<Room, ChatRefusal> {
         let room = payload.room()?;
         if self.receives_in(&room) { Ok(room) } else { Err(NOT_MEMBER) }
     }

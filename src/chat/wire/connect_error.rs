@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Refusal of a CONNECT. All but `Cut` are permanent: a stock client does not reconnect by itself.
 #[derive(Clone, Debug)]
-pub enum Final {
+pub enum ConnectRefusal {
     /// Holds the reason, for the client's developer.
     Unauthorized(String),
     /// Holds the reason, for the user.
@@ -17,7 +17,7 @@ pub enum Final {
     Cut,
 }
 
-impl fmt::Display for Final {
+impl fmt::Display for ConnectRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unauthorized(_) => "unauthorized",

@@ -5,7 +5,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::value::RawValue;
 
-use crate::{json, socketio::name_rule};
+use crate::{json, socketio::invalid_name_message};
 
 /// A name as it was sent. Its length and characters are not checked yet.
 pub struct SentName(pub String);
@@ -13,7 +13,7 @@ pub struct SentName(pub String);
 impl<'de> Deserialize<'de> for SentName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let sent = Box::<RawValue>::deserialize(deserializer)?;
-        let name = json::text(sent.get()).map(Self);
+        let name = json::parse_name(sent.get()).map(Self);
         name.map_err(|other| D::Error::custom(format!("a name is text or a whole number, not {other}")))
     }
 }
@@ -34,13 +34,15 @@ impl JsonSchema for SentName {
 
 /// Reads a list of rooms.
 pub fn rooms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Room>, D::Error> {
-    let room = |SentName(name)| Room::new(&name).ok_or_else(|| D::Error::custom(name_rule("a room's name", &name)));
+    let room =
+        |SentName(name)| Room::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a room's name", &name)));
     Vec::deserialize(deserializer)?.into_iter().map(room).collect()
 }
 
 /// Reads a list of users.
 pub fn users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<User>, D::Error> {
-    let user = |SentName(name)| User::new(&name).ok_or_else(|| D::Error::custom(name_rule("a user's name", &name)));
+    let user =
+        |SentName(name)| User::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a user's name", &name)));
     Vec::deserialize(deserializer)?.into_iter().map(user).collect()
 }
 

@@ -6,33 +6,33 @@ use moim_raft::command::{EMOJI_BYTES_MAX, MID_CHARS_MAX, Position, Room, User};
 
 use serde_json::value::RawValue;
 
-use super::refusal::Refused;
-use crate::json::{self, Object, shortest};
+use super::refusal::ChatRefusal;
+use crate::json::{self, RawObject, minify};
 
 /// Number of entries or users in one page, if the client sets no limit.
-const PAGE_DEFAULT: usize = 100;
-pub const PAGE_MAX: usize = 1000;
+const PAGE_SIZE_DEFAULT: usize = 100;
+pub const PAGE_SIZE_MAX: usize = 1000;
 /// Maximum number of users that one request names.
-const NAMES_MAX: usize = 100;
+const USER_NAMES_MAX: usize = 100;
 
 /// Members of a message that the server writes itself.
-const SERVERS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
+const RESERVED_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
 /// Prefix of all other names that are reserved for the server.
-const SERVERS_PREFIX: &str = "moim";
+const RESERVED_PREFIX: &str = "moim";
 
 /// The first argument of an event.
 pub struct EventPayload<'a> {
     event: &'a str,
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
-    object: Option<Object<'a>>,
+    object: Option<RawObject<'a>>,
     /// Resolves a name to the room that it refers to.
-    meant: &'a (dyn Fn(Room) -> Room + Sync),
+    resolve_room: &'a (dyn Fn(Room) -> Room + Sync),
 }
 
 /// A message as its sender wrote it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct SentMessage {
+pub struct IncomingMessage {
     /// Any JSON value.
     pub text: String,
     /// The other members of the object, as JSON without its braces.
@@ -41,9 +41,9 @@ pub struct SentMessage {
 }
 
 impl<'a> EventPayload<'a> {
-    pub fn new(event: &'a str, json: Option<&'a str>, meant: &'a (dyn Fn(Room) -> Room + Sync)) -> Self {
+    pub fn new(event: &'a str, json: Option<&'a str>, resolve_room: &'a (dyn Fn(Room) -> Room + Sync)) -> Self {
         let json = json.filter(|json| *json != "null");
-        Self { event, json, object: json.and_then(Object::read), meant }
+        Self { event, json, object: json.and_then(RawObject::read), resolve_room }
     }
 
     pub fn event(&self) -> &'a str {
@@ -55,158 +55,167 @@ impl<'a> EventPayload<'a> {
     }
 
     /// Name of the room, which is the whole payload or the member `room` of an object.
-    pub fn room(&self) -> Result<Room, Refused> {
+    pub fn room(&self) -> Result<Room, ChatRefusal> {
         let json = match &self.object {
-            Some(object) => object.given("room"),
+            Some(object) => object.get_non_null("room"),
             None => self.json,
         };
-        let json = json.ok_or_else(|| self.wrong("room is missing"))?;
-        let name = self.text("room", json)?;
-        Room::new(&name).map(self.meant).ok_or_else(|| Refused::room_name(&name))
+        let json = json.ok_or_else(|| self.bad_request("room is missing"))?;
+        let name = self.parse_text("room", json)?;
+        Room::new(&name).map(self.resolve_room).ok_or_else(|| ChatRefusal::bad_room_name(&name))
     }
 
     /// True if the request is for this session alone (`only: "session"`), and not for its user.
-    pub fn is_for_session(&self) -> Result<bool, Refused> {
-        match self.given("only").map(json::text) {
+    pub fn is_for_session(&self) -> Result<bool, ChatRefusal> {
+        match self.field("only").map(json::parse_name) {
             None => Ok(false),
             Some(Ok(only)) if only == "session" => Ok(true),
-            Some(_) => Err(self.wrong("only can be \"session\", or be left out")),
+            Some(_) => Err(self.bad_request("only can be \"session\", or be left out")),
         }
     }
 
     /// Reads the member `name` as the name of a user.
-    pub fn user(&self, name: &str) -> Result<Option<User>, Refused> {
-        let Some(json) = self.given(name) else { return Ok(None) };
-        let user = User::new(self.text(name, json)?);
-        user.map(Some).ok_or_else(|| self.wrong(format_args!("{name} is no user's name")))
+    pub fn user(&self, name: &str) -> Result<Option<User>, ChatRefusal> {
+        let Some(json) = self.field(name) else { return Ok(None) };
+        let user = User::new(self.parse_text(name, json)?);
+        user.map(Some).ok_or_else(|| self.bad_request(format_args!("{name} is no user's name")))
     }
 
     /// The users in the member `names`.
-    pub fn names(&self) -> Result<Option<Vec<User>>, Refused> {
-        let Some(json) = self.given("names") else { return Ok(None) };
-        let names = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= NAMES_MAX);
-        let users = names.and_then(|names| names.iter().map(|name| User::new(json::text(name.get()).ok()?)).collect());
-        users.map(Some).ok_or_else(|| self.wrong(format_args!("names is no array of up to {NAMES_MAX} users' names")))
+    pub fn names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
+        let Some(json) = self.field("names") else { return Ok(None) };
+        let names = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= USER_NAMES_MAX);
+        let users =
+            names.and_then(|names| names.iter().map(|name| User::new(json::parse_name(name.get()).ok()?)).collect());
+        users
+            .map(Some)
+            .ok_or_else(|| self.bad_request(format_args!("names is no array of up to {USER_NAMES_MAX} users' names")))
     }
 
     /// True if the request names a user with `to`, and no room.
     pub fn is_direct(&self) -> bool {
-        self.given("to").is_some() && self.given("room").is_none()
+        self.field("to").is_some() && self.field("room").is_none()
     }
 
     /// The members `room` and `id`.
-    pub fn message_in_room(&self) -> Result<(Room, Position), Refused> {
-        Ok((self.room()?, self.id("id")?.ok_or_else(|| self.wrong("id is missing"))?))
+    pub fn room_and_message_id(&self) -> Result<(Room, Position), ChatRefusal> {
+        Ok((self.room()?, self.id("id")?.ok_or_else(|| self.bad_request("id is missing"))?))
     }
 
     /// The member `emoji`.
-    pub fn emoji(&self) -> Result<String, Refused> {
-        let json = self.given("emoji").ok_or_else(|| self.wrong("emoji is missing"))?;
+    pub fn emoji(&self) -> Result<String, ChatRefusal> {
+        let json = self.field("emoji").ok_or_else(|| self.bad_request("emoji is missing"))?;
         let is_emoji = |text: &String| (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
-        let wrong =
-            || self.wrong(format_args!("emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters"));
+        let wrong = || {
+            self.bad_request(format_args!(
+                "emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters"
+            ))
+        };
         serde_json::from_str(json).ok().filter(is_emoji).ok_or_else(wrong)
     }
 
     /// Reads the member `name` as the id of a message.
-    pub fn id(&self, name: &str) -> Result<Option<Position>, Refused> {
-        let Some(json) = self.given(name) else { return Ok(None) };
-        let id = self.text(name, json)?.parse();
-        id.map(Some).map_err(|()| self.wrong(format_args!("{name} is no message's id, such as \"000000000mk\"")))
+    pub fn id(&self, name: &str) -> Result<Option<Position>, ChatRefusal> {
+        let Some(json) = self.field(name) else { return Ok(None) };
+        let id = self.parse_text(name, json)?.parse();
+        id.map(Some).map_err(|()| self.bad_request(format_args!("{name} is no message's id, such as \"000000000mk\"")))
     }
 
     /// The member `token`, a string.
-    pub fn token(&self) -> Result<String, Refused> {
-        let json = self.given("token").ok_or_else(|| self.wrong("token is missing"))?;
-        serde_json::from_str(json).map_err(|_| self.wrong("token is no string"))
+    pub fn token(&self) -> Result<String, ChatRefusal> {
+        let json = self.field("token").ok_or_else(|| self.bad_request("token is missing"))?;
+        serde_json::from_str(json).map_err(|_| self.bad_request("token is no string"))
     }
 
     /// The page size that the client requests, capped at `PAGE_SIZE_MAX`.
-    pub fn limit(&self) -> Result<usize, Refused> {
-        self.limit_or(PAGE_DEFAULT)
+    pub fn limit(&self) -> Result<usize, ChatRefusal> {
+        self.limit_or(PAGE_SIZE_DEFAULT)
     }
 
     /// The same as [`Self::limit`], with another default.
-    pub fn limit_or(&self, default: usize) -> Result<usize, Refused> {
-        let limit = self.given("limit").map(|json| json::text(json).ok().and_then(|digits| digits.parse().ok()));
+    pub fn limit_or(&self, default: usize) -> Result<usize, ChatRefusal> {
+        let limit = self.field("limit").map(|json| json::parse_name(json).ok().and_then(|digits| digits.parse().ok()));
         match limit {
             None => Ok(default),
-            Some(Some(limit @ 1..)) => Ok(PAGE_MAX.min(limit)),
-            Some(_) => Err(self.wrong("limit is not a whole number above 0")),
+            Some(Some(limit @ 1..)) => Ok(PAGE_SIZE_MAX.min(limit)),
+            Some(_) => Err(self.bad_request("limit is not a whole number above 0")),
         }
     }
 
     /// True if the member `name` is `true`.
-    pub fn asks_for(&self, name: &str) -> bool {
-        self.given(name) == Some("true")
+    pub fn is_true(&self, name: &str) -> bool {
+        self.field(name) == Some("true")
     }
 
     /// Reads the member `name` as `true` or `false`. Another value is refused, because a guess could do the opposite of what the
     /// client wants.
-    pub fn switch(&self, name: &str) -> Result<bool, Refused> {
-        let wrong = |_| self.wrong(format_args!("{name} is neither true nor false"));
-        self.given(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
+    pub fn strict_bool(&self, name: &str) -> Result<bool, ChatRefusal> {
+        let wrong = |_| self.bad_request(format_args!("{name} is neither true nor false"));
+        self.field(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
     }
 
     /// True if there is a member `name`, even one that is `null`.
-    pub fn has(&self, name: &str) -> bool {
+    pub fn has_field(&self, name: &str) -> bool {
         self.object.as_ref().is_some_and(|object| object.get(name).is_some())
     }
 
     /// Reads a message of at most `bytes_max` bytes: see [`IncomingMessage::check_size`].
-    pub fn message(&self, bytes_max: usize) -> Result<(Room, SentMessage), Refused> {
-        self.object.as_ref().ok_or_else(|| self.wrong("room and text are missing"))?;
-        Ok((self.room()?, self.said(None, bytes_max)?))
+    pub fn message(&self, bytes_max: usize) -> Result<(Room, IncomingMessage), ChatRefusal> {
+        self.object.as_ref().ok_or_else(|| self.bad_request("room and text are missing"))?;
+        Ok((self.room()?, self.parse_message(None, bytes_max)?))
     }
 
     /// Reads a direct message. `to` does not become one of its fields.
-    pub fn direct_message(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
-        self.said(Some("to"), bytes_max)
+    pub fn direct_message(&self, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
+        self.parse_message(Some("to"), bytes_max)
     }
 
     /// Reads the new text and fields of an edit. A `mid` belongs to the original message, and is ignored.
-    pub fn new_text(&self, bytes_max: usize) -> Result<SentMessage, Refused> {
-        self.said(Some("mid"), bytes_max)
+    pub fn edited_message(&self, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
+        self.parse_message(Some("mid"), bytes_max)
     }
 
-    fn said(&self, ignored: Option<&str>, bytes_max: usize) -> Result<SentMessage, Refused> {
-        let object = self.object.as_ref().ok_or_else(|| self.wrong("text is missing"))?;
-        let text = object.get("text").ok_or_else(|| self.wrong("text is missing"))?;
-        let mid = if ignored == Some("mid") { None } else { mid(object).map_err(|wrong| self.wrong(wrong))? };
-        let fields = fields(object.members().filter(|(name, _)| Some(*name) != ignored));
-        SentMessage { text: text.to_owned(), fields: fields.map_err(|wrong| self.wrong(wrong))?, mid }.within(bytes_max)
+    fn parse_message(&self, ignored: Option<&str>, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
+        let object = self.object.as_ref().ok_or_else(|| self.bad_request("text is missing"))?;
+        let text = object.get("text").ok_or_else(|| self.bad_request("text is missing"))?;
+        let mid =
+            if ignored == Some("mid") { None } else { parse_mid(object).map_err(|wrong| self.bad_request(wrong))? };
+        let fields = custom_fields(object.members().filter(|(name, _)| Some(*name) != ignored));
+        IncomingMessage { text: text.to_owned(), fields: fields.map_err(|wrong| self.bad_request(wrong))?, mid }
+            .check_size(bytes_max)
     }
 
     /// All members except `room` and `user`, as JSON without braces. A relayed event carries them.
-    pub fn others(&self) -> String {
-        let members = self.object.iter().flat_map(Object::members).filter(|(name, _)| !["room", "user"].contains(name));
-        joined(members)
+    pub fn relayed_fields(&self) -> String {
+        let members =
+            self.object.iter().flat_map(RawObject::members).filter(|(name, _)| !["room", "user"].contains(name));
+        join_fields(members)
     }
 
     /// JSON of a member that exists and is not `null`.
-    fn given(&self, name: &str) -> Option<&'a str> {
-        self.object.as_ref()?.given(name)
+    fn field(&self, name: &str) -> Option<&'a str> {
+        self.object.as_ref()?.get_non_null(name)
     }
 
-    fn text(&self, name: &str, json: &str) -> Result<String, Refused> {
-        json::text(json).map_err(|other| self.wrong(format_args!("{name} is {other} instead of text")))
+    fn parse_text(&self, name: &str, json: &str) -> Result<String, ChatRefusal> {
+        json::parse_name(json).map_err(|other| self.bad_request(format_args!("{name} is {other} instead of text")))
     }
 
-    pub fn wrong(&self, wrong: impl Display) -> Refused {
-        Refused::bad_request(self.event, wrong)
+    pub fn bad_request(&self, wrong: impl Display) -> ChatRefusal {
+        ChatRefusal::bad_request(self.event, wrong)
     }
 }
 
-impl SentMessage {
+impl IncomingMessage {
     /// Refuses a message above `bytes_max`. Its text and other members count together, as minified JSON. If the JSON is
     /// too long as the sender's library wrote it, white space and unnecessary escapes are removed.
-    pub fn within(self, bytes_max: usize) -> Result<Self, Refused> {
+    pub fn check_size(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
         if self.bytes() <= bytes_max {
             return Ok(self);
         }
-        let message = Self { text: shortest(&self.text), fields: shortest(&self.fields), ..self };
+        let message = Self { text: minify(&self.text), fields: minify(&self.fields), ..self };
         match message.bytes() {
-            bytes if bytes > bytes_max => Err(Refused::too_large(bytes, bytes_max)),
+            bytes if bytes > bytes_max => Err(ChatRefusal::too_large(bytes, bytes_max)),
             _ => Ok(message),
         }
     }
@@ -217,29 +226,29 @@ impl SentMessage {
 }
 
 /// The `mid` of a message's object, or the reason why it is invalid.
-pub fn mid(object: &Object) -> Result<Option<String>, String> {
-    let Some(json) = object.given("mid") else { return Ok(None) };
+pub fn parse_mid(object: &RawObject) -> Result<Option<String>, String> {
+    let Some(json) = object.get_non_null("mid") else { return Ok(None) };
     let mid = serde_json::from_str::<String>(json).ok();
     let mid = mid.filter(|mid| (1..=MID_CHARS_MAX).contains(&mid.chars().count()));
     mid.map(Some).ok_or_else(|| format!("mid is not a string of 1 to {MID_CHARS_MAX} characters"))
 }
 
 /// The custom members of a message's object, which the server only forwards, or the reason why one is invalid.
-pub fn fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
-    let own: Vec<_> = members.filter(|(name, _)| !SERVERS.contains(name)).collect();
-    match own.iter().find(|(name, _)| name.starts_with(SERVERS_PREFIX)) {
+pub fn custom_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
+    let custom: Vec<_> = members.filter(|(name, _)| !RESERVED_FIELDS.contains(name)).collect();
+    match custom.iter().find(|(name, _)| name.starts_with(RESERVED_PREFIX)) {
         Some((name, _)) => Err(format!("{name} is a name for the server's own use, as are all that begin with moim")),
-        None => Ok(joined(own.into_iter())),
+        None => Ok(join_fields(custom.into_iter())),
     }
 }
 
 /// True for a member of a message that only the server writes.
-pub fn is_servers(name: &str) -> bool {
-    SERVERS.contains(&name) || name.starts_with(SERVERS_PREFIX)
+pub fn is_reserved_field(name: &str) -> bool {
+    RESERVED_FIELDS.contains(&name) || name.starts_with(RESERVED_PREFIX)
 }
 
 /// Members of an object as JSON, without its braces.
-pub fn joined<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub fn join_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",")
 }
 

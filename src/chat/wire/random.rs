@@ -1,13 +1,13 @@
 //! Random bytes and texts, for ids and secrets.
 
-use moim_raft::command::url_safe;
+use moim_raft::command::url_safe_text;
 
 /// Returns `N` random characters that are allowed in a URL.
 pub fn random_text<const N: usize>() -> String {
-    url_safe(&random::<N>())
+    url_safe_text(&random_bytes::<N>())
 }
 
-pub fn random<const N: usize>() -> [u8; N] {
+pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // The server stops if there is no random generator: ids that can be guessed would be worse than no server.
     getrandom::fill(&mut bytes).expect("the operating system has a random generator");

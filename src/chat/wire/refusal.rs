@@ -7,15 +7,15 @@ use moim_raft::command::Refusal;
 use crate::{
     config::Ability,
     protocol::{EventKind, reserved},
-    socketio::name_rule,
+    socketio::invalid_name_message,
 };
 
 /// Maximum number of characters of client text that a refusal quotes.
-const QUOTED_MAX: usize = 64;
+const QUOTED_CHARS_MAX: usize = 64;
 
 /// The error response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ChatRefusal {
     /// Stable identifier of the reason, for programs.
     pub code: &'static str,
     pub message: Cow<'static, str>,
@@ -23,66 +23,69 @@ pub struct Refused {
     pub retry: bool,
 }
 
-pub const NOT_MEMBER: Refused = fixed("not_member", "join the room first", false);
-pub const FORBIDDEN: Refused = fixed("forbidden", "this client has no right to do this in this room", false);
-pub const NOT_OF_THIS_USER: Refused =
-    fixed("forbidden", "this client has no right to write to this user, or to join this room", false);
-pub const NOT_AUTHOR: Refused = fixed("forbidden", "only its author can edit or delete a message", false);
-pub const BLOCKED: Refused = fixed("blocked", "one of the two users has blocked the other", false);
-pub const NOT_FOUND: Refused =
-    fixed("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
-pub const EDIT_TOO_LARGE: Refused = fixed(
+pub const NOT_MEMBER: ChatRefusal = static_refusal("not_member", "join the room first", false);
+pub const FORBIDDEN: ChatRefusal =
+    static_refusal("forbidden", "this client has no right to do this in this room", false);
+pub const FORBIDDEN_CONVERSATION: ChatRefusal =
+    static_refusal("forbidden", "this client has no right to write to this user, or to join this room", false);
+pub const NOT_AUTHOR: ChatRefusal = static_refusal("forbidden", "only its author can edit or delete a message", false);
+pub const BLOCKED: ChatRefusal = static_refusal("blocked", "one of the two users has blocked the other", false);
+pub const NOT_FOUND: ChatRefusal =
+    static_refusal("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
+pub const EDIT_TOO_LARGE: ChatRefusal = static_refusal(
     "too_large",
     "edits have made this room's history twice as large as history.bytes; send a new message instead",
     false,
 );
-pub const TOO_MANY_REACTIONS: Refused = fixed(
+pub const TOO_MANY_REACTIONS: ChatRefusal = static_refusal(
     "too_many_reactions",
     "this message has as many emojis or reactions as it can take, or is too old for them",
     false,
 );
-pub const TOO_MANY_BLOCKS: Refused =
-    fixed("too_many_blocks", "this user has blocked 1000 others; remove a block first", false);
-pub const OLDER_NODES: Refused =
-    fixed("unavailable", "this can be used when all nodes of the cluster run a version that knows it", true);
-pub const TOO_MANY_ROOMS: Refused = fixed("too_many_rooms", "leave a room first", false);
-pub const MID_REUSED: Refused =
-    fixed("mid_reused", "this mid was used for another message; make a new one for each message", false);
-pub const SESSION_MOVED: Refused = fixed("unavailable", "another connection has taken over this session", true);
-pub const UNAVAILABLE: Refused = fixed("unavailable", "no quorum responded in time; the outcome is not known", true);
-pub const SESSION_ONLY: Refused = fixed(
+pub const TOO_MANY_BLOCKS: ChatRefusal =
+    static_refusal("too_many_blocks", "this user has blocked 1000 others; remove a block first", false);
+pub const UNSUPPORTED_BY_CLUSTER: ChatRefusal =
+    static_refusal("unavailable", "this can be used when all nodes of the cluster run a version that knows it", true);
+pub const TOO_MANY_ROOMS: ChatRefusal = static_refusal("too_many_rooms", "leave a room first", false);
+pub const MID_REUSED: ChatRefusal =
+    static_refusal("mid_reused", "this mid was used for another message; make a new one for each message", false);
+pub const SESSION_MOVED: ChatRefusal =
+    static_refusal("unavailable", "another connection has taken over this session", true);
+pub const UNAVAILABLE: ChatRefusal =
+    static_refusal("unavailable", "no quorum responded in time; the outcome is not known", true);
+pub const SESSION_ONLY_UNSUPPORTED: ChatRefusal = static_refusal(
     "unavailable",
     "only: \"session\" can be used when all nodes of the cluster run a version that knows it",
     true,
 );
-pub const TOO_MANY_SESSIONS: Refused = fixed(
+pub const TOO_MANY_SESSIONS: ChatRefusal = static_refusal(
     "too_many_sessions",
     "this user has as many connections as one user may have (limits.connections-per-user); close some of them",
     true,
 );
-pub const RATE_LIMITED: Refused = fixed(
+pub const RATE_LIMITED: ChatRefusal = static_refusal(
     "rate_limited",
     "this client sends more events than can be processed; send the next ones when some of them have been acknowledged",
     true,
 );
-pub const HISTORY_FULL: Refused = fixed(
+pub const HISTORY_QUOTA_EXCEEDED: ChatRefusal = static_refusal(
     "rate_limited",
     "this user has filled as much history as one user may in an hour (limits.history-per-user); send this message again later",
     true,
 );
-pub const UNREADABLE_KEYS: Refused = fixed(
+pub const UNREADABLE_KEYS: ChatRefusal = static_refusal(
     "unavailable",
     "the keys that tokens are signed with cannot be read now; the token before it stays in use",
     true,
 );
-pub const RELAYED_TOO_LARGE: Refused =
-    fixed("too_large", "a relayed event, which is not stored, must be smaller than 64 KiB", false);
+pub const RELAYED_TOO_LARGE: ChatRefusal =
+    static_refusal("too_large", "a relayed event, which is not stored, must be smaller than 64 KiB", false);
 
-const fn fixed(code: &'static str, message: &'static str, retry: bool) -> Refused {
-    Refused { code, message: Cow::Borrowed(message), retry }
+const fn static_refusal(code: &'static str, message: &'static str, retry: bool) -> ChatRefusal {
+    ChatRefusal { code, message: Cow::Borrowed(message), retry }
 }
 
-impl Refused {
+impl ChatRefusal {
     /// Refuses a payload that is invalid for `event`. The message shows a valid example.
     pub fn bad_request(event: &str, wrong: impl Display) -> Self {
         let payload = EventKind::named(event).unwrap_or(EventKind::Relayed).spec().example;
@@ -91,22 +94,22 @@ impl Refused {
     }
 
     /// Refuses a request that did not come as an event.
-    pub fn wrong(wrong: impl Into<String>) -> Self {
+    pub fn invalid_request(wrong: impl Into<String>) -> Self {
         Self::new("bad_request", wrong.into())
     }
 
     /// Refuses an event whose arguments the application's handler cannot deserialize.
-    pub fn arguments(event: &str, wrong: impl Display) -> Self {
+    pub fn bad_arguments(event: &str, wrong: impl Display) -> Self {
         Self::new("bad_request", format!("the server's handler of {} takes other arguments: {wrong}", quoted(event)))
     }
 
     /// Refuses an event that the application's middleware has rejected.
-    pub fn by_program(why: String) -> Self {
+    pub fn by_app(why: String) -> Self {
         Self::new("refused", why)
     }
 
     /// Refuses a client whose `auth` the application's handler cannot deserialize.
-    pub fn auth(wrong: impl Display) -> Self {
+    pub fn bad_auth(wrong: impl Display) -> Self {
         Self::new("bad_request", format!("the server's handler of connections takes another auth: {wrong}"))
     }
 
@@ -116,12 +119,12 @@ impl Refused {
     }
 
     /// Refuses a new token, with the reason. The previous token stays in use.
-    pub fn token(why: impl Display) -> Self {
+    pub fn bad_token(why: impl Display) -> Self {
         Self::new("unauthorized", format!("this token is refused, and the one before it stays in use: {why}"))
     }
 
-    pub fn room_name(name: &str) -> Self {
-        Self::new("room_name", name_rule("a room's name", name))
+    pub fn bad_room_name(name: &str) -> Self {
+        Self::new("room_name", invalid_name_message("a room's name", name))
     }
 
     /// Refuses a message of `bytes` bytes, where only `max` are allowed.
@@ -131,7 +134,7 @@ impl Refused {
     }
 
     /// Refuses an event that the setting `can` does not allow.
-    pub fn switched_off(ability: Ability) -> Self {
+    pub fn ability_disabled(ability: Ability) -> Self {
         Self::new(
             "unknown_event",
             format!("this is switched off; the server's operator can add {ability} to the setting \"can\""),
@@ -139,7 +142,7 @@ impl Refused {
     }
 
     pub fn unknown_event(event: &str) -> Self {
-        let message = match reserved::is_ours(event) {
+        let message = match reserved::is_reserved(event) {
             true => format!("only the server sends an event with the name {}; choose another name", quoted(event)),
             false => format!(
                 "this server does not know the event {}; its operator can list it in the setting \"relay\"",
@@ -154,14 +157,14 @@ impl Refused {
     }
 }
 
-impl From<Refusal> for Refused {
+impl From<Refusal> for ChatRefusal {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NotMember => NOT_MEMBER,
             Refusal::TooManyRooms => TOO_MANY_ROOMS,
             Refusal::MidReused => MID_REUSED,
             Refusal::NotFound => NOT_FOUND,
-            Refusal::Forbidden => NOT_OF_THIS_USER,
+            Refusal::Forbidden => FORBIDDEN_CONVERSATION,
             Refusal::NotAuthor => NOT_AUTHOR,
             Refusal::Blocked => BLOCKED,
             Refusal::TooLarge => EDIT_TOO_LARGE,
@@ -180,12 +183,12 @@ impl From<Refusal> for Refused {
 
 /// Client text as a JSON string, truncated if it is long.
 pub fn quoted(word: &str) -> String {
-    serde_json::json!(cut(word)).to_string()
+    serde_json::json!(truncate(word)).to_string()
 }
 
 /// Truncates client text to `QUOTED_CHARS_MAX` characters and an ellipsis.
-pub fn cut(word: &str) -> String {
-    let mut short: String = word.chars().take(QUOTED_MAX).collect();
+pub fn truncate(word: &str) -> String {
+    let mut short: String = word.chars().take(QUOTED_CHARS_MAX).collect();
     if short.len() < word.len() {
         short.push('…');
     }

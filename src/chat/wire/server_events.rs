@@ -9,14 +9,14 @@ mod changes;
 
 use std::sync::{Arc, OnceLock};
 
-use moim_raft::command::{Broadcast, Position, Reactions, Room, RoomEntry, Said, Stamp, User, What};
+use moim_raft::command::{Broadcast, EntryBody, MessageContent, Position, Reactions, Room, RoomEntry, Stamp, User};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use self::changes::Added;
-pub use self::changes::{Counts, ReactionCounts, change, missed};
-use super::refusal::{Refused, cut};
-use crate::socketio::Encoded;
+use self::changes::MessageMetadata;
+pub use self::changes::{EmojiCounts, ReactionAck, change_event, missed_event};
+use super::refusal::{ChatRefusal, truncate};
+use crate::socketio::EncodedEvent;
 
 /// A message as its receivers get it. `text` is the sender's JSON, which is stored and forwarded verbatim.
 #[derive(Serialize)]
@@ -30,11 +30,11 @@ pub struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mid: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    moim: Option<Added<'a>>,
+    moim: Option<MessageMetadata<'a>>,
 }
 
 #[derive(Serialize)]
-struct MemberMoved<'a> {
+struct MembershipEvent<'a> {
     room: &'a str,
     user: &'a str,
     id: String,
@@ -47,7 +47,7 @@ struct MessageId<'a> {
 }
 
 #[derive(Serialize)]
-pub struct Ready<'a> {
+pub struct ReadyPayload<'a> {
     pub user: &'a str,
     pub sid: &'a str,
     pub rooms: Vec<&'a str>,
@@ -93,47 +93,47 @@ struct DrainNotice {
 
 /// Builds `{ ok: true, … }` with the fields of an object. The fields are inserted as text, so that JSON from clients
 /// stays unchanged.
-pub fn ok(fields: &impl Serialize) -> Box<RawValue> {
-    let fields = raw(fields);
+pub fn ok_ack(fields: &impl Serialize) -> Box<RawValue> {
+    let fields = to_raw_json(fields);
     let inner = fields.get().strip_prefix('{').expect("acks are objects");
     let comma = if inner == "}" { "" } else { "," };
     RawValue::from_string(format!("{{\"ok\":true{comma}{inner}")).expect("an object with one field more is one")
 }
 
-pub fn refused(refused: &Refused) -> Box<RawValue> {
-    raw(&refusal(refused.code, &refused.message, refused.retry))
+pub fn refusal_ack(refused: &ChatRefusal) -> Box<RawValue> {
+    to_raw_json(&error_body(refused.code, &refused.message, refused.retry))
 }
 
 /// `{ ok: false, error: { code, message, retry } }`.
-pub fn refusal(code: &str, message: &str, retry: bool) -> serde_json::Value {
+pub fn error_body(code: &str, message: &str, retry: bool) -> serde_json::Value {
     serde_json::json!({ "ok": false, "error": { "code": code, "message": message, "retry": retry } })
 }
 
 /// Encodes a value as JSON. Only for types that can always be encoded.
-pub fn raw(value: &impl Serialize) -> Box<RawValue> {
+pub fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
     to_raw_value(value).expect("wire structs are plain data")
 }
 
 /// An event in its two encodings for sockets.
 #[derive(Clone)]
-pub struct Played {
+pub struct PlayedEvent {
     /// For clients that can recover. Ends in the offset if the event is in the log, and never in a string otherwise.
-    pub with_offset: Encoded,
+    pub with_offset: EncodedEvent,
     /// For all other clients.
-    pub plain: Encoded,
+    pub plain: EncodedEvent,
 }
 
 /// Encodes events once for all sockets that get them. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Encoder {
+pub struct EventEncoder {
     /// Prefix of all offsets: `m1.`, four characters of the cluster id, and a dot.
     prefix: Arc<OnceLock<String>>,
 }
 
-impl Encoder {
+impl EventEncoder {
     /// Sets the cluster id, from which the prefix of all offsets is made. Call it once, before there is a seat: events
     /// that are encoded earlier reach nobody.
-    pub fn name(&self, cluster: &str) {
+    pub fn set_cluster_id(&self, cluster: &str) {
         let tag: String = cluster.chars().chain("----".chars()).take(4).collect();
         // An error means that the id is already set, and to the same value, because a node never changes to another
         // cluster.
@@ -155,46 +155,50 @@ impl Encoder {
     }
 
     /// Encodes a stored broadcast of an application handler.
-    pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> Played {
-        let encode = |offset| Encoded::broadcast(&broadcast.json, &broadcast.attachments, offset);
-        Played { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
+    pub fn encode_broadcast(&self, position: Position, broadcast: &Broadcast) -> PlayedEvent {
+        let encode = |offset| EncodedEvent::broadcast(&broadcast.json, &broadcast.attachments, offset);
+        PlayedEvent { with_offset: encode(Some(&self.offset(position))), plain: encode(None) }
     }
 
     /// Encodes an event that only moves a client's offset. A client that is left out of all broadcasts of a room could
     /// otherwise not recover once they are trimmed.
-    pub fn skipped(&self, position: Position) -> Played {
-        let event = Encoded::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position)));
-        Played { with_offset: event.clone(), plain: event }
+    pub fn encode_offset_only(&self, position: Position) -> PlayedEvent {
+        let event = EncodedEvent::broadcast(r#"["moim:offset"]"#, &[], Some(&self.offset(position)));
+        PlayedEvent { with_offset: event.clone(), plain: event }
     }
 
     /// Encodes an entry of a room for its receivers.
-    pub fn played(&self, room: &Room, entry: &RoomEntry) -> Played {
+    pub fn encode_entry(&self, room: &Room, entry: &RoomEntry) -> PlayedEvent {
         let (name, body) = match &entry.what {
-            What::Message { .. } | What::Object { .. } | What::Changed { .. } => ("message", message(room, entry)),
-            What::Joined => ("joined", moved(room, entry)),
-            What::Left => ("left", moved(room, entry)),
-            What::Deleted { message } => (DELETED, raw(&MessageId { room: room.as_str(), id: message.to_string() })),
+            EntryBody::Message { .. } | EntryBody::Object { .. } | EntryBody::Changed { .. } => {
+                ("message", message_json(room, entry))
+            }
+            EntryBody::Joined => ("joined", membership_json(room, entry)),
+            EntryBody::Left => ("left", membership_json(room, entry)),
+            EntryBody::Deleted { message } => {
+                (DELETED_EVENT, to_raw_json(&MessageId { room: room.as_str(), id: message.to_string() }))
+            }
         };
-        self.stored(name, &body, entry.position)
+        self.encode_logged(name, &body, entry.position)
     }
 
     /// Encodes an event that has a position in the log.
-    fn stored(&self, name: &str, body: &RawValue, position: Position) -> Played {
-        let with_offset = Encoded::with_offset(name, body, &self.offset(position));
-        Played { with_offset, plain: Encoded::new(name, &[body]) }
+    fn encode_logged(&self, name: &str, body: &RawValue, position: Position) -> PlayedEvent {
+        let with_offset = EncodedEvent::with_offset(name, body, &self.offset(position));
+        PlayedEvent { with_offset, plain: EncodedEvent::new(name, &[body]) }
     }
 }
 
 /// Encodes a message entry as JSON, without its reactions. Returns `null` for any other entry.
-pub fn message(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
-    message_with(room, entry, &Reactions::default())
+pub fn message_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
+    message_with_reactions(room, entry, &Reactions::default())
 }
 
 /// The same as [`message_json`], with these reactions.
-pub fn message_with(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
-    let Some(Said { text, fields, mid }) = entry.what.message() else { return raw(&()) };
+pub fn message_with_reactions(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Box<RawValue> {
+    let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
-    let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return raw(&()) };
+    let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return to_raw_json(&()) };
     let message = Message {
         room: room.as_str(),
         user: entry.user.name(),
@@ -202,64 +206,64 @@ pub fn message_with(room: &Room, entry: &RoomEntry, reactions: &Reactions) -> Bo
         id: entry.position.to_string(),
         at: entry.at,
         mid,
-        moim: Added::of(entry, reactions),
+        moim: MessageMetadata::of(entry, reactions),
     };
-    with_members(&message, fields)
+    append_fields(&message, fields)
 }
 
-fn moved(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
-    raw(&MemberMoved { room: room.as_str(), user: entry.user.as_str(), id: entry.position.to_string() })
+fn membership_json(room: &Room, entry: &RoomEntry) -> Box<RawValue> {
+    to_raw_json(&MembershipEvent { room: room.as_str(), user: entry.user.as_str(), id: entry.position.to_string() })
 }
 
-pub fn ready(ready: &Ready<'_>) -> Encoded {
-    Encoded::new("ready", &[&raw(ready)])
+pub fn ready(ready: &ReadyPayload<'_>) -> EncodedEvent {
+    EncodedEvent::new("ready", &[&to_raw_json(ready)])
 }
 
 /// Name of the event that reports that a message was deleted.
-const DELETED: &str = "moim:deleted";
+const DELETED_EVENT: &str = "moim:deleted";
 
 /// Name of the event that reports a refusal if the client requested no ack.
-pub const ERROR: &str = "moim:error";
+pub const ERROR_EVENT: &str = "moim:error";
 
 /// Reports a refusal without an ack. It concerns the named event, or the connection if `event` is `None`.
-pub fn error(event: Option<&str>, refused: &Refused) -> Encoded {
-    let Refused { code, message, .. } = refused;
-    Encoded::new(ERROR, &[&raw(&ErrorEvent { event: event.map(cut), code, message })])
+pub fn error(event: Option<&str>, refused: &ChatRefusal) -> EncodedEvent {
+    let ChatRefusal { code, message, .. } = refused;
+    EncodedEvent::new(ERROR_EVENT, &[&to_raw_json(&ErrorEvent { event: event.map(truncate), code, message })])
 }
 
 /// Body of a relayed event. `others` are the members that the client sent, as JSON without braces.
-pub fn relayed(room: &Room, user: &User, others: &str) -> Box<RawValue> {
-    with_members(&UserInRoom { room: room.as_str(), user: user.as_str() }, others)
+pub fn relayed_body(room: &Room, user: &User, others: &str) -> Box<RawValue> {
+    append_fields(&UserInRoom { room: room.as_str(), user: user.as_str() }, others)
 }
 
 /// Appends `others`, which are members as JSON without braces, to the members of an object.
-fn with_members(object: &impl Serialize, others: &str) -> Box<RawValue> {
-    let object = raw(object);
+fn append_fields(object: &impl Serialize, others: &str) -> Box<RawValue> {
+    let object = to_raw_json(object);
     match object.get().strip_suffix('}') {
-        Some(own) if !others.is_empty() => RawValue::from_string(format!("{own},{others}}}")).unwrap_or(object),
+        Some(base) if !others.is_empty() => RawValue::from_string(format!("{base},{others}}}")).unwrap_or(object),
         _ => object,
     }
 }
 
 pub fn typing_body(room: &Room, user: &User) -> Box<RawValue> {
-    raw(&UserInRoom { room: room.as_str(), user: user.as_str() })
+    to_raw_json(&UserInRoom { room: room.as_str(), user: user.as_str() })
 }
 
 /// Reports that a member of the room came online or went offline. This is not a room entry, so it has no offset, and
 /// does not end in a string.
-pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> Encoded {
+pub fn presence(room: &Room, user: &User, online: bool, seen: Option<Stamp>) -> EncodedEvent {
     let name = if online { "online" } else { "offline" };
-    Encoded::new(name, &[&raw(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])
+    EncodedEvent::new(name, &[&to_raw_json(&PresenceEvent { room: room.as_str(), user: user.as_str(), seen })])
 }
 
 /// Reports the number of members of a room, to a client that missed some `joined` and `left` events.
-pub fn members(room: &Room, count: u64) -> Encoded {
-    Encoded::new("moim:members", &[&raw(&MembersEvent { room: room.as_str(), count })])
+pub fn member_count(room: &Room, count: u64) -> EncodedEvent {
+    EncodedEvent::new("moim:members", &[&to_raw_json(&MembersEvent { room: room.as_str(), count })])
 }
 
 /// Sent just before a connection is closed for a planned stop.
-pub fn drain(within: std::time::Duration) -> Encoded {
-    Encoded::new("moim:drain", &[&raw(&DrainNotice { within: within.as_millis() as u64 })])
+pub fn drain_notice(within: std::time::Duration) -> EncodedEvent {
+    EncodedEvent::new("moim:drain", &[&to_raw_json(&DrainNotice { within: within.as_millis() as u64 })])
 }
 
 #[cfg(test)]
@@ -267,14 +271,14 @@ mod tests {
     use super::*;
 
     fn entry(text: &str) -> RoomEntry {
-        let what = What::Message { text: text.to_owned(), mid: None };
+        let what = EntryBody::Message { text: text.to_owned(), mid: None };
         RoomEntry { position: Position(812), at: 5, user: User::new("ada").unwrap(), what }
     }
 
     #[test]
-    fn text_goes_on_as_it_came() {
+    fn message_text_is_sent_unchanged() {
         let room = Room::new("r").unwrap();
-        let json = message(&room, &entry("{\"n\": 1.0, \"big\": 12345678901234567890123}"));
+        let json = message_json(&room, &entry("{\"n\": 1.0, \"big\": 12345678901234567890123}"));
         assert_eq!(
             json.get(),
             r#"{"room":"r","user":"ada","text":{"n": 1.0, "big": 12345678901234567890123},"id":"000000000mk","at":5}"#
@@ -282,16 +286,16 @@ mod tests {
     }
 
     #[test]
-    fn an_ok_answer_keeps_what_it_carries() {
-        assert_eq!(ok(&serde_json::json!({})).get(), r#"{"ok":true}"#);
+    fn ok_ack_keeps_its_fields_unchanged() {
+        assert_eq!(ok_ack(&serde_json::json!({})).get(), r#"{"ok":true}"#);
         let page = std::collections::BTreeMap::from([("messages", [RawValue::from_string("1.0".to_owned()).unwrap()])]);
-        assert_eq!(ok(&page).get(), r#"{"ok":true,"messages":[1.0]}"#);
+        assert_eq!(ok_ack(&page).get(), r#"{"ok":true,"messages":[1.0]}"#);
     }
 
     #[test]
-    fn only_this_clusters_offsets_are_known() {
-        let encoder = Encoder::default();
-        encoder.name("ab3dxyz");
+    fn offsets_of_other_clusters_are_rejected() {
+        let encoder = EventEncoder::default();
+        encoder.set_cluster_id("ab3dxyz");
         assert_eq!(encoder.offset(Position(812)), "m1.ab3d.000000000mk");
         assert_eq!(encoder.position("m1.ab3d.000000000mk"), Some(Position(812)));
         for foreign in ["m1.zzzz.000000000mk", "m1.ab3d.mk", "m1.ab3d.", "000000000mk", "", "m1.ab3d.000000000mk "] {

@@ -26,19 +26,19 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Service;
 
 use super::{
-    arrival::arrive,
-    gate::Gate,
-    idle::{IdleConnections, Wait},
+    admission::AdmissionGate,
+    http_connection,
+    idle_connections::{IdleConnections, IdleState},
     origins::AllowedOrigins,
-    requests,
+    setup::set_up_connection,
 };
 use crate::{
     client::{
-        address::Proxies,
-        address_limit::{Place, Places},
-        work::Work,
+        address::TrustedProxies,
+        address_limit::{AddressLimit, AddressSlot},
+        job_tracker::JobTracker,
     },
-    limits::{room::Room, shares::Shares},
+    limits::{address_quota::AddressQuota, capacity::ConnectionCapacity},
     tls::Tls,
 };
 
@@ -46,7 +46,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct PortLimits {
     /// Capacity for connections, WebSockets included. A connection beyond it gets status 503 and is closed.
-    pub room: Room,
+    pub capacity: ConnectionCapacity,
     /// Timeout from the start of a connection to the end of the first request's header. The connection is closed after
     /// that.
     pub header_timeout: Duration,
@@ -65,9 +65,9 @@ pub struct PortLimits {
     /// Origins whose pages may connect.
     pub origins: AllowedOrigins,
     /// Balancers that are trusted to report a client's address.
-    pub proxies: Proxies,
+    pub proxies: TrustedProxies,
     /// Limit of connections per client address.
-    pub places: Places,
+    pub address_limit: AddressLimit,
     /// Certificate of the port; without one the port speaks plain HTTP.
     pub tls: Option<Tls>,
 }
@@ -75,15 +75,15 @@ pub struct PortLimits {
 impl Default for PortLimits {
     fn default() -> Self {
         Self {
-            room: Room::default(),
+            capacity: ConnectionCapacity::default(),
             header_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(75),
             headers: 64,
             header_bytes: 16 * 1024,
             stall_timeout: Duration::from_secs(60),
             origins: AllowedOrigins::Any,
-            proxies: Proxies::default(),
-            places: Places::default(),
+            proxies: TrustedProxies::default(),
+            address_limit: AddressLimit::default(),
             tls: None,
         }
     }
@@ -94,35 +94,35 @@ const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Largest number of connections that are read beyond the capacity. They are meant for health probes: a supervisor must
 /// not restart a node because it is full.
-const BEYOND: usize = 32;
+const OVERFLOW_CONNECTIONS_MAX: usize = 32;
 /// Timeout for the request of a connection beyond the capacity.
-const BEYOND_TIMEOUT: Duration = Duration::from_secs(1);
+const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sources of connections.
-pub struct Sources {
+pub struct ConnectionSources {
     pub(crate) listener: Arc<TcpListener>,
     /// The same port on `::1`.
     pub(crate) localhost: Option<TcpListener>,
     /// Connections that were accepted on the predecessor's port, and have not been read yet.
     pub(crate) accepted: Vec<TcpStream>,
-    pub(crate) accepts: Accepts,
-    pub(crate) routes: OwnRoutes,
+    pub(crate) accept_control: AcceptControl,
+    pub(crate) routes: AppRequests,
     /// Connections on which other nodes forward their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
     /// Connections that are inherited from the predecessor in an upgrade in place.
-    pub(crate) inherited: mpsc::Receiver<Serving>,
+    pub(crate) inherited: mpsc::Receiver<InheritedConnection>,
 }
 
-impl Sources {
+impl ConnectionSources {
     /// The sources of a process that has taken over no clients.
     pub fn new(listener: TcpListener, tunnels: mpsc::Receiver<TcpStream>) -> Self {
-        let accepts = Accepts { now: watch::channel(true).1, arriving: TaskTracker::new() };
+        let accept_control = AcceptControl { enabled: watch::channel(true).1, new_connections: TaskTracker::new() };
         Self {
             listener: Arc::new(listener),
             localhost: None,
             accepted: Vec::new(),
-            accepts,
-            routes: OwnRoutes::default(),
+            accept_control,
+            routes: AppRequests::default(),
             tunnels,
             inherited: mpsc::channel(1).1,
         }
@@ -130,37 +130,37 @@ impl Sources {
 }
 
 /// Switch for accepting new clients, and a count of the connections that were just accepted.
-pub(crate) struct Accepts {
+pub(crate) struct AcceptControl {
     /// While this is false, new clients wait in the kernel's queue.
-    pub now: watch::Receiver<bool>,
+    pub enabled: watch::Receiver<bool>,
     /// One token for each connection that was accepted, and whose first request has no response yet.
-    pub arriving: TaskTracker,
+    pub new_connections: TaskTracker,
 }
 
 /// Requests to the application's routes, which a planned stop waits for. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct OwnRoutes {
+pub struct AppRequests {
     /// One job for each connection whose latest request is for the application. The job ends with the connection,
     /// because only then is the whole response known to be written.
-    pub(crate) requests: Work,
+    pub(crate) in_flight: JobTracker,
     /// Closes the port, and each connection as soon as it is idle.
     pub(crate) close: CancellationToken,
 }
 
 /// An inherited connection that waits for its slots in the node's capacity and in the limit per address.
-pub(crate) struct Serving {
+pub(crate) struct InheritedConnection {
     pub client: IpAddr,
     /// Serves the connection until it ends.
-    pub serve: Box<dyn FnOnce(OwnedSemaphorePermit, Place) -> BoxFuture<'static, ()> + Send>,
+    pub serve: Box<dyn FnOnce(OwnedSemaphorePermit, AddressSlot) -> BoxFuture<'static, ()> + Send>,
 }
 
 /// Serves `service` on connections of all these sources, until `token` is cancelled. This function then accepts no more
 /// connections, cuts those that are still open, and returns when all are closed. Each request carries its
 /// [`Connection`](crate::client::Connection) in its extensions.
 pub async fn serve<S>(
-    Sources { listener, localhost, mut accepted, mut accepts, routes, mut tunnels, mut inherited }: Sources,
+    ConnectionSources { listener, localhost, mut accepted, mut accept_control, routes, mut tunnels, mut inherited }: ConnectionSources,
     service: S,
-    gate: Gate,
+    gate: AdmissionGate,
     limits: PortLimits,
     token: CancellationToken,
 ) where
@@ -168,60 +168,62 @@ pub async fn serve<S>(
     S::Future: Send + 'static,
 {
     let tasks = TaskTracker::new();
-    let beyond = Shares::new(BEYOND);
+    let overflow = AddressQuota::new(OVERFLOW_CONNECTIONS_MAX);
     let idle = IdleConnections::default();
-    let of_clients = limits.clone();
-    let of_exceptions = PortLimits { header_timeout: BEYOND_TIMEOUT, ..limits.clone() };
-    let of_tunnels = PortLimits { header_timeout: TUNNEL_TIMEOUT, idle_timeout: TUNNEL_TIMEOUT, ..limits.clone() };
+    let client_limits = limits.clone();
+    let overflow_limits = PortLimits { header_timeout: OVERFLOW_TIMEOUT, ..limits.clone() };
+    let tunnel_limits = PortLimits { header_timeout: TUNNEL_TIMEOUT, idle_timeout: TUNNEL_TIMEOUT, ..limits.clone() };
     // Tunnels wait like clients until the predecessor's sessions are known.
     let mut has_opened = false;
     loop {
-        let is_open = *accepts.now.borrow_and_update();
+        let is_open = *accept_control.enabled.borrow_and_update();
         has_opened |= is_open;
         let (tcp, is_tunnel) = tokio::select! {
             () = token.cancelled() => break,
-            () = routes.close.cancelled() => break idle.close_all(true),
+            () = routes.close.cancelled() => break idle.set_close_all(true),
             Some(tcp) = async { accepted.pop() }, if is_open => (tcp, false),
-            Ok(()) = accepts.now.changed() => {
-                idle.close_all(!*accepts.now.borrow());
+            Ok(()) = accept_control.enabled.changed() => {
+                idle.set_close_all(!*accept_control.enabled.borrow());
                 continue;
             }
             tcp = accept(&listener, localhost.as_ref()), if is_open => (tcp, false),
             Some(tcp) = tunnels.recv(), if has_opened => (tcp, true),
-            Some(Serving { client, serve }) = inherited.recv() => {
+            Some(InheritedConnection { client, serve }) = inherited.recv() => {
                 // A connection that gets no slots is closed, and its client reconnects like after any restart.
-                let share = (limits.room.slot(), limits.places.take(client, &limits.proxies));
-                if let (Some(slot), Ok(place)) = share {
-                    tasks.spawn(token.clone().run_until_cancelled_owned(serve(slot, place)));
+                let slots = (limits.capacity.try_acquire(), limits.address_limit.try_acquire(client, &limits.proxies));
+                if let (Some(slot), Ok(address_slot)) = slots {
+                    tasks.spawn(token.clone().run_until_cancelled_owned(serve(slot, address_slot)));
                 }
                 continue;
             }
         };
-        let slot = limits.room.take(&tcp);
-        let exception = slot.is_none().then(|| beyond.take(tcp.peer_addr().ok()?.ip())).flatten();
-        if slot.is_none() && exception.is_none() {
-            turn_away(&tcp);
+        let slot = limits.capacity.try_admit(&tcp);
+        let overflow_permit = slot.is_none().then(|| overflow.try_acquire(tcp.peer_addr().ok()?.ip())).flatten();
+        if slot.is_none() && overflow_permit.is_none() {
+            reject_as_full(&tcp);
             continue;
         }
-        bound_stall(&tcp, limits.stall_timeout);
-        let limits = match &exception {
-            Some(_) => &of_exceptions,
-            None if is_tunnel => &of_tunnels,
-            None => &of_clients,
+        set_stall_timeout(&tcp, limits.stall_timeout);
+        let limits = match &overflow_permit {
+            Some(_) => &overflow_limits,
+            None if is_tunnel => &tunnel_limits,
+            None => &client_limits,
         };
-        if limits.room.is_busy() {
-            idle.close_one();
+        if limits.capacity.is_busy() {
+            idle.close_oldest();
         }
-        let gate = Gate { is_full: exception.is_some(), ..gate.clone() };
+        let gate = AdmissionGate { is_full: overflow_permit.is_some(), ..gate.clone() };
         let (service, limits, token) = (service.clone(), limits.clone(), token.clone());
-        let wait = Wait::new(idle.clone());
-        let own_requests = routes.requests.clone();
-        let arriving = accepts.arriving.token();
+        let idle_state = IdleState::new(idle.clone());
+        let app_requests = routes.in_flight.clone();
+        let setup_token = accept_control.new_connections.token();
         // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
         let requests = Box::pin(async move {
-            let until = Instant::now() + limits.header_timeout;
-            match timeout_at(until, arrive(tcp, slot, arriving, is_tunnel, &limits)).await.ok()? {
-                Ok(arrived) => Some(requests::serve(arrived, until, service, gate, limits, (wait, own_requests)).await),
+            let deadline = Instant::now() + limits.header_timeout;
+            match timeout_at(deadline, set_up_connection(tcp, slot, setup_token, is_tunnel, &limits)).await.ok()? {
+                Ok(ready) => Some(
+                    http_connection::serve(ready, deadline, service, gate, limits, (idle_state, app_requests)).await,
+                ),
                 // The client has gone already, sent something that cannot be read, or has too many connections.
                 Err(error) => {
                     tracing::debug!(%error, "a client connection ended before its first request");
@@ -230,7 +232,7 @@ pub async fn serve<S>(
             }
         });
         tasks.spawn(token.run_until_cancelled_owned(async move {
-            let _exception = exception;
+            let _overflow_permit = overflow_permit;
             let served = requests.await;
             if let Some(served) = served {
                 served.ended().await;
@@ -268,7 +270,7 @@ async fn accept(listener: &TcpListener, localhost: Option<&TcpListener>) -> TcpS
 /// Makes the kernel reset the connection if the client takes no bytes for `time`. The kernel has to do it, because a
 /// task that is stuck writing to a client notices nothing else on the connection. An error means that the peer has gone
 /// already.
-fn bound_stall(tcp: &TcpStream, time: Duration) {
+fn set_stall_timeout(tcp: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(time)).ok();
     #[cfg(not(target_os = "linux"))]
@@ -276,10 +278,10 @@ fn bound_stall(tcp: &TcpStream, time: Duration) {
 }
 
 /// Responds with status 503 without reading the request, because there is no capacity to wait for it.
-pub(super) fn turn_away(tcp: &TcpStream) {
-    let answer =
+pub(super) fn reject_as_full(tcp: &TcpStream) {
+    let response =
         b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 4\r\n\r\nfull";
     // This response fits into the buffer of a new socket. If not, the client sees a closed connection, which means the
     // same.
-    tcp.try_write(answer).ok();
+    tcp.try_write(response).ok();
 }

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
-use crate::limits::seldom::Seldom;
+use crate::limits::log_throttle::LogThrottle;
 
 /// URL schemes of pages: on the web, in the web view of an app, and in a browser extension.
-const SCHEMES: [&str; 10] = [
+const PAGE_SCHEMES: [&str; 10] = [
     "https",
     "http",
     "capacitor",
@@ -29,13 +29,13 @@ const SCHEMES: [&str; 10] = [
     "safari-web-extension",
 ];
 /// Origin of files, as Electron and the WebSocket of ESP32 boards send it.
-const FILES: &str = "file://";
+const FILE_ORIGIN: &str = "file://";
 
 /// Seconds for which a browser may cache the response to a preflight.
-const REMEMBERED: &str = "600";
+const PREFLIGHT_MAX_AGE: &str = "600";
 
 /// Largest number of characters of an origin that are logged.
-const REPORTED_MAX: usize = 100;
+const LOGGED_CHARS_MAX: usize = 100;
 
 /// The setting `origins`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum AllowedOrigins {
 
 /// Result of the origin check of one request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Judged {
+pub enum OriginVerdict {
     /// The request is allowed. These headers are added to its response.
     Allowed(HeaderMap),
     /// The page's origin may not connect.
@@ -57,9 +57,9 @@ pub enum Judged {
 
 /// Facts about a request's connection that the same-origin check needs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Way {
+pub struct OriginContext {
     /// True if a trusted balancer sent the headers. The host in its `X-Forwarded-Host` counts as the server's own, too.
-    pub is_proxied: bool,
+    pub via_balancer: bool,
     /// True if this server terminates the connection's TLS.
     pub is_tls: bool,
 }
@@ -74,38 +74,38 @@ impl AllowedOrigins {
                 _ => Err("`*` allows every origin, so nothing stands beside it".to_owned()),
             };
         }
-        texts.iter().map(|text| read(text)).collect::<Result<_, _>>().map(Self::Listed)
+        texts.iter().map(|text| normalize_origin(text)).collect::<Result<_, _>>().map(Self::Listed)
     }
 
     /// Checks the origin of a request.
-    pub fn judge(&self, headers: &HeaderMap, way: Way) -> Judged {
-        let Some(origin) = headers.get(header::ORIGIN) else { return Judged::Allowed(HeaderMap::new()) };
+    pub fn check(&self, headers: &HeaderMap, context: OriginContext) -> OriginVerdict {
+        let Some(origin) = headers.get(header::ORIGIN) else { return OriginVerdict::Allowed(HeaderMap::new()) };
         let Self::Listed(listed) = self else {
-            return Judged::Allowed(
+            return OriginVerdict::Allowed(
                 [(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"))].into_iter().collect(),
             );
         };
-        let text = of_page(&origin.to_str().unwrap_or_default().to_ascii_lowercase());
-        if !listed.contains(&text) && !is_own(&text, headers, way) {
-            return Judged::Refused;
+        let text = with_http_scheme(&origin.to_str().unwrap_or_default().to_ascii_lowercase());
+        if !listed.contains(&text) && !is_same_origin(&text, headers, context) {
+            return OriginVerdict::Refused;
         }
         let headers = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone()),
             (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true")),
             (header::VARY, HeaderValue::from_static("Origin")),
         ];
-        Judged::Allowed(headers.into_iter().collect())
+        OriginVerdict::Allowed(headers.into_iter().collect())
     }
 }
 
 /// Normalizes a configured origin to the form that browsers send: in lower case, without a trailing slash, and without
 /// the default port of its scheme.
-fn read(text: &str) -> Result<String, String> {
-    let lower = of_page(&text.to_ascii_lowercase());
-    if lower.trim_end_matches('/') == FILES.trim_end_matches('/') {
-        return Ok(FILES.to_owned());
+fn normalize_origin(text: &str) -> Result<String, String> {
+    let lower = with_http_scheme(&text.to_ascii_lowercase());
+    if lower.trim_end_matches('/') == FILE_ORIGIN.trim_end_matches('/') {
+        return Ok(FILE_ORIGIN.to_owned());
     }
-    let parts = lower.split_once("://").filter(|(scheme, _)| SCHEMES.contains(scheme));
+    let parts = lower.split_once("://").filter(|(scheme, _)| PAGE_SCHEMES.contains(scheme));
     let parts = parts.map(|(scheme, rest)| (scheme, rest.strip_suffix('/').unwrap_or(rest)));
     match parts {
         Some((_, authority)) if !authority.is_ascii() => Err(format!(
@@ -113,7 +113,7 @@ fn read(text: &str) -> Result<String, String> {
              browser's console"
         )),
         Some((scheme, authority)) if is_authority(authority) => {
-            Ok(format!("{scheme}://{}", without_port(scheme, authority)))
+            Ok(format!("{scheme}://{}", strip_default_port(scheme, authority)))
         }
         _ => Err(format!("{text:?} is no origin, which is written like https://chat.example or http://localhost:5173")),
     }
@@ -121,7 +121,7 @@ fn read(text: &str) -> Result<String, String> {
 
 /// Replaces the scheme `ws` or `wss` by `http` or `https`. Some clients that are not browsers, such as Swift's, send
 /// the scheme of their WebSocket.
-fn of_page(origin: &str) -> String {
+fn with_http_scheme(origin: &str) -> String {
     match origin.strip_prefix("ws") {
         Some(rest) if rest.starts_with("://") || rest.starts_with("s://") => format!("http{rest}"),
         _ => origin.to_owned(),
@@ -138,7 +138,7 @@ fn is_authority(text: &str) -> bool {
 }
 
 /// Removes the default port of a scheme. Browsers leave it out, but people and proxies write it.
-fn without_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
+fn strip_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
     let port = match scheme {
         "https" => ":443",
         "http" => ":80",
@@ -150,29 +150,30 @@ fn without_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
 /// True if a page comes from the host and port to which the request was sent. The scheme may differ, because a proxy
 /// may terminate TLS. If this server terminates it, a page without TLS is cross-origin, because somebody may have
 /// changed it in transit.
-fn is_own(origin: &str, headers: &HeaderMap, way: Way) -> bool {
+fn is_same_origin(origin: &str, headers: &HeaderMap, context: OriginContext) -> bool {
     let (scheme, authority) = origin.split_once("://").unwrap_or_default();
-    if way.is_tls && !way.is_proxied && scheme != "https" {
+    if context.is_tls && !context.via_balancer && scheme != "https" {
         return false;
     }
-    let forwarded = headers.get("x-forwarded-host").filter(|_| way.is_proxied);
+    let forwarded = headers.get("x-forwarded-host").filter(|_| context.via_balancer);
     let hosts = headers.get(header::HOST).into_iter().chain(forwarded).filter_map(|host| host.to_str().ok());
-    !authority.is_empty() && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(without_port(scheme, host)))
+    !authority.is_empty()
+        && hosts.into_iter().any(|host| authority.eq_ignore_ascii_case(strip_default_port(scheme, host)))
 }
 
 /// Logs the origin of a refused page, because browsers do not show the page's developer the reason.
-pub(super) fn report(headers: &HeaderMap) {
-    static PAGES: Seldom = Seldom::new(Duration::from_secs(3600));
+pub(super) fn log_refused_origin(headers: &HeaderMap) {
+    static ORIGIN_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default();
-    let origin: String = origin.chars().take(REPORTED_MAX).collect();
-    if PAGES.is_due(&origin) {
+    let origin: String = origin.chars().take(LOGGED_CHARS_MAX).collect();
+    if ORIGIN_LOG.is_due(&origin) {
         tracing::warn!("a page of {origin:?} may not connect: if it is yours, add that to the setting origins");
     }
 }
 
 /// The response to a preflight, with which a browser requests permission before it sends the real request. `None` for
 /// any other request.
-pub fn preflight<B, A: Default>(request: &Request<B>) -> Option<Response<A>> {
+pub fn preflight_response<B, A: Default>(request: &Request<B>) -> Option<Response<A>> {
     if request.method() != Method::OPTIONS || !request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
     }
@@ -180,7 +181,7 @@ pub fn preflight<B, A: Default>(request: &Request<B>) -> Option<Response<A>> {
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET,POST"));
-    headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(REMEMBERED));
+    headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(PREFLIGHT_MAX_AGE));
     if let Some(wanted) = request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
     }
@@ -193,14 +194,14 @@ mod tests {
 
     use super::*;
 
-    fn judged(setting: &[&str], origin: Option<&'static str>) -> Option<String> {
+    fn cors_headers(setting: &[&str], origin: Option<&'static str>) -> Option<String> {
         let origins =
             AllowedOrigins::new(&setting.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("a setting");
         let mut headers: HeaderMap =
             [(header::HOST, HeaderValue::from_static("chat.example:3000"))].into_iter().collect();
         headers.extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
-        let Judged::Allowed(answer) = origins.judge(&headers, Way::default()) else { return None };
-        let text = |name| answer.get(name).map_or("-", |value| value.to_str().expect("ASCII"));
+        let OriginVerdict::Allowed(allowed) = origins.check(&headers, OriginContext::default()) else { return None };
+        let text = |name| allowed.get(name).map_or("-", |value| value.to_str().expect("ASCII"));
         Some(format!(
             "{} {}",
             text(header::ACCESS_CONTROL_ALLOW_ORIGIN),
@@ -211,10 +212,10 @@ mod tests {
     #[test]
     fn every_page_may_connect_unless_some_are_listed() {
         for origin in ["http://localhost:5173", "https://evil.example", "null"] {
-            assert_eq!(judged(&["*"], Some(origin)).as_deref(), Some("* -"));
+            assert_eq!(cors_headers(&["*"], Some(origin)).as_deref(), Some("* -"));
         }
         let listed = ["https://app.example", "http://LOCALHOST:5173", "capacitor://localhost"];
-        for (origin, answer) in [
+        for (origin, allowed) in [
             ("https://app.example", Some("https://app.example true")),
             ("http://localhost:5173", Some("http://localhost:5173 true")),
             // The web view of a phone app.
@@ -232,13 +233,13 @@ mod tests {
             ("null", None),
             ("", None),
         ] {
-            assert_eq!(judged(&listed, Some(origin)).as_deref(), answer, "{origin}");
+            assert_eq!(cors_headers(&listed, Some(origin)).as_deref(), allowed, "{origin}");
         }
-        assert_eq!(judged(&listed, None).as_deref(), Some("- -"), "no browser");
+        assert_eq!(cors_headers(&listed, None).as_deref(), Some("- -"), "no browser");
     }
 
     #[test]
-    fn an_origin_is_taken_as_people_write_it() {
+    fn configured_origin_is_normalized() {
         for (written, sent) in [
             ("https://app.example/", "https://app.example"),
             ("HTTPS://App.Example:443", "https://app.example"),
@@ -251,7 +252,7 @@ mod tests {
             ("app://chat", "app://chat"),
             ("vscode-webview://1a2b", "vscode-webview://1a2b"),
         ] {
-            assert_eq!(judged(&[written], Some(sent)), Some(format!("{sent} true")), "{written}");
+            assert_eq!(cors_headers(&[written], Some(sent)), Some(format!("{sent} true")), "{written}");
         }
         // Some proxies always write the port into `Host`.
         let headers = |host: &'static str| {
@@ -260,33 +261,36 @@ mod tests {
                 (header::ORIGIN, HeaderValue::from_static("https://chat.example")),
             ]
         };
-        let own = |host| {
-            AllowedOrigins::Listed(Vec::new()).judge(&headers(host).into_iter().collect(), Way::default())
-                != Judged::Refused
+        let is_allowed = |host| {
+            AllowedOrigins::Listed(Vec::new()).check(&headers(host).into_iter().collect(), OriginContext::default())
+                != OriginVerdict::Refused
         };
-        assert_eq!(["chat.example:443", "chat.example:80", "chat.example:8443"].map(own), [true, false, false]);
+        assert_eq!(["chat.example:443", "chat.example:80", "chat.example:8443"].map(is_allowed), [true, false, false]);
     }
 
     #[test]
-    fn a_balancer_may_say_under_which_name_it_was_asked() {
+    fn forwarded_host_counts_only_from_a_trusted_balancer() {
         let origins = AllowedOrigins::new(&["https://app.example".to_owned()]).expect("a setting");
         let headers =
             [("origin", "https://chat.example"), ("host", "10.0.0.1:3000"), ("x-forwarded-host", "chat.example")];
         let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let headers: HeaderMap = headers.into_iter().collect();
-        assert_eq!(origins.judge(&headers, Way::default()), Judged::Refused);
-        assert!(matches!(origins.judge(&headers, Way { is_proxied: true, ..Way::default() }), Judged::Allowed(_)));
+        assert_eq!(origins.check(&headers, OriginContext::default()), OriginVerdict::Refused);
+        assert!(matches!(
+            origins.check(&headers, OriginContext { via_balancer: true, ..OriginContext::default() }),
+            OriginVerdict::Allowed(_)
+        ));
     }
 
     #[test]
-    fn a_page_without_tls_is_another_one_where_this_server_ends_it() {
-        let judge = |origin, way| {
+    fn http_page_is_cross_origin_if_this_server_terminates_tls() {
+        let is_allowed = |origin, context| {
             let headers = [(header::HOST, HeaderValue::from_static("chat.example")), (header::ORIGIN, origin)];
-            AllowedOrigins::Listed(Vec::new()).judge(&headers.into_iter().collect(), way) != Judged::Refused
+            AllowedOrigins::Listed(Vec::new()).check(&headers.into_iter().collect(), context) != OriginVerdict::Refused
         };
-        let page = |is_tls, is_proxied| {
+        let page = |is_tls, via_balancer| {
             ["http://chat.example", "https://chat.example", "wss://chat.example"]
-                .map(|origin| judge(HeaderValue::from_static(origin), Way { is_proxied, is_tls }))
+                .map(|origin| is_allowed(HeaderValue::from_static(origin), OriginContext { via_balancer, is_tls }))
         };
         assert_eq!(
             [page(true, false), page(true, true), page(false, false)],
@@ -295,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_origin_is_refused_with_how_one_is_written() {
+    fn invalid_origin_is_refused_with_an_example() {
         for wrong in [
             "app.example",
             "https://",

@@ -20,15 +20,16 @@ use tokio::{
 };
 use tungstenite::handshake::derive_accept_key;
 
-use crate::packet::frame::{CLOSE_RESTART, text};
+use crate::packet::frame::{CLOSE_RESTART, text_frame};
 
 /// Timeout from the handshake until the client closes the connection.
-const GOODBYE: Duration = Duration::from_secs(5);
+const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Engine.IO's OPEN packet with a placeholder for the id, because no session is created.
-const OPEN: &[u8] = br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
+const PLACEHOLDER_OPEN_PACKET: &[u8] =
+    br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
 
 /// Builds the response with status 101 and its headers. Returns `None` if the request has no key.
-pub(super) fn accept(request: &HeaderMap) -> Option<Response<Body>> {
+pub(super) fn accept_response(request: &HeaderMap) -> Option<Response<Body>> {
     let key = derive_accept_key(request.get(SEC_WEBSOCKET_KEY)?.as_bytes());
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -50,16 +51,16 @@ pub(super) fn choose_protocol(request: &HeaderMap, response: &mut HeaderMap) {
 }
 
 /// Opens a WebSocket that was just accepted, and closes it at once.
-pub(super) async fn turn_away(upgrade: OnUpgrade) {
-    let goodbye = async {
+pub(super) async fn open_and_close(upgrade: OnUpgrade) {
+    let close = async {
         let mut io = TokioIo::new(upgrade.await.ok()?);
-        io.write_all(&[&text(OPEN), &CLOSE_RESTART[..]].concat()).await.ok()?;
+        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), &CLOSE_RESTART[..]].concat()).await.ok()?;
         io.shutdown().await.ok()?;
         // Bytes from the client are read and dropped until it closes. Closing earlier would reset the connection, and
         // the client could lose the response.
         copy(&mut io.take(1 << 20), &mut sink()).await.ok()
     };
-    timeout(GOODBYE, goodbye).await.ok();
+    timeout(CLIENT_CLOSE_TIMEOUT, close).await.ok();
 }
 
 #[cfg(test)]
@@ -80,7 +81,7 @@ mod tests {
             if let Some(named) = named {
                 request.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(named));
             }
-            let response = accept(&request).unwrap();
+            let response = accept_response(&request).unwrap();
             // The example of RFC 6455, section 1.3.
             assert_eq!(response.headers()[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
             assert_eq!(
@@ -88,6 +89,6 @@ mod tests {
                 chosen.map(str::as_bytes)
             );
         }
-        assert!(accept(&HeaderMap::new()).is_none());
+        assert!(accept_response(&HeaderMap::new()).is_none());
     }
 }

@@ -14,13 +14,13 @@ use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, time::timeout};
 use tower::Service;
 
 pub(crate) use self::polling::InheritedPolling;
-use super::Engine;
+use super::EngineIoRouter;
 use crate::{
     client::{
-        address_limit::Place,
+        address_limit::AddressSlot,
         transport::{
-            Ids, Opened, Transport, connection::CutConnectionOnDrop, stream::ClientStream, table::Begins,
-            tls_stream::Wire,
+            PollingIds, Transport, TransportGuard, connection::CutConnectionOnDrop, stream::ClientStream,
+            table::InitialTransport, tls_stream::MaybeTlsSocket,
         },
     },
     packet::frame,
@@ -29,10 +29,10 @@ use crate::{
 
 /// Timeout for the replies to all CONNECTs. Each waits for the log. The connection is cut after the timeout, because
 /// another node can then serve the client sooner.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(7);
+const CONNECT_REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A WebSocket that the predecessor has opened.
-pub(crate) struct Inherited {
+pub(crate) struct InheritedWebSocket {
     pub tcp: TcpStream,
     /// Peer of the connection, and the address of the client, which may be behind a balancer.
     pub peer: SocketAddr,
@@ -44,10 +44,10 @@ pub(crate) struct Inherited {
     /// The request that opened the client's session.
     pub request: Request<()>,
     /// Id by which another node names the session, if that node proxies the WebSocket.
-    pub relayed_as: Option<Sid>,
+    pub proxied_id: Option<Sid>,
 }
 
-impl<S> Engine<S>
+impl<S> EngineIoRouter<S>
 where
     S: Service<(ClientStream, Request<()>), Response = ()>,
 {
@@ -56,40 +56,40 @@ where
     ///
     /// # Errors
     /// When the connection is broken already, or the CONNECT replies time out.
-    pub(crate) async fn take_over(
+    pub(crate) async fn take_over_websocket(
         mut self,
-        websocket: Inherited,
+        websocket: InheritedWebSocket,
         slot: OwnedSemaphorePermit,
-        place: Place,
-        then: impl FnOnce(),
+        address_slot: AddressSlot,
+        on_resumed: impl FnOnce(),
     ) -> io::Result<()> {
-        let Inherited { tcp, peer, client, unread, namespaces, mut request, relayed_as } = websocket;
+        let InheritedWebSocket { tcp, peer, client, unread, namespaces, mut request, proxied_id } = websocket;
         let connects: Vec<Vec<u8>> = namespaces.iter().map(|ns| connect_packet(ns)).collect();
-        let packets: Vec<u8> = connects.iter().flat_map(|packet| frame::masked(packet)).collect();
-        let stream = ClientStream::taken_over(Wire::plain(tcp), peer, packets.into(), unread, slot)?;
+        let packets: Vec<u8> = connects.iter().flat_map(|packet| frame::masked_frame(packet)).collect();
+        let stream = ClientStream::from_inherited(MaybeTlsSocket::plain(tcp), peer, packets.into(), unread, slot)?;
         let connection = stream.connection();
         let _cut = CutConnectionOnDrop(&connection);
         let transport: Transport =
-            self.transports.open(Begins::Inherited, client, self.max_payload, self.hangup.clone());
-        transport.has_place(Some(place));
+            self.transports.open(InitialTransport::Inherited, client, self.max_payload, self.hangup.clone());
+        transport.set_slot(Some(address_slot));
         transport.editor().substitute(Substitution::DropOpen);
-        connects.iter().for_each(|packet| _ = transport.editor().connects.hear(packet));
-        transport.upgraded(&connection, client, relayed_as.is_some());
-        if let Some(secret) = relayed_as {
+        connects.iter().for_each(|packet| _ = transport.editor().connects.record_inbound(packet));
+        transport.attach_websocket(&connection, client, proxied_id.is_some());
+        if let Some(secret) = proxied_id {
             // socketioxide's internal id is not known here, and only a polling session needs it.
-            transport.name(Ids { secret, own: Sid::new() });
+            transport.register_ids(PollingIds { secret, internal: Sid::new() });
         }
-        request.extensions_mut().insert(Opened::new(transport.clone()));
+        request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         // The result is not needed, because the stream is dropped if socketioxide does not take it.
         _ = self.inner.call((stream, request)).await;
-        timeout(ANSWERED_WITHIN, transport.unarmed()).await?;
-        connection.go_on();
+        timeout(CONNECT_REPLY_TIMEOUT, transport.edits_applied()).await?;
+        connection.resume();
         if !transport.is_closed() {
-            then();
+            on_resumed();
         }
         tokio::select! {
             () = connection.closed() => {}
-            () = connection.refused() => {}
+            () = connection.close_when_rejected() => {}
         }
         Ok(())
     }

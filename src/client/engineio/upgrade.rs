@@ -33,48 +33,48 @@ use crate::{
 };
 
 /// Timeout from the offer of the WebSocket to the client's choice. Socket.IO's own server waits as long.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 /// First delay before the client's poll is released again, while the client is about to choose. The backoff is
 /// exponential: each delay is twice the one before.
-const LET_GO_FIRST: Duration = Duration::from_millis(1);
+const RELEASE_BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// Largest delay of the backoff, which keeps a client that never receives `3probe` from polling in a busy loop.
-const LET_GO_MOST: Duration = Duration::from_millis(100);
+const RELEASE_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-const PING: &[u8] = b"2probe";
-const PONG: &[u8] = b"3probe";
-const CHOICE: &[u8] = b"5";
+const PROBE_PING: &[u8] = b"2probe";
+const PROBE_PONG: &[u8] = b"3probe";
+const UPGRADE_PACKET: &[u8] = b"5";
 
 /// Responds to the probe, and waits for the upgrade packet. Returns the WebSocket as if nobody had read from it yet.
 ///
 /// # Errors
 /// When the client sends something else, sends nothing for too long, or disconnects.
-pub(super) async fn probe<I>(mut io: I, transport: &Transport) -> io::Result<ProbedWebSocket<I>>
+pub(super) async fn wait_for_upgrade<I>(mut io: I, transport: &Transport) -> io::Result<ProbedWebSocket<I>>
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    let chosen = timeout(TIMEOUT, async {
-        let asked = async {
-            let ping = read(&mut io, PING).await?;
+    let chosen = timeout(UPGRADE_TIMEOUT, async {
+        let probed = async {
+            let ping = expect_frame(&mut io, PROBE_PING).await?;
             // The client polls until it receives `3probe`, and perhaps not after that. So it must first poll its whole
             // backlog.
-            transport.has_polled_all().await;
+            transport.backlog_drained().await;
             io::Result::Ok(ping)
         };
         let ping = tokio::select! {
             biased;
-            () = transport.ends() => Err(io::ErrorKind::NotConnected.into()),
-            ping = asked => ping,
+            () = transport.closing_or_closed() => Err(io::ErrorKind::NotConnected.into()),
+            ping = probed => ping,
         }?;
         let choice = async {
-            io.write_all(&frame::text(PONG)).await?;
+            io.write_all(&frame::text_frame(PROBE_PONG)).await?;
             io.flush().await?;
-            let mut choice = pin!(read(&mut io, CHOICE));
-            let mut pause = LET_GO_FIRST;
+            let mut choice = pin!(expect_frame(&mut io, UPGRADE_PACKET));
+            let mut backoff = RELEASE_BACKOFF_MIN;
             loop {
-                transport.release();
+                transport.release_poll();
                 tokio::select! {
                     choice = &mut choice => return choice,
-                    () = sleep(pause) => pause = (pause * 2).min(LET_GO_MOST),
+                    () = sleep(backoff) => backoff = (backoff * 2).min(RELEASE_BACKOFF_MAX),
                 }
             }
         };
@@ -82,7 +82,7 @@ where
             tokio::select! {
                 choice = choice => choice,
                 // The client may be about to choose: see the module.
-                () = async { transport.ends().await; sleep(CLOSE_TIMEOUT).await } => Err(io::ErrorKind::TimedOut.into()),
+                () = async { transport.closing_or_closed().await; sleep(CLOSE_TIMEOUT).await } => Err(io::ErrorKind::TimedOut.into()),
             }
         };
         match choice.await {
@@ -96,16 +96,16 @@ where
             }
         }
     });
-    let heard = chosen.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-    Ok(ProbedWebSocket::new(io, heard.into(), frame::text(PONG).len()))
+    let received = chosen.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    Ok(ProbedWebSocket::new(io, received.into(), frame::text_frame(PROBE_PONG).len()))
 }
 
 /// Reads the next frame, which must have this payload.
-async fn read<I: AsyncRead + Unpin>(io: &mut I, payload: &[u8]) -> io::Result<Vec<u8>> {
-    let mut frame = vec![0; frame::masked_bytes(payload.len())];
+async fn expect_frame<I: AsyncRead + Unpin>(io: &mut I, payload: &[u8]) -> io::Result<Vec<u8>> {
+    let mut frame = vec![0; frame::masked_frame_bytes(payload.len())];
     io.read_exact(&mut frame).await?;
     match frame::unmask(&frame).as_deref() {
-        Some(said) if said == payload => Ok(frame),
+        Some(unmasked) if unmasked == payload => Ok(frame),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }

@@ -12,49 +12,52 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use moim_raft::net::RESUMED_WITHIN;
+use moim_raft::net::TUNNEL_RESUME_TIMEOUT;
 use tokio::time::{sleep, timeout};
 
-use super::{Carries, PassingRequest, Relay};
+use super::{ProxiedRequest, Proxy, TrafficKind};
 
 /// Status for another node: the request was not executed, because its session is moving to the successor.
-pub(in crate::client) const AGAIN: StatusCode = StatusCode::TOO_EARLY;
+pub(in crate::client) const RETRY_STATUS: StatusCode = StatusCode::TOO_EARLY;
 
 /// Delay before a wait request is retried, after the predecessor's exit has ended it.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Largest number of times that one request is sent. It meets one upgrade, or two that follow each other at once.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
-pub(super) type IsReplaced = Box<dyn Fn(u64) -> bool + Send + Sync>;
+pub(super) type IsUpgradingFn = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
-impl Relay {
+impl Proxy {
     /// Sets the function that checks whether a node has just announced its upgrade in place.
-    pub(crate) fn waiting_for(self, is_replaced: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
-        self.0.is_replaced.get_or_init(|| Box::new(is_replaced));
+    pub(crate) fn with_upgrade_check(self, is_upgrading: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
+        self.0.is_upgrading.get_or_init(|| Box::new(is_upgrading));
         self
     }
 
-    pub(super) fn is_replaced(&self, node: u64) -> bool {
-        self.0.is_replaced.get().is_some_and(|is_replaced| is_replaced(node))
+    pub(super) fn is_upgrading(&self, node: u64) -> bool {
+        self.0.is_upgrading.get().is_some_and(|is_upgrading| is_upgrading(node))
     }
 
     /// Forwards a request to the node `to` as soon as the session `id` accepts it, and returns the response.
-    pub(super) async fn exchange_when_taken(
+    pub(super) async fn forward_with_retry(
         &self,
         to: u64,
         id: &str,
         request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Result<Response<Body>, axum::BoxError> {
-        let mut has_to_wait = self.is_replaced(to);
-        for _ in 0..TRIES {
-            let passing = self.enter(PassingRequest { to, id: id.to_owned(), carries: Carries::Request });
+        let mut has_to_wait = self.is_upgrading(to);
+        for _ in 0..ATTEMPTS_MAX {
+            let in_flight = self.register(ProxiedRequest { to, id: id.to_owned(), kind: TrafficKind::Request });
             if has_to_wait {
-                let waited = passing.over.run_until_cancelled(timeout(RESUMED_WITHIN, self.wait(to, id))).await;
+                let waited = in_flight
+                    .watch_ended
+                    .run_until_cancelled(timeout(TUNNEL_RESUME_TIMEOUT, self.wait_for_session(to, id)))
+                    .await;
                 waited.ok_or("its node does not respond")??;
             }
-            let response = self.exchange(passing, request.clone(), client).await?;
-            if response.status() != AGAIN {
+            let response = self.forward_once(in_flight, request.clone(), client).await?;
+            if response.status() != RETRY_STATUS {
                 return Ok(response);
             }
             has_to_wait = true;
@@ -63,9 +66,9 @@ impl Relay {
     }
 
     /// Waits until the session accepts requests, or has ended.
-    async fn wait(&self, to: u64, id: &str) {
-        while self.ask(Method::HEAD, to, id).await.is_err() {
-            sleep(PAUSE).await;
+    async fn wait_for_session(&self, to: u64, id: &str) {
+        while self.send_control(Method::HEAD, to, id).await.is_err() {
+            sleep(RETRY_DELAY).await;
         }
     }
 }

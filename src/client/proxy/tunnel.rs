@@ -33,17 +33,17 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::limits::descriptors::is_reserved;
 
 /// Header with the address of the client, for the other node. Accepted from a tunnel only.
-pub(in crate::client) const CLIENT: HeaderName = HeaderName::from_static("moim-client");
+pub(in crate::client) const CLIENT_ADDRESS_HEADER: HeaderName = HeaderName::from_static("moim-client");
 
 /// Timeout for opening a tunnel. A dead process refuses at once, but a busy machine takes its time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest number of idle tunnels to one node that are kept for the next request. More are closed.
-const IDLE_MAX: usize = 64;
+const IDLE_TUNNELS_MAX: usize = 64;
 /// Time for which an idle tunnel is kept. Shorter than the other node's timeout for the next request.
-const IDLE_TIME: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes a connection to a node's peer port.
-pub type Dial = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
+pub type DialFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
 
 pub(super) type Tunnel = SendRequest<Full<Bytes>>;
 
@@ -52,23 +52,23 @@ type IdleTunnels = HashMap<u64, Vec<(Tunnel, Instant)>>;
 
 /// Connection pool: opens tunnels, and keeps idle ones. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Tunnels {
-    dial: Dial,
+pub(super) struct TunnelPool {
+    dial: DialFn,
     idle: Arc<Mutex<IdleTunnels>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
-impl Tunnels {
+impl TunnelPool {
     /// Runs the driver of each tunnel in `tasks`, until `stop` is cancelled.
-    pub fn new(dial: Dial, tasks: TaskTracker, stop: CancellationToken) -> Self {
+    pub fn new(dial: DialFn, tasks: TaskTracker, stop: CancellationToken) -> Self {
         Self { dial, idle: Arc::default(), tasks, stop }
     }
 
     /// An idle tunnel to a node, or a new one.
     pub async fn get(&self, to: u64) -> Result<Tunnel, axum::BoxError> {
         while let Some((tunnel, since)) = self.idle().get_mut(&to).and_then(Vec::pop) {
-            if tunnel.is_ready() && since.elapsed() < IDLE_TIME {
+            if tunnel.is_ready() && since.elapsed() < IDLE_TIMEOUT {
                 return Ok(tunnel);
             }
         }
@@ -76,7 +76,7 @@ impl Tunnels {
         if is_reserved(&stream) {
             return Err("there is no descriptor to spare".into());
         }
-        notice_death(&stream)?;
+        enable_keepalive(&stream)?;
         let (tunnel, driver) = http1::handshake(TokioIo::new(stream)).await?;
         let stop = self.stop.clone();
         // Errors of the driver are returned to the caller that waits for a response.
@@ -85,11 +85,11 @@ impl Tunnels {
     }
 
     /// Returns an idle tunnel to the pool.
-    pub fn keep(&self, to: u64, tunnel: Tunnel) {
+    pub fn put_back(&self, to: u64, tunnel: Tunnel) {
         let mut idle = self.idle();
         let tunnels = idle.entry(to).or_default();
-        tunnels.retain(|(tunnel, since)| !tunnel.is_closed() && since.elapsed() < IDLE_TIME);
-        if tunnels.len() < IDLE_MAX {
+        tunnels.retain(|(tunnel, since)| !tunnel.is_closed() && since.elapsed() < IDLE_TIMEOUT);
+        if tunnels.len() < IDLE_TUNNELS_MAX {
             tunnels.push((tunnel, Instant::now()));
         }
     }
@@ -105,7 +105,7 @@ impl Tunnels {
 
 /// Prepares a request for a tunnel: removes the headers that belong to the client's connection, and adds the client's
 /// address.
-pub(super) fn outward(mut request: Request<Full<Bytes>>, client: SocketAddr) -> Request<Full<Bytes>> {
+pub(super) fn prepare_request(mut request: Request<Full<Bytes>>, client: SocketAddr) -> Request<Full<Bytes>> {
     let headers = request.headers_mut();
     let upgrade = headers.contains_key(header::UPGRADE);
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::CONTENT_LENGTH, header::EXPECT] {
@@ -116,7 +116,7 @@ pub(super) fn outward(mut request: Request<Full<Bytes>>, client: SocketAddr) -> 
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     }
     if let Ok(client) = HeaderValue::try_from(client.to_string()) {
-        headers.insert(CLIENT, client);
+        headers.insert(CLIENT_ADDRESS_HEADER, client);
     }
     *request.version_mut() = http::Version::HTTP_11;
     request
@@ -124,7 +124,7 @@ pub(super) fn outward(mut request: Request<Full<Bytes>>, client: SocketAddr) -> 
 
 /// Prepares the head of a response for the client: removes the headers that belong to the tunnel, and the date, which
 /// is written anew.
-pub(super) fn inward(mut parts: http::response::Parts) -> http::response::Parts {
+pub(super) fn prepare_response(mut parts: http::response::Parts) -> http::response::Parts {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::DATE] {
         parts.headers.remove(name);
     }
@@ -133,7 +133,7 @@ pub(super) fn inward(mut parts: http::response::Parts) -> http::response::Parts 
 
 /// Enables TCP keepalive, so that a node that vanished without closing the connection is detected within about three
 /// seconds.
-fn notice_death(stream: &TcpStream) -> io::Result<()> {
+fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     let second = Duration::from_secs(1);
     let probes = socket2::TcpKeepalive::new().with_time(second).with_interval(second).with_retries(2);
     socket2::SockRef::from(stream).set_tcp_keepalive(&probes)
@@ -142,14 +142,14 @@ fn notice_death(stream: &TcpStream) -> io::Result<()> {
 /// The body of a response. Its tunnel returns to the pool when the whole body was read.
 pub(super) struct TunnelBody<P> {
     body: Incoming,
-    back: Option<(Tunnels, u64, Tunnel)>,
+    lease: Option<(TunnelPool, u64, Tunnel)>,
     /// Keeps the request in the proxy's count until the response is read.
-    _passing: P,
+    _in_flight: P,
 }
 
 impl<P> TunnelBody<P> {
-    pub fn new(body: Incoming, tunnels: Tunnels, to: u64, tunnel: Tunnel, passing: P) -> Self {
-        Self { body, back: Some((tunnels, to, tunnel)), _passing: passing }
+    pub fn new(body: Incoming, tunnels: TunnelPool, to: u64, tunnel: Tunnel, in_flight: P) -> Self {
+        Self { body, lease: Some((tunnels, to, tunnel)), _in_flight: in_flight }
     }
 }
 
@@ -159,13 +159,13 @@ impl<P: Unpin> http_body::Body for TunnelBody<P> {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let whole = match &frame {
+        let is_complete = match &frame {
             None => true,
             Some(Ok(_)) => self.body.is_end_stream(),
             Some(Err(_)) => false,
         };
-        if whole && let Some((tunnels, to, tunnel)) = self.back.take() {
-            tunnels.keep(to, tunnel);
+        if is_complete && let Some((tunnels, to, tunnel)) = self.lease.take() {
+            tunnels.put_back(to, tunnel);
         }
         Poll::Ready(frame)
     }

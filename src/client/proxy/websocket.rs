@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use hyper::upgrade::{Parts, Upgraded};
 use hyper_util::rt::TokioIo;
-use moim_raft::net::{Pumped, pump};
+use moim_raft::net::{PumpOutcome, pump};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, split},
     net::TcpStream,
@@ -23,15 +23,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Carries, PassingRequest, Relay, RelayEntry};
+use super::{InFlightGuard, ProxiedRequest, Proxy, TrafficKind};
 use crate::client::transport::{
-    connection::{CLOSE_TIMEOUT, MovedConnection},
+    connection::{CLOSE_TIMEOUT, DetachedConnection},
     stream::ClientStream,
-    tls_stream::Wire,
+    tls_stream::MaybeTlsSocket,
 };
 
 /// A proxied WebSocket that no proxy serves now: it is detached or inherited. `C` is the connection of its client.
-pub(crate) struct RelayedWebSocket<C> {
+pub(crate) struct ProxiedWebSocket<C> {
     pub client: C,
     /// Peer of the client's connection.
     pub peer: SocketAddr,
@@ -41,22 +41,27 @@ pub(crate) struct RelayedWebSocket<C> {
     pub id: String,
 }
 
-impl RelayedWebSocket<MovedConnection> {
+impl ProxiedWebSocket<DetachedConnection> {
     /// The descriptors that have to stay open.
     pub fn fds(&self) -> [BorrowedFd<'_>; 2] {
         [self.client.as_fd(), self.tunnel.as_fd()]
     }
 }
 
-impl Relay {
+impl Proxy {
     /// Proxies a WebSocket that hyper has upgraded on both sides.
-    pub(super) async fn carry_upgraded(&self, here: Upgraded, there: Upgraded, passing: RelayEntry) -> io::Result<()> {
-        let (mut client, up) = take::<ClientStream>(here)?;
-        let (mut tunnel, down) = take::<TcpStream>(there)?;
+    pub(super) async fn serve_upgraded(
+        &self,
+        downstream: Upgraded,
+        upstream: Upgraded,
+        in_flight: InFlightGuard,
+    ) -> io::Result<()> {
+        let (mut client, up) = downcast_upgraded::<ClientStream>(downstream)?;
+        let (mut tunnel, down) = downcast_upgraded::<TcpStream>(upstream)?;
         tunnel.write_all(&up).await?;
         client.write_all(&down).await?;
         client.flush().await?;
-        self.carry(client, tunnel, passing).await;
+        self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
     }
 
@@ -66,46 +71,47 @@ impl Relay {
     /// When the client's connection is broken already.
     pub(crate) async fn take_over(
         &self,
-        websocket: RelayedWebSocket<TcpStream>,
+        websocket: ProxiedWebSocket<TcpStream>,
         slot: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let RelayedWebSocket { client, peer, tunnel, to, id } = websocket;
-        let client = ClientStream::new(Wire::plain(client), peer, Bytes::new(), Some(slot))?;
-        let passing = self.enter(PassingRequest { to, id, carries: Carries::PlainWebSocket });
-        self.carry(client, tunnel, passing).await;
+        let ProxiedWebSocket { client, peer, tunnel, to, id } = websocket;
+        let client = ClientStream::new(MaybeTlsSocket::plain(client), peer, Bytes::new(), Some(slot))?;
+        let in_flight = self.register(ProxiedRequest { to, id, kind: TrafficKind::PlainWebSocket });
+        self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
     }
 
     /// Stops all WebSockets, and detaches those without TLS from this process. This cannot be undone. A WebSocket whose
     /// bytes cannot be written before the timeout is left out.
-    pub(crate) async fn move_out(&self, within: Duration) -> Vec<RelayedWebSocket<MovedConnection>> {
-        let (collector, mut moved) = mpsc::unbounded_channel();
-        let (mut all, count) = (Vec::new(), self.count(|carries| carries == Carries::PlainWebSocket));
-        self.0.collector.get_or_init(|| collector);
-        self.0.moving.cancel();
+    pub(crate) async fn detach_websockets(&self, time_max: Duration) -> Vec<ProxiedWebSocket<DetachedConnection>> {
+        let (detached_tx, mut detached_rx) = mpsc::unbounded_channel();
+        let (mut all, count) = (Vec::new(), self.count_matching(|kind| kind == TrafficKind::PlainWebSocket));
+        self.0.detached_tx.get_or_init(|| detached_tx);
+        self.0.detach_signal.cancel();
         // The count is too high if a client leaves at this moment. The timeout ends the wait then.
-        _ = timeout(within, async { while all.len() < count && moved.recv_many(&mut all, count).await > 0 {} }).await;
+        _ = timeout(time_max, async { while all.len() < count && detached_rx.recv_many(&mut all, count).await > 0 {} })
+            .await;
         all
     }
 
-    async fn carry(&self, mut client: ClientStream, mut tunnel: TcpStream, passing: RelayEntry) {
+    async fn serve_websocket(&self, mut client: ClientStream, mut tunnel: TcpStream, in_flight: InFlightGuard) {
         let has_stopped = tokio::select! {
-            has_stopped = flow(&mut client, &mut tunnel, &self.0.moving) => has_stopped,
-            () = passing.over.cancelled() => false,
+            has_stopped = copy_both_ways(&mut client, &mut tunnel, &self.0.detach_signal) => has_stopped,
+            () = in_flight.watch_ended.cancelled() => false,
         };
         let connection = client.connection();
-        if let Some(collector) = self.0.collector.get().filter(|_| has_stopped)
-            && let Some(client) = connection.move_out_unread()
+        if let Some(detached_tx) = self.0.detached_tx.get().filter(|_| has_stopped)
+            && let Some(client) = connection.detach_proxied()
         {
-            let (peer, to, id) = (connection.peer(), passing.to, passing.id());
+            let (peer, to, id) = (connection.peer(), in_flight.to, in_flight.session_id());
             // An error means that it is too late. Both connections are closed then.
-            _ = collector.send(RelayedWebSocket { client, peer, tunnel, to, id });
+            _ = detached_tx.send(ProxiedWebSocket { client, peer, tunnel, to, id });
         }
     }
 }
 
 /// Takes a connection back from hyper, with the bytes that hyper has read beyond the upgrade.
-fn take<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgraded) -> io::Result<(T, Bytes)> {
+fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgraded) -> io::Result<(T, Bytes)> {
     let Parts { io, read_buf, .. } =
         upgraded.downcast::<TokioIo<T>>().map_err(|_| io::Error::other("an upgraded connection of another type"))?;
     Ok((io.into_inner(), read_buf))
@@ -113,17 +119,22 @@ fn take<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgraded) -> io::
 
 /// Copies bytes until one direction ends. The other direction then has `CLOSE_TIMEOUT` to finish. Returns true if
 /// `stop` has stopped both instead, and everything that was read is written.
-async fn flow(client: &mut ClientStream, tunnel: &mut TcpStream, stop: &CancellationToken) -> bool {
+async fn copy_both_ways(client: &mut ClientStream, tunnel: &mut TcpStream, stop: &CancellationToken) -> bool {
     let ((from_client, to_client), (from_node, to_node)) = (split(client), tunnel.split());
-    let (mut up, mut down) = (pin!(one_way(from_client, to_node, stop)), pin!(one_way(from_node, to_client, stop)));
+    let (mut up, mut down) =
+        (pin!(copy_one_way(from_client, to_node, stop)), pin!(copy_one_way(from_node, to_client, stop)));
     tokio::select! {
         has_stopped = &mut up => timeout(CLOSE_TIMEOUT, down).await == Ok(true) && has_stopped,
         has_stopped = &mut down => timeout(CLOSE_TIMEOUT, up).await == Ok(true) && has_stopped,
     }
 }
 
-async fn one_way(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, stop: &CancellationToken) -> bool {
-    let has_stopped = matches!(pump(&mut from, &mut to, stop).await, Ok(Pumped::Stopped));
+async fn copy_one_way(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    stop: &CancellationToken,
+) -> bool {
+    let has_stopped = matches!(pump(&mut from, &mut to, stop).await, Ok(PumpOutcome::Stopped));
     if !has_stopped {
         // An error means that the other side has ended too.
         _ = to.shutdown().await;

@@ -21,10 +21,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::migration::MovedConnection;
+pub(crate) use self::migration::DetachedConnection;
 
-use super::{Transport, tls_stream::Wire};
-use crate::packet::frame::{CLOSE_RESTART, close_too_big};
+use super::{Transport, tls_stream::MaybeTlsSocket};
+use crate::packet::frame::{CLOSE_RESTART, close_too_big_frame};
 
 /// Timeout of `close_gracefully` for a peer that reads slowly, or not at all. The connection is cut after it.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,24 +44,24 @@ impl WeakConnection {
 }
 
 pub(super) struct ConnectionState {
-    wire: Weak<Wire>,
+    socket: Weak<MaybeTlsSocket>,
     peer: SocketAddr,
-    pub(super) out: Mutex<Out>,
+    pub(super) write_state: Mutex<WriteState>,
     opened: Instant,
     /// Milliseconds from `opened` to the last byte that came from the peer.
-    heard: AtomicU64,
+    last_read_ms: AtomicU64,
     /// Set when the connection becomes a WebSocket.
     transport: OnceLock<Transport>,
     /// Notified when the client has sent a packet that is too long.
-    refused: Notify,
+    rejected: Notify,
     closed: CancellationToken,
 }
 
 /// Outgoing half of a connection. One lock guards everything that decides whether and how bytes leave.
-pub(super) struct Out {
-    pub(super) phase: Phase,
+pub(super) struct WriteState {
+    pub(super) phase: ConnectionPhase,
     /// Bytes that were accepted from the writer and not yet taken by the kernel. They always end at the end of a frame.
-    pub(super) rest: Vec<u8>,
+    pub(super) unsent: Vec<u8>,
     pub(super) handshake: HandshakeProgress,
     /// Set while the connection is paused: the bytes that were read and not handled, because they belong to the next
     /// packet.
@@ -71,16 +71,16 @@ pub(super) struct Out {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ConnectionPhase {
     Open,
     /// The same as `Open`, except that no further packet of the peer is read.
-    Resting,
+    Paused,
     /// `unsent` still goes out. New writes succeed but are dropped, and so is everything that the peer sends.
     Closing,
     /// Nothing goes out any more, and reads return the end of the stream.
     Cut,
     /// Another process has the connection. Writes succeed but are dropped, and reads wait for ever.
-    Moved,
+    Detached,
 }
 
 /// Progress of the response to a WebSocket handshake that opens a session. The response leaves together with the first
@@ -109,25 +109,25 @@ impl HandshakeProgress {
     }
 }
 
-impl Phase {
+impl ConnectionPhase {
     /// True if bytes are still written to the peer as they come.
     pub(super) fn is_open(self) -> bool {
-        matches!(self, Self::Open | Self::Resting)
+        matches!(self, Self::Open | Self::Paused)
     }
 }
 
 impl Connection {
-    pub(super) fn new(wire: &Arc<Wire>, peer: SocketAddr) -> Self {
-        let (phase, handshake) = (Phase::Open, HandshakeProgress::Done);
-        let out = Out { phase, rest: Vec::new(), handshake, unread: None, has_ended: false };
+    pub(super) fn new(socket: &Arc<MaybeTlsSocket>, peer: SocketAddr) -> Self {
+        let (phase, handshake) = (ConnectionPhase::Open, HandshakeProgress::Done);
+        let out = WriteState { phase, unsent: Vec::new(), handshake, unread: None, has_ended: false };
         Self(Arc::new(ConnectionState {
-            wire: Arc::downgrade(wire),
+            socket: Arc::downgrade(socket),
             peer,
-            out: Mutex::new(out),
+            write_state: Mutex::new(out),
             opened: Instant::now(),
-            heard: AtomicU64::new(0),
+            last_read_ms: AtomicU64::new(0),
             transport: OnceLock::new(),
-            refused: Notify::new(),
+            rejected: Notify::new(),
             closed: CancellationToken::new(),
         }))
     }
@@ -137,44 +137,44 @@ impl Connection {
     pub fn cut(&self) {
         {
             let mut out = self.lock();
-            if matches!(out.phase, Phase::Cut | Phase::Moved) {
+            if matches!(out.phase, ConnectionPhase::Cut | ConnectionPhase::Detached) {
                 return;
             }
-            out.phase = Phase::Cut;
-            out.rest = Vec::new();
+            out.phase = ConnectionPhase::Cut;
+            out.unsent = Vec::new();
         }
         self.wake_reader();
-        if let Some(wire) = self.0.wire.upgrade() {
+        if let Some(socket) = self.0.socket.upgrade() {
             // An error means that the peer has ended the connection already.
-            socket2::SockRef::from(&wire.tcp).shutdown(std::net::Shutdown::Both).ok();
+            socket2::SockRef::from(&socket.tcp).shutdown(std::net::Shutdown::Both).ok();
         }
-        self.ended();
+        self.mark_ended();
     }
 
     /// Ends the connection after everything that its stream has accepted was written. A WebSocket also gets a close
     /// frame (1012). The call then waits for the peer to close too, and cuts the connection after [`CLOSE_TIMEOUT`].
     /// Bytes that the peer sends meanwhile are dropped unread, because they could get no response. Dropping the future
     /// cuts the connection.
-    pub async fn close_gently(&self) {
+    pub async fn close_gracefully(&self) {
         if self.begin_close(&CLOSE_RESTART) {
-            self.end_close().await;
+            self.finish_close().await;
         }
     }
 
     /// Begins to close a WebSocket whose client has sent a packet of more than `max` bytes, with the close code for
     /// that (1009). The task of the connection finishes the close: see
     /// [`close_when_rejected`](Self::close_when_rejected).
-    pub(super) fn refuse(&self, max: usize) {
-        if self.begin_close(&close_too_big(max)) {
-            self.0.refused.notify_one();
+    pub(super) fn reject_oversized(&self, max: usize) {
+        if self.begin_close(&close_too_big_frame(max)) {
+            self.0.rejected.notify_one();
         }
     }
 
     /// Waits until the connection is [rejected](Self::reject_oversized), and then ends it.
-    pub(in crate::client) async fn refused(&self) {
-        self.0.refused.notified().await;
+    pub(in crate::client) async fn close_when_rejected(&self) {
+        self.0.rejected.notified().await;
         // Boxed, because otherwise every idle connection would reserve memory for this future.
-        Box::pin(self.end_close()).await;
+        Box::pin(self.finish_close()).await;
     }
 
     /// Stops new writes. Only the bytes accepted so far still go out, followed by `frame` if this is a WebSocket.
@@ -184,11 +184,11 @@ impl Connection {
         if !out.phase.is_open() {
             return false;
         }
-        out.phase = Phase::Closing;
+        out.phase = ConnectionPhase::Closing;
         match std::mem::take(&mut out.handshake) {
-            HandshakeProgress::Done if self.is_upgraded() => out.rest.extend(frame),
+            HandshakeProgress::Done if self.is_upgraded() => out.unsent.extend(frame),
             HandshakeProgress::Done | HandshakeProgress::Due => {}
-            HandshakeProgress::Held => out.rest.clear(),
+            HandshakeProgress::Held => out.unsent.clear(),
         }
         drop(out);
         self.wake_reader();
@@ -203,34 +203,34 @@ impl Connection {
     }
 
     /// Writes the remaining bytes and waits for the peer to close. The connection is cut afterwards in every case.
-    async fn end_close(&self) {
-        let Some(wire) = self.0.wire.upgrade() else { return };
+    async fn finish_close(&self) {
+        let Some(socket) = self.0.socket.upgrade() else { return };
         let _cut = CutConnectionOnDrop(self);
-        let gently = async {
-            while !self.drain(&wire)? {
-                wire.tcp.writable().await?;
+        let graceful = async {
+            while !self.try_flush(&socket)? {
+                socket.tcp.writable().await?;
             }
-            wire.end_writing()?;
+            socket.shutdown_write()?;
             self.closed().await;
             std::io::Result::Ok(())
         };
-        timeout(CLOSE_TIMEOUT, gently).await.ok();
+        timeout(CLOSE_TIMEOUT, graceful).await.ok();
     }
 
     /// Passes the accepted bytes to the kernel without waiting. Returns true if nothing is left.
-    fn drain(&self, wire: &Wire) -> std::io::Result<bool> {
+    fn try_flush(&self, socket: &MaybeTlsSocket) -> std::io::Result<bool> {
         let mut out = self.lock();
-        while !out.rest.is_empty() {
-            match wire.try_write(&out.rest) {
+        while !out.unsent.is_empty() {
+            match socket.try_write(&out.unsent) {
                 Ok(taken) => {
-                    out.rest.drain(..taken);
-                    self.wrote(taken);
+                    out.unsent.drain(..taken);
+                    self.record_written(taken);
                 }
                 Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => return Ok(false),
                 Err(e) => return Err(e),
             }
         }
-        match wire.try_flush() {
+        match socket.try_flush() {
             Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => Ok(false),
             flushed => flushed.map(|()| true),
         }
@@ -248,7 +248,7 @@ impl Connection {
 
     /// Time since the last byte came from the client.
     pub fn silent_for(&self) -> Duration {
-        self.0.opened.elapsed().saturating_sub(Duration::from_millis(self.0.heard.load(Relaxed)))
+        self.0.opened.elapsed().saturating_sub(Duration::from_millis(self.0.last_read_ms.load(Relaxed)))
     }
 
     /// Waits until the connection has ended: closed by the peer, broken, cut, or dropped by the task that served it.
@@ -262,7 +262,7 @@ impl Connection {
     }
 
     /// True if both handles belong to the same connection.
-    pub fn same(&self, other: &Connection) -> bool {
+    pub fn is_same(&self, other: &Connection) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
@@ -270,8 +270,8 @@ impl Connection {
         WeakConnection(Arc::downgrade(&self.0))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Out> {
-        self.0.out.lock()
+    pub(super) fn lock(&self) -> MutexGuard<'_, WriteState> {
+        self.0.write_state.lock()
     }
 
     /// Makes the connection the WebSocket of `transport`, which then ends with it. Must be called before socketioxide writes the
@@ -281,13 +281,13 @@ impl Connection {
         self.0.transport.get_or_init(|| transport.clone());
         let has_ended = self.lock().has_ended;
         if has_ended {
-            transport.ended();
+            transport.mark_ended();
         }
     }
 
     /// Holds the next write, the response to a WebSocket handshake, until the first frame follows: see
     /// [`HandshakeProgress`].
-    pub(in crate::client) fn answers_handshake(&self) {
+    pub(in crate::client) fn hold_handshake_response(&self) {
         self.lock().handshake = HandshakeProgress::Due;
     }
 
@@ -295,21 +295,21 @@ impl Connection {
         self.0.transport.get()
     }
 
-    pub(super) fn heard(&self) {
-        self.0.heard.store(self.0.opened.elapsed().as_millis() as u64, Relaxed);
+    pub(super) fn record_read(&self) {
+        self.0.last_read_ms.store(self.0.opened.elapsed().as_millis() as u64, Relaxed);
     }
 
-    pub(super) fn wrote(&self, bytes: usize) {
+    pub(super) fn record_written(&self, bytes: usize) {
         if let Some(transport) = self.transport() {
-            transport.unqueued(bytes);
+            transport.remove_queued(bytes);
         }
     }
 
-    pub(super) fn ended(&self) {
+    pub(super) fn mark_ended(&self) {
         if std::mem::replace(&mut self.lock().has_ended, true) {
             return;
         }
-        self.transport().inspect(|transport| transport.ended());
+        self.transport().inspect(|transport| transport.mark_ended());
         self.0.closed.cancel();
     }
 }

@@ -4,62 +4,62 @@ use bytes::Bytes;
 use socketioxide::socket::Sid;
 
 use super::{Transport, TransportState};
-use crate::{packet::body, workarounds::burst::Bursts};
+use crate::{packet::body, workarounds::burst::BurstQueue};
 
 /// Largest number of packets in the response to one poll. python-engineio accepts no more, and discards a longer
 /// response as a whole.
-const PACKETS_MAX: usize = 16;
+const POLL_PACKETS_MAX: usize = 16;
 
 /// Reason why a poll, a post or an upgrade is not accepted.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::client) enum NotNow {
+pub(in crate::client) enum PollingError {
     /// The transport has ended.
-    Unknown,
+    Ended,
     /// Another request of the same kind is in progress. The order of two overlapping posts is unknown.
-    Second,
+    Overlapping,
     /// The transport is a WebSocket by now.
     Upgraded,
     /// The session is moving to the successor.
-    Resting,
+    Paused,
 }
 
 impl Transport {
     /// Begins an upgrade.
-    pub(in crate::client) fn offer(&self) -> Result<Offer, NotNow> {
+    pub(in crate::client) fn begin_upgrade(&self) -> Result<UpgradeGuard, PollingError> {
         let mut state = self.lock();
-        state.still_polls()?;
-        begin(&mut state.offered).map(|()| Offer(self.clone()))
+        state.ensure_polling()?;
+        mark_in_progress(&mut state.offered).map(|()| UpgradeGuard(self.clone()))
     }
 
     /// Begins a poll.
-    pub(in crate::client) fn begin_poll(&self) -> Result<PollTurn, NotNow> {
+    pub(in crate::client) fn begin_poll(&self) -> Result<PollGuard, PollingError> {
         let mut state = self.lock();
-        state.still_polls()?;
-        begin(&mut state.polled).map(|()| PollTurn { transport: self.clone(), done: false })
+        state.ensure_polling()?;
+        mark_in_progress(&mut state.polled).map(|()| PollGuard { transport: self.clone(), done: false })
     }
 
     /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
     /// the next poll. A client that is about to upgrade gets all of them, because it may not poll again.
-    pub(in crate::client) fn share(&self, body: Bytes) -> Bytes {
+    pub(in crate::client) fn defer_excess_packets(&self, body: Bytes) -> Bytes {
         let mut state = self.lock();
         if state.offered || state.ended {
             return body;
         }
-        let (now, later) = body::split(body, PACKETS_MAX);
-        state.later = later;
+        let (now, backlog) = body::split(body, POLL_PACKETS_MAX);
+        state.backlog = backlog;
         now
     }
 
     /// Takes the backlog: the packets that are left from the last poll.
-    pub(in crate::client) fn take_later(&self) -> Option<Bytes> {
-        let later = std::mem::take(&mut self.lock().later);
+    pub(in crate::client) fn take_backlog(&self) -> Option<Bytes> {
+        let backlog = std::mem::take(&mut self.lock().backlog);
         self.0.progress.notify_waiters();
-        Some(later).filter(|later| !later.is_empty())
+        Some(backlog).filter(|backlog| !backlog.is_empty())
     }
 
     /// Waits until the client has polled its whole backlog, or the transport has ended.
-    pub(in crate::client) async fn has_polled_all(&self) {
-        self.until(|| self.lock().later.is_empty()).await;
+    pub(in crate::client) async fn backlog_drained(&self) {
+        self.wait_until(|| self.lock().backlog.is_empty()).await;
     }
 
     /// True if a poll is waiting for its response.
@@ -68,62 +68,62 @@ impl Transport {
     }
 
     /// Id by which requests name the session, if another node proxies its WebSocket. That node needs it when it stops.
-    pub(crate) fn relayed_as(&self) -> Option<Sid> {
-        self.lock().ids.filter(|_| self.is_relayed()).map(|ids| ids.secret)
+    pub(crate) fn proxied_id(&self) -> Option<Sid> {
+        self.lock().ids.filter(|_| self.is_proxied()).map(|ids| ids.secret)
     }
 
     /// Storage for this client's bursts. `None` as long as a poll may get the next packets.
-    pub(crate) fn bursts(&self) -> Option<&Bursts> {
+    pub(crate) fn bursts(&self) -> Option<&BurstQueue> {
         let state = self.lock();
         (state.websocket.is_some() && !state.polled).then(|| &self.0.editor.bursts)
     }
 
     /// Sets the packet that ends a waiting poll when the transport ends. Meant for a client that has caused the end
     /// itself, and will not reconnect by itself. Must be called before the transport has ended.
-    pub(in crate::client) fn part_with(&self, word: &'static [u8]) {
-        self.lock().last_word = Some(word);
+    pub(in crate::client) fn set_final_packet(&self, packet: &'static [u8]) {
+        self.lock().final_packet = Some(packet);
     }
 
     /// See [`set_final_packet`](Self::set_final_packet).
-    pub(in crate::client) fn last_word(&self) -> Option<&'static [u8]> {
-        self.lock().last_word
+    pub(in crate::client) fn final_packet(&self) -> Option<&'static [u8]> {
+        self.lock().final_packet
     }
 
     /// Begins to read a post.
-    pub(in crate::client) fn begin_post(&self) -> Result<OpenPost, NotNow> {
+    pub(in crate::client) fn begin_post(&self) -> Result<PostGuard, PollingError> {
         let mut state = self.lock();
-        if state.rest.is_some() {
-            return Err(NotNow::Resting);
+        if state.pause.is_some() {
+            return Err(PollingError::Paused);
         }
-        begin(&mut state.posted).map(|()| OpenPost(self.clone()))
+        mark_in_progress(&mut state.posted).map(|()| PostGuard(self.clone()))
     }
 }
 
 impl TransportState {
     /// Checks that the session accepts polls and an upgrade to a WebSocket.
-    fn still_polls(&self) -> Result<(), NotNow> {
+    fn ensure_polling(&self) -> Result<(), PollingError> {
         match () {
-            () if self.ended => Err(NotNow::Unknown),
-            () if self.websocket.is_some() => Err(NotNow::Upgraded),
-            () if self.rest.is_some() => Err(NotNow::Resting),
+            () if self.ended => Err(PollingError::Ended),
+            () if self.websocket.is_some() => Err(PollingError::Upgraded),
+            () if self.pause.is_some() => Err(PollingError::Paused),
             () => Ok(()),
         }
     }
 }
 
 /// Marks a request as in progress, unless another one of its kind is.
-fn begin(is_in_progress: &mut bool) -> Result<(), NotNow> {
-    if std::mem::replace(is_in_progress, true) { Err(NotNow::Second) } else { Ok(()) }
+fn mark_in_progress(is_in_progress: &mut bool) -> Result<(), PollingError> {
+    if std::mem::replace(is_in_progress, true) { Err(PollingError::Overlapping) } else { Ok(()) }
 }
 
 /// Guard of one poll, from its arrival until the body of the response was taken. The transport is cut if this is
 /// dropped earlier, because the client has gone or has missed packets.
-pub(in crate::client) struct PollTurn {
+pub(in crate::client) struct PollGuard {
     transport: Transport,
     done: bool,
 }
 
-impl PollTurn {
+impl PollGuard {
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
@@ -136,7 +136,7 @@ impl PollTurn {
     }
 }
 
-impl Drop for PollTurn {
+impl Drop for PollGuard {
     fn drop(&mut self) {
         if !self.done {
             self.transport.cut();
@@ -145,9 +145,9 @@ impl Drop for PollTurn {
 }
 
 /// Guard of a post in progress. Dropped when the post has its response or its client has gone.
-pub(in crate::client) struct OpenPost(Transport);
+pub(in crate::client) struct PostGuard(Transport);
 
-impl Drop for OpenPost {
+impl Drop for PostGuard {
     fn drop(&mut self) {
         self.0.lock().posted = false;
     }
@@ -155,9 +155,9 @@ impl Drop for OpenPost {
 
 /// Guard of an upgrade to a WebSocket that the client has not chosen yet. Another upgrade can begin after this is
 /// dropped.
-pub(in crate::client) struct Offer(Transport);
+pub(in crate::client) struct UpgradeGuard(Transport);
 
-impl Drop for Offer {
+impl Drop for UpgradeGuard {
     fn drop(&mut self) {
         self.0.lock().offered = false;
     }

@@ -16,12 +16,12 @@ pub(super) struct QueuedBytes {
 impl Transport {
     /// Counts a packet that is about to be given to socketioxide. Count only packets that will be written, and never too many
     /// bytes: bytes that are never written would stay in the count forever.
-    pub fn queued(&self, bytes: usize) {
+    pub fn add_queued(&self, bytes: usize) {
         self.0.queue.bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Removes bytes from the count, because they were written or socketioxide did not accept their packet.
-    pub fn unqueued(&self, bytes: usize) {
+    pub fn remove_queued(&self, bytes: usize) {
         self.0.queue.bytes.fetch_update(Relaxed, Relaxed, |queued| Some(queued.saturating_sub(bytes))).ok();
         self.0.progress.notify_waiters();
     }
@@ -33,7 +33,7 @@ impl Transport {
     }
 
     /// True if a packet of `bytes` may be queued under this limit. `extra` raises the limit until the queue is empty again.
-    pub fn has_room(&self, bytes: usize, limit: usize, extra: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize, limit: usize, extra: usize) -> bool {
         let queue = &self.0.queue;
         match self.queued_bytes() {
             // An empty queue accepts a packet of any size. Otherwise a packet above the limit could never be sent.
@@ -52,7 +52,7 @@ impl Transport {
 
     /// Waits until at most `max` bytes are queued, or the transport has ended.
     pub async fn drained(&self, max: usize) {
-        self.until(|| self.queued_bytes() <= max).await;
+        self.wait_until(|| self.queued_bytes() <= max).await;
     }
 
     /// Replaces a packet when it is written, on any connection. Must be called before the packet can be written.
@@ -60,26 +60,26 @@ impl Transport {
     /// The substitution holds until the connection itself is cut, which is a moment after the transport has ended. Otherwise a
     /// client could get socketioxide's own reply to its CONNECT in between, and would lose the `pid` of its session.
     pub fn substitute(&self, substitution: Substitution) {
-        self.lock().newcomer = None;
+        self.lock().pending_permit = None;
         if !self.0.editor.substitute(substitution) {
             self.cut();
         }
     }
 
     /// Waits until all substitutions are written and all CONNECTs have their reply, or the transport has ended.
-    pub(crate) async fn unarmed(&self) {
-        self.until(|| !self.0.editor.is_pending()).await;
+    pub(crate) async fn edits_applied(&self) {
+        self.wait_until(|| !self.0.editor.is_pending()).await;
     }
 
     /// Records that the server has removed the client from this namespace, so that the client may connect to it again.
-    pub fn left(&self, ns: &str) {
-        self.0.editor.connects.ended(ns);
+    pub fn forget_namespace(&self, ns: &str) {
+        self.0.editor.connects.remove_namespace(ns);
     }
 
     /// Sets the initial offset in a namespace, for a client that can recover. Must be called before its CONNECT reply
     /// is written.
-    pub fn begins_at(&self, ns: &str, offset: &str) {
-        self.0.editor.offsets.begin(ns, offset);
+    pub fn set_initial_offset(&self, ns: &str, offset: &str) {
+        self.0.editor.offsets.set_initial(ns, offset);
     }
 
     pub(in crate::client) fn editor(&self) -> &OutboundEditor {

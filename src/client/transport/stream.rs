@@ -25,23 +25,23 @@ use bytes::Bytes;
 use tokio::{io::AsyncWrite, sync::OwnedSemaphorePermit, time::Sleep};
 
 use super::{
-    connection::{Connection, HandshakeProgress, Out, Phase},
-    tls_stream::Wire,
+    connection::{Connection, ConnectionPhase, HandshakeProgress, WriteState},
+    tls_stream::MaybeTlsSocket,
 };
-use crate::workarounds::inbound::IncomingFrames;
+use crate::workarounds::inbound::InboundFrames;
 
 /// A client's TCP stream; see the module.
 pub struct ClientStream {
-    wire: Arc<Wire>,
+    socket: Arc<MaybeTlsSocket>,
     connection: Connection,
     /// Reads the client's frames, once the connection is a WebSocket.
-    incoming: IncomingFrames,
+    incoming: InboundFrames,
     /// True until something was read.
     is_new: bool,
     /// Bytes that the reader gets before anything else.
-    ready: Bytes,
+    buffered: Bytes,
     /// Delay before the next read, because the client exceeds its rate limit.
-    pause: Option<Pin<Box<Sleep>>>,
+    throttle: Option<Pin<Box<Sleep>>>,
     /// Write that waits for the log.
     held: Option<HeldWrite>,
     /// This connection's slot in the listener's capacity. Released when the descriptor is closed.
@@ -59,22 +59,22 @@ impl ClientStream {
     /// CONNECT and the first event are two small writes, and the second one would otherwise wait 40 ms for the
     /// acknowledgement of the first.
     pub(in crate::client) fn new(
-        wire: Wire,
+        socket: MaybeTlsSocket,
         peer: SocketAddr,
         read: Bytes,
         permit: Option<OwnedSemaphorePermit>,
     ) -> io::Result<Self> {
-        wire.tcp.set_nodelay(true)?;
-        let wire = Arc::new(wire);
-        let connection = Connection::new(&wire, peer);
+        socket.tcp.set_nodelay(true)?;
+        let socket = Arc::new(socket);
+        let connection = Connection::new(&socket, peer);
         let is_new = read.is_empty();
         Ok(Self {
-            wire,
+            socket,
             connection,
-            incoming: IncomingFrames::default(),
+            incoming: InboundFrames::default(),
             is_new,
-            ready: read,
-            pause: None,
+            buffered: read,
+            throttle: None,
             held: None,
             _permit: permit,
         })
@@ -82,16 +82,16 @@ impl ClientStream {
 
     /// Takes over a WebSocket of the predecessor. The reader gets `packets`, and then nothing until the connection is
     /// [resumed](Connection::resume). Then it gets `unread`, and after that what the client sends.
-    pub(in crate::client) fn taken_over(
-        wire: Wire,
+    pub(in crate::client) fn from_inherited(
+        socket: MaybeTlsSocket,
         peer: SocketAddr,
         packets: Bytes,
         unread: Vec<u8>,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
-        let mut stream = Self::new(wire, peer, packets, Some(permit))?;
-        stream.incoming = IncomingFrames::after(unread);
-        stream.connection.rest();
+        let mut stream = Self::new(socket, peer, packets, Some(permit))?;
+        stream.incoming = InboundFrames::inherit(unread);
+        stream.connection.pause();
         Ok(stream)
     }
 
@@ -101,12 +101,12 @@ impl ClientStream {
     }
 
     /// Gives as many of `bytes` to the kernel as it takes now, at least one.
-    fn poll_kernel(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write_socket(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.wire.tcp.poll_write_ready(cx))?;
-            match self.wire.try_write(bytes) {
+            ready!(self.socket.tcp.poll_write_ready(cx))?;
+            match self.socket.try_write(bytes) {
                 Ok(taken) => {
-                    self.connection.wrote(taken);
+                    self.connection.record_written(taken);
                     return Poll::Ready(Ok(taken));
                 }
                 // The readiness was stale; polling again registers this task.
@@ -117,19 +117,19 @@ impl ClientStream {
     }
 
     /// Gives the kernel all unsent bytes, unless they are a handshake response that is [held back](HandshakeProgress).
-    fn poll_drain(&self, cx: &mut Context<'_>, out: &mut Out) -> Poll<io::Result<()>> {
+    fn poll_drain(&self, cx: &mut Context<'_>, out: &mut WriteState) -> Poll<io::Result<()>> {
         if out.handshake == HandshakeProgress::Held {
             return Poll::Ready(Ok(()));
         }
-        while !out.rest.is_empty() {
-            let taken = ready!(self.poll_kernel(cx, &out.rest))?;
-            out.rest.drain(..taken);
+        while !out.unsent.is_empty() {
+            let taken = ready!(self.poll_write_socket(cx, &out.unsent))?;
+            out.unsent.drain(..taken);
         }
         // The buffer is freed, because most connections are idle most of the time.
-        out.rest = Vec::new();
+        out.unsent = Vec::new();
         loop {
-            match self.wire.try_flush() {
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.wire.tcp.poll_write_ready(cx))?,
+            match self.socket.try_flush() {
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.socket.tcp.poll_write_ready(cx))?,
                 flushed => return Poll::Ready(flushed),
             }
         }
@@ -137,9 +137,9 @@ impl ClientStream {
 
     /// Waits until a write of so many bytes may begin. Returns how many may leave: the writer may have added frames meanwhile.
     fn poll_committed(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<usize> {
-        let commits = self.connection.transport().map(|transport| &transport.work().commits);
+        let commits = self.connection.transport().map(|transport| &transport.app_work().commits);
         if let Some(commits) = commits.filter(|commits| self.held.is_none() && !commits.is_idle()) {
-            self.held = Some(HeldWrite { bytes, committed: Box::pin(commits.so_far()) });
+            self.held = Some(HeldWrite { bytes, committed: Box::pin(commits.wait_for_running()) });
         }
         if let Some(held) = &mut self.held {
             ready!(held.committed.as_mut().poll(cx));
@@ -148,19 +148,19 @@ impl ClientStream {
     }
 
     /// Does the work of `poll_write`. The caller holds the lock.
-    fn poll_accept(&self, cx: &mut Context<'_>, out: &mut Out, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write_locked(&self, cx: &mut Context<'_>, out: &mut WriteState, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if !out.phase.is_open() || bytes.is_empty() {
             return Poll::Ready(Ok(bytes.len()));
         }
         ready!(self.poll_drain(cx, out))?;
         let edited = self.connection.transport().and_then(|transport| transport.edit_frames(bytes));
         if edited.is_none() && out.handshake == HandshakeProgress::Done {
-            let taken = ready!(self.poll_kernel(cx, bytes))?;
-            out.rest.extend_from_slice(&bytes[taken..]);
+            let taken = ready!(self.poll_write_socket(cx, bytes))?;
+            out.unsent.extend_from_slice(&bytes[taken..]);
         } else {
             match edited {
-                Some(edited) if out.rest.is_empty() => out.rest = edited,
-                edited => out.rest.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
+                Some(edited) if out.unsent.is_empty() => out.unsent = edited,
+                edited => out.unsent.extend_from_slice(edited.as_deref().unwrap_or(bytes)),
             }
             out.handshake = out.handshake.next();
             if let Poll::Ready(Err(e)) = self.poll_drain(cx, out) {
@@ -174,9 +174,9 @@ impl ClientStream {
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let bytes = &bytes[..ready!(self.poll_committed(cx, bytes.len()))];
-        let result = self.poll_accept(cx, &mut self.connection.lock(), bytes);
+        let result = self.poll_write_locked(cx, &mut self.connection.lock(), bytes);
         if let Poll::Ready(Err(_)) = &result {
-            self.connection.ended();
+            self.connection.mark_ended();
         }
         result
     }
@@ -184,18 +184,18 @@ impl AsyncWrite for ClientStream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut out = self.connection.lock();
         match out.phase {
-            Phase::Open | Phase::Resting => self.poll_drain(cx, &mut out),
-            Phase::Closing | Phase::Cut | Phase::Moved => Poll::Ready(Ok(())),
+            ConnectionPhase::Open | ConnectionPhase::Paused => self.poll_drain(cx, &mut out),
+            ConnectionPhase::Closing | ConnectionPhase::Cut | ConnectionPhase::Detached => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut out = self.connection.lock();
-        if out.phase == Phase::Moved {
+        if out.phase == ConnectionPhase::Detached {
             return Poll::Ready(Ok(()));
         }
         ready!(self.poll_drain(cx, &mut out))?;
-        Poll::Ready(self.wire.end_writing())
+        Poll::Ready(self.socket.shutdown_write())
     }
 }
 

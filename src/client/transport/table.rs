@@ -14,19 +14,19 @@ use parking_lot::{Mutex, MutexGuard};
 use socketioxide::socket::Sid;
 use tokio_util::task::TaskTracker;
 
-use super::{Hangup, Ids, Transport};
+use super::{CloseSessionFn, PollingIds, Transport};
 use crate::{
-    client::rate_limit::Allowed,
-    limits::shares::{Share, Shares},
+    client::rate_limit::ClientRates,
+    limits::address_quota::{AddressQuota, QuotaPermit},
 };
 
 /// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
 /// node's clients to arrive at once.
-const NEWCOMERS_MAX: usize = 10_000;
+const PENDING_SESSIONS_MAX: usize = 10_000;
 
 /// Transport with which a client begins.
 #[derive(Clone, Copy)]
-pub(in crate::client) enum Begins {
+pub(in crate::client) enum InitialTransport {
     WebSocket,
     Polling,
     /// The session was opened by the predecessor.
@@ -51,24 +51,24 @@ pub struct Transports {
     /// Upgrades to a WebSocket that are in progress.
     upgrades: TaskTracker,
     /// Rates at which each client may send.
-    allowed: Allowed,
+    rates: ClientRates,
     /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
     /// against a limit.
-    newcomers: Newcomers,
+    pending_quota: PendingSessionQuota,
 }
 
 #[derive(Clone)]
-struct Newcomers(Shares);
+struct PendingSessionQuota(AddressQuota);
 
-impl Default for Newcomers {
+impl Default for PendingSessionQuota {
     fn default() -> Self {
-        Self(Shares::new(NEWCOMERS_MAX))
+        Self(AddressQuota::new(PENDING_SESSIONS_MAX))
     }
 }
 
 #[derive(Default)]
 pub(super) struct TransportTables {
-    last: u64,
+    last_id: u64,
     opened: [u64; 2],
     all: HashMap<u64, Transport>,
     /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with
@@ -77,36 +77,36 @@ pub(super) struct TransportTables {
 }
 
 impl Transports {
-    pub fn new(allowed: Allowed) -> Self {
-        Self { allowed, ..Self::default() }
+    pub fn new(rates: ClientRates) -> Self {
+        Self { rates, ..Self::default() }
     }
 
     /// Opens a transport for a client at `peer`, whose packets may have up to `packet_max` bytes.
     pub(in crate::client) fn open(
         &self,
-        begins: Begins,
+        initial: InitialTransport,
         peer: SocketAddr,
         packet_max: usize,
-        hangup: Hangup,
+        hangup: CloseSessionFn,
     ) -> Transport {
         let mut tables = self.lock();
-        tables.last += 1;
-        tables.opened.get_mut(begins as usize).into_iter().for_each(|opened| *opened += 1);
+        tables.last_id += 1;
+        tables.opened.get_mut(initial as usize).into_iter().for_each(|opened| *opened += 1);
         let transport =
-            Transport::new(tables.last, peer, packet_max, self.allowed.clone(), hangup, Arc::downgrade(&self.tables));
+            Transport::new(tables.last_id, peer, packet_max, self.rates.clone(), hangup, Arc::downgrade(&self.tables));
         tables.all.insert(transport.id(), transport.clone());
         transport
     }
 
     /// Acquires a permit for a session that begins with long-polling. `None` if the quota has none for this client.
-    pub(in crate::client) fn newcomer(&self, client: IpAddr) -> Option<Share> {
-        self.newcomers.0.take(client)
+    pub(in crate::client) fn try_admit_polling(&self, client: IpAddr) -> Option<QuotaPermit> {
+        self.pending_quota.0.try_acquire(client)
     }
 
     /// Opens a transport without a client, for tests of the layers above that only need something to cut.
     #[cfg(test)]
-    pub fn open_for_nobody(&self) -> Transport {
-        self.open(Begins::WebSocket, ([127, 0, 0, 1], 1).into(), usize::MAX, Arc::new(|_| {}))
+    pub fn open_for_test(&self) -> Transport {
+        self.open(InitialTransport::WebSocket, ([127, 0, 0, 1], 1).into(), usize::MAX, Arc::new(|_| {}))
     }
 
     /// The Engine.IO session that a client's request names, if it began with long-polling: socketioxide's id of it, and its
@@ -140,17 +140,17 @@ impl Transports {
     }
 
     /// Number of WebSockets that other nodes proxy to this one.
-    pub fn relayed(&self) -> usize {
-        self.lock().all.values().filter(|transport| transport.is_relayed()).count()
+    pub fn proxied_count(&self) -> usize {
+        self.lock().all.values().filter(|transport| transport.is_proxied()).count()
     }
 
     /// Runs an upgrade as a task, which ends with its connection.
-    pub(in crate::client) fn spawn(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
+    pub(in crate::client) fn spawn_upgrade(&self, upgrade: impl Future<Output = ()> + Send + 'static) {
         self.upgrades.spawn(upgrade);
     }
 
     /// Waits until no upgrade is in progress any more. Must be called after the port was closed.
-    pub async fn ended(&self) {
+    pub async fn wait_for_upgrades(&self) {
         self.upgrades.close();
         self.upgrades.wait().await;
     }
@@ -161,14 +161,14 @@ impl Transports {
 }
 
 /// Reference from a transport to the table that holds it.
-pub(super) type Registry = Weak<Mutex<TransportTables>>;
+pub(super) type WeakTransportTables = Weak<Mutex<TransportTables>>;
 
 impl TransportTables {
-    pub fn name(&mut self, ids: Ids, transport: Transport) {
-        self.by_secret.insert(ids.secret, (ids.own, transport));
+    pub fn register_ids(&mut self, ids: PollingIds, transport: Transport) {
+        self.by_secret.insert(ids.secret, (ids.internal, transport));
     }
 
-    pub fn remove(&mut self, id: u64, ids: Option<Ids>) {
+    pub fn remove(&mut self, id: u64, ids: Option<PollingIds>) {
         self.all.remove(&id);
         ids.and_then(|ids| self.by_secret.remove(&ids.secret));
     }
@@ -183,16 +183,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_that_only_poll_are_bounded() {
+    fn pending_polling_sessions_are_bounded() {
         let transports = Transports::default();
         let open = || {
-            let place = transports.newcomer([203, 0, 113, 9].into())?;
-            let transport = transports.open_for_nobody();
-            transport.has_begun(place);
+            let permit = transports.try_admit_polling([203, 0, 113, 9].into())?;
+            let transport = transports.open_for_test();
+            transport.set_pending_permit(permit);
             Some(transport)
         };
         let all: Vec<Transport> = std::iter::from_fn(open).collect();
-        assert_eq!(all.len(), NEWCOMERS_MAX / 2, "the other half is for other addresses");
+        assert_eq!(all.len(), PENDING_SESSIONS_MAX / 2, "the other half is for other addresses");
         all[0].cut();
         assert!(open().is_some(), "one has ended");
         assert!(open().is_none());

@@ -3,28 +3,28 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{stream::ClientStream, tls_stream::Wire, *};
+use super::{stream::ClientStream, tls_stream::MaybeTlsSocket, *};
 use crate::workarounds::outbound::Substitution;
 
 /// A transport with a WebSocket, the stream that socketioxide writes to, and the client's end.
-async fn websocket() -> (Transport, ClientStream, TcpStream) {
+async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (tcp, peer) = listener.accept().await.unwrap();
-    let stream = ClientStream::new(Wire::plain(tcp), peer, Bytes::new(), None).unwrap();
+    let stream = ClientStream::new(MaybeTlsSocket::plain(tcp), peer, Bytes::new(), None).unwrap();
     let connection = stream.connection();
-    let transport = table::Transports::default().open_for_nobody();
-    assert!(transport.upgraded(&connection, peer, false));
+    let transport = table::Transports::default().open_for_test();
+    assert!(transport.attach_websocket(&connection, peer, false));
     (transport, stream, client)
 }
 
 #[tokio::test]
 async fn a_reply_is_replaced_as_long_as_the_connection_takes_bytes() {
-    let (transport, mut stream, mut client) = websocket().await;
+    let (transport, mut stream, mut client) = websocket_transport().await;
     let frame = |text: &str| [&[0x81, text.len() as u8], text.as_bytes()].concat();
     transport.substitute(Substitution::Exact { from: b"40{}".to_vec(), to: b"40{\"pid\":1}".to_vec() });
     // Another task has begun to end the transport, but has not reached the connection yet.
-    assert!(transport.end());
+    assert!(transport.end_once());
     transport.substitute(Substitution::Exact { from: b"40/a,{}".to_vec(), to: b"40/a,{\"pid\":2}".to_vec() });
     stream.write_all(&[frame("40{}"), frame("40/a,{}")].concat()).await.unwrap();
     drop(stream);
@@ -35,9 +35,9 @@ async fn a_reply_is_replaced_as_long_as_the_connection_takes_bytes() {
 
 #[tokio::test]
 async fn nothing_goes_out_after_a_cut_that_was_not_the_first() {
-    let (transport, mut stream, mut client) = websocket().await;
+    let (transport, mut stream, mut client) = websocket_transport().await;
     // Another caller has begun to end the transport, but has not reached the connection yet.
-    assert!(transport.end());
+    assert!(transport.end_once());
     transport.cut();
     stream.write_all(b"44").await.unwrap();
     drop(stream);
@@ -48,7 +48,7 @@ async fn nothing_goes_out_after_a_cut_that_was_not_the_first() {
 
 #[tokio::test]
 async fn a_transport_and_its_websocket_do_not_keep_each_other_alive() {
-    let (transport, stream, _client) = websocket().await;
+    let (transport, stream, _client) = websocket_transport().await;
     let record = Arc::downgrade(&transport.0);
     drop(stream);
     assert!(transport.is_closed() && transport.is_websocket());
@@ -58,9 +58,9 @@ async fn a_transport_and_its_websocket_do_not_keep_each_other_alive() {
 
 #[tokio::test]
 async fn a_transport_ends_if_its_new_websocket_has_ended_already() {
-    let (_, stream, _client) = websocket().await;
-    let (connection, transport) = (stream.connection(), table::Transports::default().open_for_nobody());
+    let (_, stream, _client) = websocket_transport().await;
+    let (connection, transport) = (stream.connection(), table::Transports::default().open_for_test());
     connection.cut();
-    transport.upgraded(&connection, connection.peer(), false);
+    transport.attach_websocket(&connection, connection.peer(), false);
     assert!(transport.is_closed());
 }

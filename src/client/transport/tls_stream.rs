@@ -15,16 +15,16 @@ use rustls::{ServerConfig, ServerConnection};
 use tokio::{io::ReadBuf, net::TcpStream};
 
 /// Largest number of bytes that are encrypted at once: the content of one TLS record.
-const RECORD_BYTES: usize = 16 << 10;
+const TLS_RECORD_BYTES: usize = 16 << 10;
 
 /// A TCP connection, with TLS or without; see the module.
-pub(in crate::client) struct Wire {
+pub(in crate::client) struct MaybeTlsSocket {
     pub tcp: TcpStream,
     /// Boxed to keep plain connections small, because most nodes have a balancer that ends TLS.
     tls: Option<Box<Mutex<ServerConnection>>>,
 }
 
-impl Wire {
+impl MaybeTlsSocket {
     pub fn plain(tcp: TcpStream) -> Self {
         Self { tcp, tls: None }
     }
@@ -33,14 +33,14 @@ impl Wire {
     ///
     /// # Errors
     /// When the client disconnects, or does not speak TLS correctly.
-    pub async fn secure(tcp: TcpStream, mut read: &[u8], config: Arc<ServerConfig>) -> io::Result<Self> {
+    pub async fn accept_tls(tcp: TcpStream, mut read: &[u8], config: Arc<ServerConfig>) -> io::Result<Self> {
         let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
         while !read.is_empty() {
             tls.read_tls(&mut read)?;
-            take(&mut tls, &tcp)?;
+            process_records(&mut tls, &tcp)?;
         }
         loop {
-            match send(&mut tls, &tcp) {
+            match flush_records(&mut tls, &tcp) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => tcp.writable().await?,
                 Err(error) => return Err(error),
                 Ok(()) if !tls.is_handshaking() => break,
@@ -48,7 +48,7 @@ impl Wire {
                     tcp.readable().await?;
                     match tls.read_tls(&mut RustlsStream(&tcp)) {
                         Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                        Ok(_) => take(&mut tls, &tcp)?,
+                        Ok(_) => process_records(&mut tls, &tcp)?,
                         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                         Err(error) => return Err(error),
                     }
@@ -80,7 +80,7 @@ impl Wire {
                 Err(_) => {}
             }
             tls.read_tls(&mut RustlsStream(&self.tcp))?;
-            take(&mut tls, &self.tcp)?;
+            process_records(&mut tls, &self.tcp)?;
         }
     }
 
@@ -90,9 +90,9 @@ impl Wire {
         let Some(tls) = &self.tls else { return self.tcp.try_write(bytes) };
         let mut tls = tls.lock();
         // One record at a time is written, so that no more than that waits here.
-        send(&mut tls, &self.tcp)?;
-        let taken = tls.writer().write(&bytes[..bytes.len().min(RECORD_BYTES)])?;
-        match send(&mut tls, &self.tcp) {
+        flush_records(&mut tls, &self.tcp)?;
+        let taken = tls.writer().write(&bytes[..bytes.len().min(TLS_RECORD_BYTES)])?;
+        match flush_records(&mut tls, &self.tcp) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ => Ok(taken),
         }
@@ -101,18 +101,18 @@ impl Wire {
     /// Gives all accepted bytes to the kernel.
     pub fn try_flush(&self) -> io::Result<()> {
         match &self.tls {
-            Some(tls) => send(&mut tls.lock(), &self.tcp),
+            Some(tls) => flush_records(&mut tls.lock(), &self.tcp),
             None => Ok(()),
         }
     }
 
     /// Closes the writing direction. Must be called after everything was flushed.
-    pub fn end_writing(&self) -> io::Result<()> {
+    pub fn shutdown_write(&self) -> io::Result<()> {
         if let Some(tls) = &self.tls {
             let mut tls = tls.lock();
             tls.send_close_notify();
             // A failure is harmless, because the client also learns of the end from TCP.
-            send(&mut tls, &self.tcp).ok();
+            flush_records(&mut tls, &self.tcp).ok();
         }
         match socket2::SockRef::from(&self.tcp).shutdown(Shutdown::Write) {
             Err(error) if error.kind() != ErrorKind::NotConnected => Err(error),
@@ -122,11 +122,11 @@ impl Wire {
 }
 
 /// Processes the TLS bytes that were read.
-fn take(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
+fn process_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
     let taken = tls.process_new_packets();
     // Sends a response, or an alert that names the error. If the kernel's buffer is full, it goes out with the next
     // bytes.
-    match send(tls, tcp) {
+    match flush_records(tls, tcp) {
         Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
         _ => {}
     }
@@ -134,7 +134,7 @@ fn take(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
 }
 
 /// Gives the encrypted bytes to the kernel.
-fn send(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
+fn flush_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
     while tls.wants_write() {
         tls.write_tls(&mut RustlsStream(tcp))?;
     }

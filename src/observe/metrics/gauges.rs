@@ -2,10 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
-use moim_raft::{Measures, Status};
+use moim_raft::{Status, StoreGauges};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
-use super::Make;
+use super::MetricFactory;
 use crate::{client::TransportCounts, observe::health, tls::expiry::Expiry};
 
 /// Transports of clients, in the order of [`TransportCounts`].
@@ -14,14 +14,14 @@ const TRANSPORTS: [&str; 2] = ["websocket", "polling"];
 const PORTS: [&str; 3] = ["client", "admin", "peer"];
 
 /// Values that are read at each scrape.
-pub struct CurrentValues {
+pub struct GaugeValues {
     pub status: Status,
     pub sockets: usize,
     /// True while the node may get clients.
     pub ready: bool,
     pub bus_dropped: u64,
     pub clients: TransportCounts,
-    pub measures: Measures,
+    pub measures: StoreGauges,
     /// Number of times that the node was started.
     pub starts: u64,
     pub certificates: Vec<PortCertificate>,
@@ -60,61 +60,61 @@ pub(super) struct Gauges {
 }
 
 impl Gauges {
-    pub fn new(make: &Make) -> Self {
+    pub fn new(factory: &MetricFactory) -> Self {
         let opened = Opts::new(
             "moim_connections_opened_total",
             "Connections that clients have opened, by the transport that they began with.",
         );
-        let opened: IntCounterVec = make.add(IntCounterVec::new(opened, &["transport"]));
+        let opened: IntCounterVec = factory.register(IntCounterVec::new(opened, &["transport"]));
         let connections = Opts::new("moim_connections", "Connections of clients that are open, by their transport.");
-        let connections: IntGaugeVec = make.add(IntGaugeVec::new(connections, &["transport"]));
+        let connections: IntGaugeVec = factory.register(IntGaugeVec::new(connections, &["transport"]));
         let certificates = Opts::new(
             "moim_certificate_expiry_timestamp_seconds",
             "Time at which the certificate of a port expires; 0 for a port without one.",
         );
-        let certificates: IntGaugeVec = make.add(IntGaugeVec::new(certificates, &["port"]));
+        let certificates: IntGaugeVec = factory.register(IntGaugeVec::new(certificates, &["port"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
         TRANSPORTS.iter().for_each(|transport| _ = opened.with_label_values(&[*transport]));
         PORTS.iter().for_each(|port| _ = certificates.with_label_values(&[*port]));
         let build = Opts::new("moim_build_info", "1, with the version of this build.");
-        let build: IntGaugeVec = make.add(IntGaugeVec::new(build, &["version"]));
+        let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
         Self {
             opened,
             connections,
             certificates,
-            client_queue: make.gauge("moim_client_queue_bytes", "Bytes that wait for clients to take them."),
-            log_queue: make.gauge("moim_log_queue_commands", "Commands of this node that are queued for the log."),
-            snapshot_index: make
+            client_queue: factory.gauge("moim_client_queue_bytes", "Bytes that wait for clients to take them."),
+            log_queue: factory.gauge("moim_log_queue_commands", "Commands of this node that are queued for the log."),
+            snapshot_index: factory
                 .gauge("moim_raft_snapshot_index", "Index up to which the newest snapshot has everything."),
-            snapshot_bytes: make.gauge("moim_raft_snapshot_bytes", "Size of the newest snapshot."),
-            disk_bytes: make.gauge("moim_disk_size_bytes", "Size of the file system that holds the data folder."),
-            disk_free_bytes: make
+            snapshot_bytes: factory.gauge("moim_raft_snapshot_bytes", "Size of the newest snapshot."),
+            disk_bytes: factory.gauge("moim_disk_size_bytes", "Size of the file system that holds the data folder."),
+            disk_free_bytes: factory
                 .gauge("moim_disk_free_bytes", "Bytes of this file system that the node may still use."),
-            disk_files: make.gauge(
+            disk_files: factory.gauge(
                 "moim_disk_files",
                 "Number of files (inodes) that this file system can hold; 0 if it sets no limit.",
             ),
-            disk_free_files: make
+            disk_free_files: factory
                 .gauge("moim_disk_free_files", "Number of files that the node may still make on this file system."),
-            sockets: make.gauge("moim_sockets", "Sessions that are attached to this node."),
-            ready: make.gauge("moim_ready", "1 while the node may get clients, as /readyz says; otherwise 0."),
-            term: make.gauge("moim_raft_term", "Raft's term."),
-            leader: make.gauge("moim_raft_leader", "1 on the node that leads."),
-            committed: make.gauge("moim_raft_committed_index", "Index that this node knows to be committed."),
-            applied: make.gauge("moim_raft_applied_index", "Index up to which this node's state is current."),
-            lag: make.gauge("moim_raft_lag_entries", "Entries that are committed and not yet applied here."),
-            log_bytes: make.gauge("moim_raft_log_bytes", "Size of the log's files."),
-            bus_dropped: make.counter(
+            sockets: factory.gauge("moim_sockets", "Sessions that are attached to this node."),
+            ready: factory.gauge("moim_ready", "1 while the node may get clients, as /readyz says; otherwise 0."),
+            term: factory.gauge("moim_raft_term", "Raft's term."),
+            leader: factory.gauge("moim_raft_leader", "1 on the node that leads."),
+            committed: factory.gauge("moim_raft_committed_index", "Index that this node knows to be committed."),
+            applied: factory.gauge("moim_raft_applied_index", "Index up to which this node's state is current."),
+            lag: factory.gauge("moim_raft_lag_entries", "Entries that are committed and not yet applied here."),
+            log_bytes: factory.gauge("moim_raft_log_bytes", "Size of the log's files."),
+            bus_dropped: factory.counter(
                 "moim_bus_frames_dropped_total",
                 "Ephemeral frames to other nodes that found a full queue or no connection.",
             ),
-            starts: make.counter("moim_starts_total", "Starts of this node since its data folder was made."),
+            starts: factory.counter("moim_starts_total", "Starts of this node since its data folder was made."),
         }
     }
 
-    pub fn set(&self, now: &CurrentValues) {
-        let CurrentValues { status, sockets, ready, bus_dropped, clients, measures, starts, certificates } = now;
+    pub fn set(&self, now: &GaugeValues) {
+        let GaugeValues { status, sockets, ready, bus_dropped, clients, measures, starts, certificates } = now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
         for (nth, transport) in TRANSPORTS.iter().enumerate() {
@@ -130,7 +130,7 @@ impl Gauges {
         set(&self.sockets, *sockets as u64);
         set(&self.ready, u64::from(*ready));
         set(&self.term, status.term);
-        set(&self.leader, u64::from(health::leader(status) == Some(status.node)));
+        set(&self.leader, u64::from(health::live_leader(status) == Some(status.node)));
         set(&self.committed, status.committed);
         set(&self.applied, status.applied);
         set(&self.lag, status.committed.saturating_sub(status.applied));

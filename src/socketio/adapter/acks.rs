@@ -25,71 +25,71 @@ use socketioxide_core::{Value, adapter::BroadcastOptions, packet::Packet};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    client::work::Job,
+    client::job_tracker::JobGuard,
     peer::{AckOutcome, PeerRequest, PeerResponse},
-    socketio::{Hub, PeerAdapter, Reach},
+    socketio::{Hub, PeerAdapter, TargetNodes},
 };
 
 /// Timeout after which a poll gets a response even if no ack has arrived.
-const HELD: Duration = Duration::from_millis(200);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Largest number of acks in one response.
 const ACKS_MAX: usize = 256;
 /// Largest number of broadcasts whose acks a node collects for other nodes. A further one is not sent to its sockets.
-const GATHERS_MAX: usize = 4096;
+const COLLECTORS_MAX: usize = 4096;
 /// Time after which a collector that is no longer polled expires. Expired ones are evicted when the table is full.
-const FORGOTTEN: Duration = Duration::from_secs(10);
+const COLLECTOR_TTL: Duration = Duration::from_secs(10);
 
-type Acks = BoxStream<'static, (Sid, Result<Value, AckError>)>;
+type BoxAckStream = BoxStream<'static, (Sid, Result<Value, AckError>)>;
 
 /// The broadcasts whose acks this node collects for other nodes.
 #[derive(Default)]
-pub struct Gathers(Mutex<AckTable>);
+pub struct AckCollectors(Mutex<CollectorTable>);
 
 #[derive(Default)]
-struct AckTable {
-    last: u64,
-    open: HashMap<u64, Gather>,
+struct CollectorTable {
+    last_id: u64,
+    by_id: HashMap<u64, AckCollector>,
 }
 
-struct Gather {
-    acks: Acks,
+struct AckCollector {
+    acks: BoxAckStream,
     /// Deadline for the next poll.
-    until: Instant,
+    expires_at: Instant,
 }
 
-impl Gathers {
-    fn has_room(&self) -> bool {
+impl AckCollectors {
+    fn has_capacity(&self) -> bool {
         let mut table = self.0.lock();
-        if table.open.len() >= GATHERS_MAX {
+        if table.by_id.len() >= COLLECTORS_MAX {
             let now = Instant::now();
-            table.open.retain(|_, gather| gather.until > now);
+            table.by_id.retain(|_, collector| collector.expires_at > now);
         }
-        table.open.len() < GATHERS_MAX
+        table.by_id.len() < COLLECTORS_MAX
     }
 
-    fn open(&self, acks: Acks) -> u64 {
+    fn insert(&self, acks: BoxAckStream) -> u64 {
         let mut table = self.0.lock();
-        table.last += 1;
-        let id = table.last;
-        table.open.insert(id, Gather { acks, until: Instant::now() + FORGOTTEN });
+        table.last_id += 1;
+        let id = table.last_id;
+        table.by_id.insert(id, AckCollector { acks, expires_at: Instant::now() + COLLECTOR_TTL });
         id
     }
 
     /// Returns the acks that have arrived since the last poll.
-    pub async fn answer(&self, id: u64) -> PeerResponse {
+    pub async fn next_batch(&self, id: u64) -> PeerResponse {
         // The stream is removed from the table while it is read. If the request is cancelled, the stream is dropped
         // with this future.
-        let gather = self.0.lock().open.remove(&id);
-        let Some(Gather { mut acks, .. }) = gather else { return PeerResponse::Unknown };
-        let mut come = Vec::new();
-        let mut next = timeout(HELD, acks.next()).await;
+        let collector = self.0.lock().by_id.remove(&id);
+        let Some(AckCollector { mut acks, .. }) = collector else { return PeerResponse::Unknown };
+        let mut received = Vec::new();
+        let mut next = timeout(LONG_POLL_TIMEOUT, acks.next()).await;
         let more = loop {
             match next {
                 Err(_) => break true,
                 Ok(None) => break false,
-                Ok(Some((sid, result))) => come.push((sid.to_string(), AckOutcome::from(result))),
+                Ok(Some((sid, result))) => received.push((sid.to_string(), AckOutcome::from(result))),
             }
-            if come.len() == ACKS_MAX {
+            if received.len() == ACKS_MAX {
                 break true;
             }
             match acks.next().now_or_never() {
@@ -98,20 +98,25 @@ impl Gathers {
             }
         };
         if more {
-            let gather = Gather { acks, until: Instant::now() + FORGOTTEN };
-            self.0.lock().open.insert(id, gather);
+            let collector = AckCollector { acks, expires_at: Instant::now() + COLLECTOR_TTL };
+            self.0.lock().by_id.insert(id, collector);
         }
-        PeerResponse::Acks { acks: come, more }
+        PeerResponse::Acks { acks: received, more }
     }
 }
 
 impl PeerAdapter {
     /// Emits to this node's sockets. The acks carry the sockets' public sids.
-    pub(super) fn gather_here(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> Acks {
-        let opts = self.here(opts);
-        self.count(&packet, &opts);
+    pub(super) fn emit_with_ack_local(
+        &self,
+        packet: Packet,
+        opts: BroadcastOptions,
+        timeout: Duration,
+    ) -> BoxAckStream {
+        let opts = self.local_options(opts);
+        self.count_queued_bytes(&packet, &opts);
         for transport in self.transports(self.local.sockets(opts.clone())) {
-            transport.work().expect_ack(timeout);
+            transport.app_work().expect_ack(timeout);
         }
         let (acks, _) = self.local.broadcast_with_ack(packet, opts, Some(timeout));
         let ids = self.ids.clone();
@@ -120,54 +125,55 @@ impl PeerAdapter {
             .boxed()
     }
 
-    pub(super) fn gather(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerResponse {
-        if !self.hub.gathers().has_room() {
+    pub(super) fn start_collector(&self, packet: Packet, opts: BroadcastOptions, timeout: Duration) -> PeerResponse {
+        if !self.hub.ack_collectors().has_capacity() {
             return PeerResponse::Unknown;
         }
-        let sids = self.sockets_here(opts.clone()).iter().map(Sid::to_string).collect();
-        let id = self.hub.gathers().open(self.gather_here(packet, opts, timeout));
+        let sids = self.local_sids(opts.clone()).iter().map(Sid::to_string).collect();
+        let id = self.hub.ack_collectors().insert(self.emit_with_ack_local(packet, opts, timeout));
         PeerResponse::Gathering { id, sids }
     }
 }
 
-struct Pull {
+struct AckPoller {
     hub: Hub,
     node: NodeId,
     id: u64,
-    due: HashSet<Sid>,
-    come: VecDeque<(Sid, Result<Value, AckError>)>,
-    more: bool,
+    pending: HashSet<Sid>,
+    received: VecDeque<(Sid, Result<Value, AckError>)>,
+    has_more: bool,
     /// Makes a planned stop of this node wait for the acks.
-    _job: Job,
+    _job: JobGuard,
 }
 
 /// Returns a stream that polls another node for the acks that it collects.
-pub fn pull(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> Acks {
-    let due = sids.iter().filter_map(|sid| sid.parse().ok()).collect();
-    let pull = Pull { _job: hub.work().begin(), hub, node, id, due, come: VecDeque::new(), more: true };
-    stream::unfold(pull, |mut pull| async {
-        while pull.more && pull.come.is_empty() {
-            pull.ask().await;
+pub fn remote_acks(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> BoxAckStream {
+    let pending = sids.iter().filter_map(|sid| sid.parse().ok()).collect();
+    let poller =
+        AckPoller { _job: hub.work().begin(), hub, node, id, pending, received: VecDeque::new(), has_more: true };
+    stream::unfold(poller, |mut poller| async {
+        while poller.has_more && poller.received.is_empty() {
+            poller.fetch_batch().await;
         }
-        Some((pull.come.pop_front()?, pull))
+        Some((poller.received.pop_front()?, poller))
     })
     .boxed()
 }
 
-impl Pull {
-    async fn ask(&mut self) {
-        let answers = self.hub.ask(Reach::On(self.node), PeerRequest::Acks { id: self.id }).await;
-        if let Some((_, PeerResponse::Acks { acks, more })) = answers.into_iter().next() {
+impl AckPoller {
+    async fn fetch_batch(&mut self) {
+        let responses = self.hub.request(TargetNodes::Node(self.node), PeerRequest::Acks { id: self.id }).await;
+        if let Some((_, PeerResponse::Acks { acks, more })) = responses.into_iter().next() {
             for (sid, acked) in acks {
                 let sid = sid.parse().unwrap_or(Sid::ZERO);
-                self.due.remove(&sid);
-                self.come.push_back((sid, acked.into()));
+                self.pending.remove(&sid);
+                self.received.push_back((sid, acked.into()));
             }
-            self.more = more;
+            self.has_more = more;
         } else {
             // The node is gone, and its sockets with it.
-            self.come.extend(self.due.drain().map(|sid| (sid, AckOutcome::Gone.into())));
-            self.more = false;
+            self.received.extend(self.pending.drain().map(|sid| (sid, AckOutcome::Gone.into())));
+            self.has_more = false;
         }
     }
 }

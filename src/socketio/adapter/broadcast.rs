@@ -18,30 +18,30 @@ use socketioxide_core::{
 };
 
 use crate::{
-    limits::seldom::Seldom,
+    limits::log_throttle::LogThrottle,
     peer,
-    peer::{PeerEvent, PeerNotice, Selection, Unsendable},
-    socketio::{PeerAdapter, Reach},
+    peer::{PeerEvent, PeerNotice, PeerSendError, Selection},
+    socketio::{PeerAdapter, TargetNodes},
     workarounds::offsets,
 };
 
 impl PeerAdapter {
-    pub(super) async fn broadcast_everywhere(
+    pub(super) async fn broadcast_to_cluster(
         &self,
         packet: Packet,
         opts: BroadcastOptions,
     ) -> Result<(), BroadcastError> {
-        let Some(store) = self.hub.store() else { return self.broadcast_here(packet, opts) };
-        let chat_room = self.chat_room(store, &opts);
-        match self.kept(store, &packet, &opts) {
-            Some(command) => _ = store.call(command).await.map_err(|why| self.failed(why.why()))?,
+        let Some(store) = self.hub.store() else { return self.broadcast_local(packet, opts) };
+        let chat_room = self.mistaken_chat_room(store, &opts);
+        match self.broadcast_command(store, &packet, &opts) {
+            Some(command) => _ = store.execute(command).await.map_err(|why| self.report_failure(why.why()))?,
             None => {
-                self.tell(store, &packet, &opts).map_err(|Unsendable(why)| self.failed(&why))?;
-                self.broadcast_here(packet, opts)?;
+                self.send_to_peers(store, &packet, &opts).map_err(|PeerSendError(why)| self.report_failure(&why))?;
+                self.broadcast_local(packet, opts)?;
             }
         }
         chat_room.map_or(Ok(()), |room| {
-            Err(self.failed(&format!(
+            Err(self.report_failure(&format!(
                 "{room:?} is a room of the chat, and no handler has put a socket into a room of that name. \
                  Namespace::send_to_room reaches its members"
             )))
@@ -49,17 +49,17 @@ impl PeerAdapter {
     }
 
     /// The command that stores a broadcast in the log. `None` if the broadcast is not stored.
-    fn kept(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
-        let is_passing = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
-        let keep = self.keeps_events.filter(|_| !is_passing && store.supports(level::STORED_BROADCASTS))?;
-        let Selection { mut rooms, mut except, all, one } = self.select(opts);
+    fn broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
+        let is_transient = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
+        let keep = self.event_retention.filter(|_| !is_transient && store.supports(level::STORED_BROADCASTS))?;
+        let Selection { mut rooms, mut except, all, one } = self.remote_selection(opts);
         rooms.extend(one);
         match all {
             true => except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string)),
             false if rooms.is_empty() => return None,
             false => {}
         }
-        let PeerEvent { json, attachments } = PeerEvent::of(packet).ok()?;
+        let PeerEvent { json, attachments } = PeerEvent::from_packet(packet).ok()?;
         let broadcast = Box::new(Broadcast { rooms, except, json, attachments });
         Some(Command::Broadcast {
             ns: Namespace::new(self.local.path().as_str())?,
@@ -68,42 +68,43 @@ impl PeerAdapter {
         })
     }
 
-    fn tell(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Result<(), Unsendable> {
-        let to = match self.reach(opts) {
-            Reach::Here => return Ok(()),
-            Reach::On(node) => Some(node),
-            Reach::Everywhere => None,
+    fn send_to_peers(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Result<(), PeerSendError> {
+        let to = match self.target_nodes(opts) {
+            TargetNodes::Local => return Ok(()),
+            TargetNodes::Node(node) => Some(node),
+            TargetNodes::All => None,
         };
-        let (mut event, volatile) = (PeerEvent::of(packet)?, opts.has_flag(BroadcastFlags::Volatile));
+        let (mut event, volatile) = (PeerEvent::from_packet(packet)?, opts.has_flag(BroadcastFlags::Volatile));
         if !store.supports(level::OFFSET_RESTORE) {
             event.json = offsets::append_null(&event.json).unwrap_or(event.json);
         }
-        let news = peer::encode(&PeerNotice::Broadcast { ns: self.ns(), to: self.select(opts), volatile, event })?;
-        store.bus_broadcast(to, &news).map_err(|why| Unsendable(why.why().to_owned()))
+        let notice =
+            peer::encode(&PeerNotice::Broadcast { ns: self.ns(), to: self.remote_selection(opts), volatile, event })?;
+        store.bus_broadcast(to, &notice).map_err(|why| PeerSendError(why.why().to_owned()))
     }
 
     /// Finds a chat room among the targets of a broadcast that reaches nobody. Chat rooms and socketioxide's rooms are
     /// kept apart, because clients join chat rooms by themselves, and could otherwise listen to any handler.
-    fn chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
+    fn mistaken_chat_room(&self, store: &Store, opts: &BroadcastOptions) -> Option<String> {
         // The replicated state has the rooms of sockets from this level on.
         let ns = Namespace::new(self.local.path().as_str()).filter(|_| store.supports(level::SOCKET_STATE))?;
-        let is_chats = |state: &State, name: &str| {
+        let is_chat_room = |state: &State, name: &str| {
             let record = command::Room::new(name).and_then(|room| state.room(&ns, &room));
             record.is_some_and(|record| record.members + record.entered > 0)
         };
         let room = store.read(|state| {
-            let room = opts.rooms.iter().find(|room| is_chats(state, room))?;
+            let room = opts.rooms.iter().find(|room| is_chat_room(state, room))?;
             opts.rooms.iter().all(|room| !state.has_socket_room(&ns, room)).then(|| room.to_string())
         })?;
         // A socket of this node may have joined a moment ago.
-        let mut here = BroadcastOptions::default();
-        here.rooms.clone_from(&opts.rooms);
-        self.local.sockets(here).is_empty().then_some(room)
+        let mut local_opts = BroadcastOptions::default();
+        local_opts.rooms.clone_from(&opts.rooms);
+        self.local.sockets(local_opts).is_empty().then_some(room)
     }
 
-    fn failed(&self, why: &str) -> BroadcastError {
-        static FAILED: Seldom = Seldom::new(Duration::from_secs(10));
-        if FAILED.is_due(self.local.path()) {
+    fn report_failure(&self, why: &str) -> BroadcastError {
+        static FAILURE_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(10));
+        if FAILURE_LOG.is_due(self.local.path()) {
             tracing::warn!(ns = self.ns(), "a handler's broadcast has failed: {why}");
         }
         AdapterError(Box::new(std::io::Error::other(why))).into()

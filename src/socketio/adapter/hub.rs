@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use socketioxide::socket::Sid;
 use socketioxide_core::Str;
 
-use super::{ANSWER, acks::Gathers};
+use super::{PEER_TIMEOUT, acks::AckCollectors};
 use crate::{
-    client::{Transport, work::Work},
+    client::{Transport, job_tracker::JobTracker},
     peer,
-    peer::{PeerNotice, PeerRequest, PeerResponse, SocketDescription, Unsendable},
+    peer::{PeerNotice, PeerRequest, PeerResponse, PeerSendError, SocketDescription},
     socketio::{
-        Bound, PeerAdapter, Reach, ServerSide, SocketIo, SocketRef, lifetimes::Lifetimes, namespaces::ServedNamespaces,
-        socket_state::SavedSocket,
+        PeerAdapter, QueueLimit, ServerSideHandlers, SocketIo, SocketRef, TargetNodes, lifetimes::SocketLifetimes,
+        namespaces::ServedNamespaces, socket_state::SavedSocket,
     },
 };
 
@@ -30,41 +30,41 @@ use crate::{
 pub struct Hub(Arc<HubInner>);
 
 /// Returns the retention of a namespace's broadcasts, or `None` if it does not keep them.
-pub type KeepsEvents = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
+pub type RetentionLookup = Box<dyn Fn(&str) -> Option<Duration> + Send + Sync>;
 
 #[derive(Default)]
 struct HubInner {
     store: Option<Store>,
-    bound: Option<Bound>,
+    queue_limit: Option<QueueLimit>,
     /// Namespaces of this node, including those that match a pattern and that no client has connected to yet.
     served: ServedNamespaces,
     /// The references are weak, because adapters hold the hub.
     namespaces: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
     /// Lock for adding a namespace, here and in socketioxide.
-    adding: Mutex<()>,
-    gathers: Gathers,
-    keeps_events: Option<KeepsEvents>,
-    lifetimes: Lifetimes,
-    work: Work,
+    add_lock: Mutex<()>,
+    ack_collectors: AckCollectors,
+    event_retention: Option<RetentionLookup>,
+    lifetimes: SocketLifetimes,
+    work: JobTracker,
     /// The application's handlers of events from other nodes.
-    server_side: OnceLock<ServerSide>,
+    server_side: OnceLock<ServerSideHandlers>,
     /// The server above the adapters. Weak, because it holds them.
     io: OnceLock<Weak<SocketIo>>,
 }
 
 impl Hub {
-    pub fn new(store: Store, bound: Bound, served: ServedNamespaces, keeps_events: KeepsEvents) -> Self {
+    pub fn new(store: Store, queue_limit: QueueLimit, served: ServedNamespaces, keeps_events: RetentionLookup) -> Self {
         Self(Arc::new(HubInner {
             store: Some(store),
-            bound: Some(bound),
+            queue_limit: Some(queue_limit),
             served,
-            keeps_events: Some(keeps_events),
+            event_retention: Some(keeps_events),
             ..HubInner::default()
         }))
     }
 
     /// Sets the handlers of events from other nodes. May be called once.
-    pub fn on_server_side(&self, handlers: ServerSide) {
+    pub fn on_server_side(&self, handlers: ServerSideHandlers) {
         if self.0.server_side.set(handlers).is_err() {
             tracing::error!("second handlers of server-side events were ignored (a bug)");
         }
@@ -95,8 +95,8 @@ impl Hub {
     /// the request, may serve it, so it counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
         let others = self.others().len();
-        let answers = self.ask(Reach::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
-        answers.len() < others || answers.iter().any(|(_, answer)| *answer != PeerResponse::Serves(false))
+        let responses = self.request(TargetNodes::All, PeerRequest::Serves { ns: ns.to_owned() }).await;
+        responses.len() < others || responses.iter().any(|(_, response)| *response != PeerResponse::Serves(false))
     }
 
     /// Registers a socket under the public sid of its session. Call it in the connect middleware. Returns false if
@@ -119,55 +119,55 @@ impl Hub {
     ///
     /// # Errors
     /// If the notice is too large for the bus.
-    pub fn tell(&self, reach: Reach, news: &PeerNotice) -> Result<(), Unsendable> {
+    pub fn tell(&self, targets: TargetNodes, notice: &PeerNotice) -> Result<(), PeerSendError> {
         let Some(store) = &self.0.store else { return Ok(()) };
-        let bytes = peer::encode(news)?;
-        let sent = match reach {
-            Reach::Here => Ok(()),
-            Reach::On(node) => store.bus_send_to(node, &bytes),
-            Reach::Everywhere => store.bus_send(&bytes),
+        let bytes = peer::encode(notice)?;
+        let sent = match targets {
+            TargetNodes::Local => Ok(()),
+            TargetNodes::Node(node) => store.bus_send_to(node, &bytes),
+            TargetNodes::All => store.bus_send(&bytes),
         };
-        sent.map_err(|e| Unsendable(e.to_string()))
+        sent.map_err(|e| PeerSendError(e.to_string()))
     }
 
     /// Sends a request to all target nodes concurrently. Nodes that do not respond within [`PEER_TIMEOUT`] are left
     /// out.
-    pub(super) async fn ask(&self, reach: Reach, question: PeerRequest) -> Vec<(NodeId, PeerResponse)> {
-        self.ask_within(reach, question, ANSWER).await
+    pub(super) async fn request(&self, targets: TargetNodes, request: PeerRequest) -> Vec<(NodeId, PeerResponse)> {
+        self.ask_within(targets, request, PEER_TIMEOUT).await
     }
 
     /// Sends a request to all target nodes concurrently. Nodes that do not respond within `timeout` are left out.
     pub async fn ask_within(
         &self,
-        reach: Reach,
-        question: PeerRequest,
-        within: Duration,
+        targets: TargetNodes,
+        request: PeerRequest,
+        timeout: Duration,
     ) -> Vec<(NodeId, PeerResponse)> {
-        let nodes = match reach {
-            Reach::Here => Vec::new(),
-            Reach::On(node) => vec![node],
-            Reach::Everywhere => self.others(),
+        let nodes = match targets {
+            TargetNodes::Local => Vec::new(),
+            TargetNodes::Node(node) => vec![node],
+            TargetNodes::All => self.others(),
         };
         let (Some(store), false) = (&self.0.store, nodes.is_empty()) else { return Vec::new() };
-        let question = &question;
-        let asked = nodes
+        let request = &request;
+        let requests = nodes
             .into_iter()
-            .map(|node| async move { Some((node, peer::request(store, node, question, within).await?)) });
-        join_all(asked).await.into_iter().flatten().collect()
+            .map(|node| async move { Some((node, peer::request(store, node, request, timeout).await?)) });
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Describes the sockets of all nodes that have these public sids.
     ///
     /// # Errors
     /// If a node runs a version that does not know the request.
-    pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, Unsendable> {
-        let mut all = self.adapter(ns).map(|adapter| adapter.describe(&sids)).unwrap_or_default();
-        let reach = if all.len() == sids.len() { Reach::Here } else { Reach::Everywhere };
-        for (_, answer) in self.ask(reach, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
-            match answer {
+    pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, PeerSendError> {
+        let mut all = self.adapter(ns).map(|adapter| adapter.describe_sockets(&sids)).unwrap_or_default();
+        let targets = if all.len() == sids.len() { TargetNodes::Local } else { TargetNodes::All };
+        for (_, response) in self.request(targets, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
+            match response {
                 PeerResponse::Described(theirs) => all.extend(theirs),
                 PeerResponse::Unknown => {
-                    return Err(Unsendable("one of them needs a newer version of moim for this".into()));
+                    return Err(PeerSendError("one of them needs a newer version of moim for this".into()));
                 }
                 _ => {}
             }
@@ -184,12 +184,12 @@ impl Hub {
     }
 
     /// The node that holds a session, according to the replicated state.
-    pub(super) fn holder(&self, sid: Sid) -> Option<NodeId> {
+    pub(super) fn session_node(&self, sid: Sid) -> Option<NodeId> {
         let sid = command::Sid::parse(sid.as_str())?;
         self.0.store.as_ref()?.read(|state| state.session(&sid)).map(|session| session.node)
     }
 
-    pub(super) fn me(&self) -> NodeId {
+    pub(super) fn local_node(&self) -> NodeId {
         self.0.store.as_ref().map_or(0, Store::node)
     }
 
@@ -198,40 +198,40 @@ impl Hub {
     }
 
     pub fn keeps_events(&self, ns: &str) -> Option<Duration> {
-        self.0.keeps_events.as_ref()?(ns)
+        self.0.event_retention.as_ref()?(ns)
     }
 
     /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
-    pub async fn ended_before(&self, holder: &command::Holder, last: Option<NodeId>) {
-        let reach = last.filter(|node| self.others().contains(node)).map_or(Reach::Here, Reach::On);
+    pub async fn ended_before(&self, epoch: &command::SessionEpoch, last: Option<NodeId>) {
+        let targets = last.filter(|node| self.others().contains(node)).map_or(TargetNodes::Local, TargetNodes::Node);
         tokio::join!(
-            self.lifetimes().ended_before(holder, ANSWER),
-            self.ask(reach, PeerRequest::EndedBefore(holder.clone()))
+            self.lifetimes().wait_for_earlier(epoch, PEER_TIMEOUT),
+            self.request(targets, PeerRequest::EndedBefore(epoch.clone()))
         );
     }
 
-    pub fn lifetimes(&self) -> &Lifetimes {
+    pub fn lifetimes(&self) -> &SocketLifetimes {
         &self.0.lifetimes
     }
 
     /// All handlers that run on this node. A planned stop waits for them.
-    pub fn work(&self) -> &Work {
+    pub fn work(&self) -> &JobTracker {
         &self.0.work
     }
 
-    pub(super) fn bound(&self) -> Option<&Bound> {
-        self.0.bound.as_ref()
+    pub(super) fn queue_limit(&self) -> Option<&QueueLimit> {
+        self.0.queue_limit.as_ref()
     }
 
-    pub(super) fn gathers(&self) -> &Gathers {
-        &self.0.gathers
+    pub(super) fn ack_collectors(&self) -> &AckCollectors {
+        &self.0.ack_collectors
     }
 
     /// Adds a namespace. If two clients open a new dynamic namespace at once, socketioxide creates it twice and keeps
     /// the second. Namespaces are added one at a time, so that the same one is kept here. Sockets in the first one
     /// would get no broadcasts, so they are cut and reconnect.
-    pub(super) fn add(&self, ns: &Str, adapter: &Arc<PeerAdapter>, known: impl FnOnce()) {
-        let _adding = self.0.adding.lock();
+    pub(super) fn add_adapter(&self, ns: &Str, adapter: &Arc<PeerAdapter>, known: impl FnOnce()) {
+        let _adding = self.0.add_lock.lock();
         let before = self.0.namespaces.lock().insert(ns.clone(), Arc::downgrade(adapter));
         known();
         if let Some(before) = before.and_then(|before| before.upgrade()) {
@@ -240,7 +240,7 @@ impl Hub {
     }
 
     /// Removes the namespace, unless another adapter has replaced this one.
-    pub(super) fn remove(&self, adapter: &PeerAdapter) {
+    pub(super) fn remove_adapter(&self, adapter: &PeerAdapter) {
         let mut namespaces = self.0.namespaces.lock();
         if namespaces.get(adapter.local.path()).is_some_and(|known| std::ptr::eq(known.as_ptr(), adapter)) {
             namespaces.remove(adapter.local.path());

@@ -11,60 +11,60 @@ use crate::{peer::Selection, socketio::PeerAdapter};
 
 /// Nodes on which the sockets of a selection can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    Here,
-    On(NodeId),
-    Everywhere,
+pub enum TargetNodes {
+    Local,
+    Node(NodeId),
+    All,
 }
 
 /// Converts a node's id to socketioxide's server id.
-pub fn server(node: NodeId) -> Uid {
+pub fn to_server_id(node: NodeId) -> Uid {
     format!("{node:016x}").parse().expect("16 digits are an id")
 }
 
-fn node(server: Uid) -> Option<NodeId> {
+fn to_node_id(server: Uid) -> Option<NodeId> {
     NodeId::from_str_radix(&server.to_string(), 16).ok()
 }
 
 /// The socket, if the selection is a single one: the handler's own, or a remote one by its public sid.
-fn one(opts: &BroadcastOptions) -> Option<Sid> {
+fn single_socket(opts: &BroadcastOptions) -> Option<Sid> {
     (opts.rooms.is_empty() && !opts.has_flag(BroadcastFlags::Broadcast)).then_some(opts.sid).flatten()
 }
 
 impl PeerAdapter {
-    pub(super) fn reach(&self, opts: &BroadcastOptions) -> Reach {
+    pub(super) fn target_nodes(&self, opts: &BroadcastOptions) -> TargetNodes {
         if opts.has_flag(BroadcastFlags::Local) {
-            return Reach::Here;
+            return TargetNodes::Local;
         }
-        match (one(opts), opts.server_id) {
+        match (single_socket(opts), opts.server_id) {
             // The selection is the handler's own socket.
-            (Some(_), None) => Reach::Here,
+            (Some(_), None) => TargetNodes::Local,
             (Some(sid), Some(server)) => match self.ids.socket_id(sid) {
-                Some(_) => Reach::Here,
+                Some(_) => TargetNodes::Local,
                 // The client may have moved to another node since the socket was fetched.
-                None => match self.hub.holder(sid).or(node(server)) {
-                    Some(node) if node != self.hub.me() => Reach::On(node),
-                    _ => Reach::Here,
+                None => match self.hub.session_node(sid).or(to_node_id(server)) {
+                    Some(node) if node != self.hub.local_node() => TargetNodes::Node(node),
+                    _ => TargetNodes::Local,
                 },
             },
-            (None, _) => Reach::Everywhere,
+            (None, _) => TargetNodes::All,
         }
     }
 
     /// The selection for other nodes. It leaves out the id of the sending socket, which is on this node.
-    pub(super) fn select(&self, opts: &BroadcastOptions) -> Selection {
+    pub(super) fn remote_selection(&self, opts: &BroadcastOptions) -> Selection {
         let texts = |rooms: &[Room]| rooms.iter().map(|room| room.to_string()).collect();
         Selection {
             rooms: texts(&opts.rooms),
             except: texts(&opts.except),
             all: opts.has_flag(BroadcastFlags::Broadcast),
-            one: one(opts).filter(|_| opts.server_id.is_some()).map(|sid| sid.to_string()),
+            one: single_socket(opts).filter(|_| opts.server_id.is_some()).map(|sid| sid.to_string()),
         }
     }
 
     /// The selection for the local adapter. A single socket's public sid is translated to socketioxide's id.
-    pub(super) fn here(&self, mut opts: BroadcastOptions) -> BroadcastOptions {
-        if let Some(sid) = one(&opts)
+    pub(super) fn local_options(&self, mut opts: BroadcastOptions) -> BroadcastOptions {
+        if let Some(sid) = single_socket(&opts)
             && let Some(socket) = self.ids.socket_id(sid)
         {
             opts.sid = Some(socket);
@@ -75,7 +75,7 @@ impl PeerAdapter {
 
 impl Selection {
     /// The selection for the local adapter of the receiving node. A single socket still has its public sid.
-    pub fn options(self) -> BroadcastOptions {
+    pub fn into_options(self) -> BroadcastOptions {
         let mut opts = BroadcastOptions::default();
         opts.rooms.extend(self.rooms.into_iter().map(Room::Owned));
         opts.except.extend(self.except.into_iter().map(Room::Owned));
@@ -92,10 +92,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_servers_and_back() {
+    fn node_id_round_trips_through_server_id() {
         for id in [0, 1, 0x0123_4567_89ab_cdef, NodeId::MAX] {
-            assert_eq!(node(server(id)), Some(id));
+            assert_eq!(to_node_id(to_server_id(id)), Some(id));
         }
-        assert_eq!(node(Uid::new()), None, "an id of socketioxide's own is no node");
+        assert_eq!(to_node_id(Uid::new()), None, "an id of socketioxide's own is no node");
     }
 }

@@ -7,36 +7,36 @@ use tungstenite::protocol::frame::{
     coding::{Data, OpCode},
 };
 
-use super::{FRAME_BYTES, StopReading};
+use super::{FRAME_BYTES_MAX, StopReason};
 use crate::workarounds::{
-    connect_tracker::matters,
+    connect_tracker::is_tracked,
     event_name,
-    event_name::{HEAD_BYTES, Head},
+    event_name::{HEAD_BYTES, NameRewrite},
 };
 
 /// Number of payload bytes that are enough to decide how nearly every message is forwarded.
-const GLANCE_BYTES: usize = 64;
+const PEEK_BYTES: usize = 64;
 
 /// A frame whose header was read.
 pub struct ClientFrame {
     pub header: FrameHeader,
     pub mask: [u8; 4],
     /// Number of payload bytes that have not been forwarded yet.
-    pub left: u64,
+    pub remaining: u64,
     /// Number of those bytes that belong to the current fragment, whose header was forwarded last.
-    pub piece: u64,
+    pub fragment_remaining: u64,
 }
 
 impl ClientFrame {
     /// Parses the header of the frame at the start of `bytes`. Returns the frame and the length of the header. Frames
     /// that a client may not send are an error.
-    pub fn parse(bytes: &[u8]) -> Result<(Self, usize), StopReading> {
+    pub fn parse(bytes: &[u8]) -> Result<(Self, usize), StopReason> {
         let mut cursor = Cursor::new(bytes);
-        let (header, left) =
-            FrameHeader::parse(&mut cursor).map_err(|_| StopReading::Rubbish)?.ok_or(StopReading::Wait)?;
+        let (header, remaining) =
+            FrameHeader::parse(&mut cursor).map_err(|_| StopReason::Malformed)?.ok_or(StopReason::Incomplete)?;
         let is_reserved = header.rsv1 || header.rsv2 || header.rsv3;
-        let mask = header.mask.filter(|_| !is_reserved).ok_or(StopReading::Rubbish)?;
-        Ok((Self { header, mask, left, piece: left }, cursor.position() as usize))
+        let mask = header.mask.filter(|_| !is_reserved).ok_or(StopReason::Malformed)?;
+        Ok((Self { header, mask, remaining, fragment_remaining: remaining }, cursor.position() as usize))
     }
 
     pub fn is_data(&self) -> bool {
@@ -44,56 +44,56 @@ impl ClientFrame {
     }
 
     /// First bytes of the payload, unmasked, and their number. There are fewer if the others have not arrived yet.
-    pub fn glance(&self, payload: &[u8]) -> ([u8; GLANCE_BYTES], usize) {
-        let length = payload.len().min(GLANCE_BYTES).min(usize::try_from(self.left).unwrap_or(GLANCE_BYTES));
-        let mut glance = [0; GLANCE_BYTES];
+    pub fn peek(&self, payload: &[u8]) -> ([u8; PEEK_BYTES], usize) {
+        let length = payload.len().min(PEEK_BYTES).min(usize::try_from(self.remaining).unwrap_or(PEEK_BYTES));
+        let mut peeked = [0; PEEK_BYTES];
         let masked = payload[..length].iter().zip(self.mask.iter().cycle());
-        glance.iter_mut().zip(masked).for_each(|(to, (byte, mask))| *to = byte ^ mask);
-        (glance, length)
+        peeked.iter_mut().zip(masked).for_each(|(to, (byte, mask))| *to = byte ^ mask);
+        (peeked, length)
     }
 
     /// True if the first bytes of the payload show that a message that begins with this text frame can pass unchanged.
-    pub fn is_plain(&self, glance: &[u8]) -> bool {
-        let is_whole = self.header.is_final && self.left == glance.len() as u64;
-        !matters(glance)
-            && match event_name::head(glance) {
-                Head::Same => true,
-                Head::Short => is_whole,
-                Head::Rewritten { .. } => false,
+    pub fn can_pass_unchanged(&self, peeked: &[u8]) -> bool {
+        let is_whole = self.header.is_final && self.remaining == peeked.len() as u64;
+        !is_tracked(peeked)
+            && match event_name::plan_rewrite(peeked) {
+                NameRewrite::Unchanged => true,
+                NameRewrite::Incomplete => is_whole,
+                NameRewrite::Replace { .. } => false,
             }
     }
 
     /// Unmasks payload and appends it to a message's `head`, until that is long enough. Returns the number of bytes
     /// taken.
-    pub fn unmask(&mut self, payload: &[u8], head: &mut Vec<u8>) -> usize {
+    pub fn unmask_into(&mut self, payload: &[u8], head: &mut Vec<u8>) -> usize {
         let wanted = (HEAD_BYTES - head.len()).min(payload.len());
-        let length = usize::try_from(self.left).map_or(wanted, |left| left.min(wanted));
+        let length = usize::try_from(self.remaining).map_or(wanted, |remaining| remaining.min(wanted));
         head.extend(payload[..length].iter().zip(self.mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
         self.mask.rotate_left(length % 4);
-        self.left -= length as u64;
+        self.remaining -= length as u64;
         length
     }
 
     /// Counts up to `bytes` bytes of payload as forwarded. Returns how many of them belong to the current fragment.
-    pub fn pass(&mut self, bytes: usize) -> usize {
-        let length = self.piece.min(bytes as u64);
-        self.piece -= length;
-        self.left -= length;
+    pub fn advance(&mut self, bytes: usize) -> usize {
+        let length = self.fragment_remaining.min(bytes as u64);
+        self.fragment_remaining -= length;
+        self.remaining -= length;
         length as usize
     }
 
     /// Begins the next fragment of the frame, and returns its header.
     pub fn next_header(&mut self) -> Vec<u8> {
-        self.piece = self.left.min(FRAME_BYTES as u64);
-        let is_final = self.header.is_final && self.piece == self.left;
+        self.fragment_remaining = self.remaining.min(FRAME_BYTES_MAX as u64);
+        let is_final = self.header.is_final && self.fragment_remaining == self.remaining;
         let header = FrameHeader { is_final, mask: Some(self.mask), ..self.header.clone() };
         self.header.opcode = OpCode::Data(Data::Continue);
         let mut bytes = Vec::new();
-        write(&header, self.piece, &mut bytes);
+        write_header(&header, self.fragment_remaining, &mut bytes);
         bytes
     }
 }
 
-pub fn write(header: &FrameHeader, length: u64, out: &mut Vec<u8>) {
+pub fn write_header(header: &FrameHeader, length: u64, out: &mut Vec<u8>) {
     header.format(length, out).expect("a Vec takes everything");
 }

@@ -10,7 +10,7 @@ use super::*;
 const FIN: u8 = 0x80;
 const TEXT: u8 = 1;
 const BINARY: u8 = 2;
-const MAX: u64 = 1 << 20;
+const PACKET_BYTES_MAX: u64 = 1 << 20;
 
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x11, 0xee, 0x80, 0x07];
@@ -21,39 +21,44 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
         ..Default::default()
     };
     let mut bytes = Vec::new();
-    write(&header, payload.len() as u64, &mut bytes);
+    write_header(&header, payload.len() as u64, &mut bytes);
     bytes.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
     bytes
 }
 
-fn text(payload: &str) -> Vec<u8> {
+fn text_frame(payload: &str) -> Vec<u8> {
     frame(FIN | TEXT, payload.as_bytes())
 }
 
 /// Reads `bytes` in steps of `step`. Returns the bytes that are forwarded, and the heads that are reported.
-fn read(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
-    let (mut incoming, mut out, mut told) = (IncomingFrames::default(), Vec::new(), Vec::new());
+fn read_in_steps(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
+    let (mut inbound, mut out, mut reported) = (InboundFrames::default(), Vec::new(), Vec::new());
     for piece in bytes.chunks(step) {
-        match incoming.read(piece, MAX, |_| false, |head| told.push(String::from_utf8(head.to_vec()).unwrap())) {
-            Forwarding::Same => out.extend(piece),
-            Forwarding::Instead(instead) => out.extend(instead),
+        match inbound.read(
+            piece,
+            PACKET_BYTES_MAX,
+            |_| false,
+            |head| reported.push(String::from_utf8(head.to_vec()).unwrap()),
+        ) {
+            Forwarding::Unchanged => out.extend(piece),
+            Forwarding::Replace(instead) => out.extend(instead),
             Forwarding::TooLong(bytes) => panic!("{bytes} bytes"),
         }
     }
-    assert!(incoming.held.capacity() == 0 && incoming.frame.is_none(), "nothing is kept");
-    (out, told)
+    assert!(inbound.held.capacity() == 0 && inbound.frame.is_none(), "nothing is kept");
+    (out, reported)
 }
 
 /// A connection from which these bytes can be read.
-struct Wire<'a>(&'a [u8]);
+struct MockStream<'a>(&'a [u8]);
 
-impl Read for Wire<'_> {
+impl Read for MockStream<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.0.read(buf)
     }
 }
 
-impl Write for Wire<'_> {
+impl Write for MockStream<'_> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         Ok(buf.len())
     }
@@ -64,23 +69,23 @@ impl Write for Wire<'_> {
 }
 
 /// Messages that tungstenite reads from frames of at most `frame_max` bytes, without pings and pongs.
-fn messages(bytes: &[u8], frame_max: usize) -> Vec<Message> {
+fn decode_messages(bytes: &[u8], frame_max: usize) -> Vec<Message> {
     let config = WebSocketConfig::default().max_frame_size(Some(frame_max));
-    let mut socket = WebSocket::from_raw_socket(Wire(bytes), Role::Server, Some(config));
+    let mut socket = WebSocket::from_raw_socket(MockStream(bytes), Role::Server, Some(config));
     let read = std::iter::from_fn(|| socket.read().ok());
     read.filter(|message| message.is_text() || message.is_binary()).collect()
 }
 
 #[test]
-fn what_asks_and_what_leaves_is_told_however_it_comes() {
+fn connect_and_disconnect_are_reported_for_any_fragmentation() {
     let auth = format!("40/chat,{{\"token\":\"{}\"}}", "t".repeat(500));
     let bytes = [
-        text("3"),
-        text("40"),
-        text(&format!("42[\"message\",\"{}\"]", "40/not,".repeat(20_000))),
+        text_frame("3"),
+        text_frame("40"),
+        text_frame(&format!("42[\"message\",\"{}\"]", "40/not,".repeat(20_000))),
         frame(FIN | BINARY, b"40/binary,"),
-        text(""),
-        text(&auth),
+        text_frame(""),
+        text_frame(&auth),
         frame(FIN | 9, b"40/ping,"),
         // A fragmented text message, with a pong between the fragments.
         frame(TEXT, b"4"),
@@ -91,20 +96,20 @@ fn what_asks_and_what_leaves_is_told_however_it_comes() {
         // A fragmented binary message.
         frame(BINARY, b"4"),
         frame(FIN, b"0/no,"),
-        text("41"),
+        text_frame("41"),
     ]
     .concat();
-    let all = messages(&bytes, bytes.len());
+    let all = decode_messages(&bytes, bytes.len());
     assert_eq!(all.len(), 9);
     for step in [1, 2, 3, 7, 1024, bytes.len()] {
-        let (out, told) = read(&bytes, step);
-        assert_eq!(told, ["40", &auth, "41/chat,", "41"], "in steps of {step}");
-        assert!(messages(&out, FRAME_BYTES) == all, "in steps of {step}");
+        let (out, reported) = read_in_steps(&bytes, step);
+        assert_eq!(reported, ["40", &auth, "41/chat,", "41"], "in steps of {step}");
+        assert!(decode_messages(&out, FRAME_BYTES_MAX) == all, "in steps of {step}");
     }
 }
 
 #[test]
-fn events_get_names_that_can_be_read_however_they_come() {
+fn event_names_are_rewritten_for_any_fragmentation() {
     let long = "x".repeat(40_000);
     let sent = [
         format!(r#"42["message","{long}"]"#),
@@ -121,9 +126,9 @@ fn events_get_names_that_can_be_read_however_they_come() {
         "3".to_owned(),
     ]
     .map(Message::text);
-    let whole: Vec<u8> = sent.iter().flat_map(|packet| text(packet)).collect();
+    let whole: Vec<u8> = sent.iter().flat_map(|packet| text_frame(packet)).collect();
     // The same packets from a client that puts few bytes into each frame.
-    let torn: Vec<u8> = sent
+    let fragmented: Vec<u8> = sent
         .iter()
         .flat_map(|packet| {
             let pieces = packet.as_bytes().chunks(11).map(|piece| frame(0, piece));
@@ -133,63 +138,67 @@ fn events_get_names_that_can_be_read_however_they_come() {
             frames.concat()
         })
         .collect();
-    for bytes in [whole, torn] {
+    for bytes in [whole, fragmented] {
         for step in [1, 5, 1024, bytes.len()] {
-            assert!(messages(&read(&bytes, step).0, FRAME_BYTES) == wanted, "in steps of {step}");
+            assert!(decode_messages(&read_in_steps(&bytes, step).0, FRAME_BYTES_MAX) == wanted, "in steps of {step}");
         }
     }
 }
 
 #[test]
 fn an_ordinary_message_is_not_copied() {
-    let bytes =
-        [text(r#"421["message",{"room":"a","text":"\u00e9"}]"#), text("3"), frame(FIN | BINARY, &[7; 10_000])].concat();
-    assert_eq!(IncomingFrames::default().read(&bytes, MAX, |_| false, |_| {}), Forwarding::Same);
+    let bytes = [
+        text_frame(r#"421["message",{"room":"a","text":"\u00e9"}]"#),
+        text_frame("3"),
+        frame(FIN | BINARY, &[7; 10_000]),
+    ]
+    .concat();
+    assert_eq!(InboundFrames::default().read(&bytes, PACKET_BYTES_MAX, |_| false, |_| {}), Forwarding::Unchanged);
 }
 
 #[test]
 fn a_packet_with_its_attachments_is_bounded() {
     let head = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
     let after = 1000 - head.len();
-    let tries = |frames: &[Vec<u8>]| IncomingFrames::default().read(&frames.concat(), 1000, |_| false, |_| {});
+    let tries = |frames: &[Vec<u8>]| InboundFrames::default().read(&frames.concat(), 1000, |_| false, |_| {});
     let half = frame(FIN | BINARY, &vec![0; after / 2]);
-    assert_eq!(tries(&[text(head), half.clone(), half.clone(), text(head)]), Forwarding::Same);
+    assert_eq!(tries(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]), Forwarding::Unchanged);
     assert_eq!(
-        tries(&[text(head), half.clone(), half.clone(), half.clone()]),
+        tries(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
         Forwarding::TooLong((head.len() + after / 2 * 3) as u64)
     );
-    assert_eq!(tries(&[text(&"x".repeat(1000))]), Forwarding::Same);
-    assert_eq!(tries(&[text(&"x".repeat(1001))[..20].to_vec()]), Forwarding::TooLong(1001), "before it has come");
+    assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), Forwarding::Unchanged);
+    assert_eq!(tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]), Forwarding::TooLong(1001), "before it has come");
     assert_eq!(tries(&[frame(TEXT, &[b'2'; 600]), frame(FIN, &[b'2'; 600])]), Forwarding::TooLong(1200));
     assert_eq!(tries(&[frame(TEXT, b"4"), frame(FIN, &[b'2'; 1000])]), Forwarding::TooLong(1001));
 }
 
 #[test]
-fn what_is_no_websocket_harms_nobody() {
-    let mut incoming = IncomingFrames::default();
+fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
+    let mut inbound = InboundFrames::default();
     let mut seed = 7_u32;
     for _ in 0..100_000 {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        if let Forwarding::TooLong(_) = incoming.read(&seed.to_be_bytes()[..2], MAX, |_| false, |_| {}) {
-            incoming = IncomingFrames::default();
+        if let Forwarding::TooLong(_) = inbound.read(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {}) {
+            inbound = InboundFrames::default();
         }
-        assert!(incoming.held.len() <= HELD_BYTES);
+        assert!(inbound.held.len() <= HELD_BYTES_MAX);
     }
     // A client sends empty frames without end.
-    let mut incoming = IncomingFrames::default();
-    incoming.read(&frame(TEXT, b""), MAX, |_| false, |_| {});
+    let mut inbound = InboundFrames::default();
+    inbound.read(&frame(TEXT, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     for _ in 0..10_000 {
-        incoming.read(&frame(0, b""), MAX, |_| false, |_| {});
+        inbound.read(&frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     }
-    assert!(incoming.is_rubbish && incoming.held.is_empty());
+    assert!(inbound.is_malformed && inbound.held.is_empty());
     // No correct client sends these frames.
     for bytes in [
         &[FIN | TEXT, 2, b'4', b'0'][..],
         &[FIN | 0x40 | TEXT, 0x82, 0, 0, 0, 0, b'4', b'0'],
         &[FIN | 3, 0x80, 0, 0, 0, 0],
     ] {
-        let mut incoming = IncomingFrames::default();
-        assert_eq!(incoming.read(bytes, MAX, |_| false, |_| panic!("reported")), Forwarding::Same);
-        assert!(incoming.is_rubbish);
+        let mut inbound = InboundFrames::default();
+        assert_eq!(inbound.read(bytes, PACKET_BYTES_MAX, |_| false, |_| panic!("reported")), Forwarding::Unchanged);
+        assert!(inbound.is_malformed);
     }
 }

@@ -1,10 +1,10 @@
 use super::*;
-use crate::packet::frame::text;
+use crate::packet::frame::text_frame;
 
-const FROM: &[u8] = br#"40{"sid":"AAAAAAAAAAAAAAHs"}"#;
-const TO: &[u8] = br#"40{"sid":"ours","pid":"secret"}"#;
-const FROM_NS: &[u8] = br#"40/g,{"sid":"AAAAAAAAAAAAAAHs"}"#;
-const TO_NS: &[u8] = br#"40/g,{"sid":"other","pid":"secret"}"#;
+const ORIGINAL_REPLY: &[u8] = br#"40{"sid":"AAAAAAAAAAAAAAHs"}"#;
+const NEW_REPLY: &[u8] = br#"40{"sid":"ours","pid":"secret"}"#;
+const ORIGINAL_NS_REPLY: &[u8] = br#"40/g,{"sid":"AAAAAAAAAAAAAAHs"}"#;
+const NEW_NS_REPLY: &[u8] = br#"40/g,{"sid":"other","pid":"secret"}"#;
 
 fn with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
     let editor = OutboundEditor::default();
@@ -14,8 +14,8 @@ fn with_substitutions(list: &[(&[u8], &[u8])]) -> OutboundEditor {
 }
 
 /// Writes all bodies to one client, with their replacements. Returns the packets that the client reads.
-fn read(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let editor = with_substitutions(&[(FROM, TO), (FROM_NS, TO_NS)]);
+fn received_packets(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let editor = with_substitutions(&[(ORIGINAL_REPLY, NEW_REPLY), (ORIGINAL_NS_REPLY, NEW_NS_REPLY)]);
     let seen = bodies.iter().flat_map(|body| {
         let body = editor.edit_body(body, || {}).unwrap_or_else(|| body.clone());
         body::packets(&body).map(<[u8]>::to_vec).collect::<Vec<_>>()
@@ -24,10 +24,11 @@ fn read(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn however_packets_are_spread_over_bodies_the_client_reads_the_same() {
-    let inside = [b"42[\"message\",", FROM, b"]"].concat();
-    let packets: [&[u8]; 7] = [b"2", FROM_NS, &inside, b"bAQIDBA==", FROM, b"42[1]", FROM];
-    let wanted: [&[u8]; 7] = [b"2", TO_NS, &inside, b"bAQIDBA==", TO, b"42[1]", FROM];
+fn substitutions_apply_for_any_split_into_bodies() {
+    let inside = [b"42[\"message\",", ORIGINAL_REPLY, b"]"].concat();
+    let packets: [&[u8]; 7] =
+        [b"2", ORIGINAL_NS_REPLY, &inside, b"bAQIDBA==", ORIGINAL_REPLY, b"42[1]", ORIGINAL_REPLY];
+    let wanted: [&[u8]; 7] = [b"2", NEW_NS_REPLY, &inside, b"bAQIDBA==", NEW_REPLY, b"42[1]", ORIGINAL_REPLY];
     // Each bit says whether a body ends after that packet.
     for split in 0..1_u32 << (packets.len() - 1) {
         let mut bodies = vec![packets[0].to_vec()];
@@ -40,15 +41,15 @@ fn however_packets_are_spread_over_bodies_the_client_reads_the_same() {
                 _ => bodies.push(packet.to_vec()),
             }
         }
-        assert_eq!(read(&bodies), wanted, "split {split:b}");
+        assert_eq!(received_packets(&bodies), wanted, "split {split:b}");
     }
 }
 
 #[test]
-fn a_body_without_an_armed_packet_stays() {
-    let editor = with_substitutions(&[(FROM, TO), (FROM_NS, TO_NS)]);
-    let near = [FROM, b" "].concat();
-    for body in [&b""[..], b"6", b"2\x1e6", &FROM[..FROM.len() - 1], &near, &FROM[1..]] {
+fn body_without_a_matching_packet_is_unchanged() {
+    let editor = with_substitutions(&[(ORIGINAL_REPLY, NEW_REPLY), (ORIGINAL_NS_REPLY, NEW_NS_REPLY)]);
+    let near = [ORIGINAL_REPLY, b" "].concat();
+    for body in [&b""[..], b"6", b"2\x1e6", &ORIGINAL_REPLY[..ORIGINAL_REPLY.len() - 1], &near, &ORIGINAL_REPLY[1..]] {
         assert_eq!(editor.edit_body(body, || {}), None);
     }
     assert!(editor.is_pending());
@@ -57,7 +58,7 @@ fn a_body_without_an_armed_packet_stays() {
 #[test]
 fn the_offset_follows_an_event_with_its_attachments() {
     let editor = OutboundEditor::default();
-    editor.offsets.begin("/", "m1");
+    editor.offsets.set_initial("/", "m1");
     let edited = |body: &str| editor.edit_body(body.as_bytes(), || {}).map(|body| String::from_utf8(body).unwrap());
     let after = r#"42["moim:offset","m1" ]"#;
     assert_eq!(edited("42[\"hi\"]\x1e2"), Some(format!("42[\"hi\"]\x1e{after}\x1e2")));
@@ -67,7 +68,7 @@ fn the_offset_follows_an_event_with_its_attachments() {
 
 #[test]
 fn a_close_packet_is_left_out() {
-    let without = |body: &'static str| without_close(body.into());
+    let without = |body: &'static str| strip_close_packet(body.into());
     assert_eq!(without("1"), None);
     assert_eq!(without("42[1]\x1e1"), Some("42[1]".into()));
     assert_eq!(without("1\x1e42[1]"), Some("42[1]".into()));
@@ -75,7 +76,7 @@ fn a_close_packet_is_left_out() {
 }
 
 #[test]
-fn only_the_id_and_the_bound_of_an_open_packet_change() {
+fn only_sid_and_max_payload_of_an_open_packet_change() {
     let body = br#"0{"sid":"AAAAAAAAAAAAAAHs","upgrades":["websocket"],"pingInterval":25000,"pingTimeout":20000,"maxPayload":9}"#;
     let (sid, rewritten) = rewrite_open(body, 131_072, |sid| format!("tag-{sid}")).unwrap();
     assert_eq!(sid.as_str(), "AAAAAAAAAAAAAAHs");
@@ -88,8 +89,8 @@ fn only_the_id_and_the_bound_of_an_open_packet_change() {
 }
 
 #[test]
-fn what_is_no_open_packet_is_not_rewritten() {
-    for body in [&b""[..], b"0", b"1{}", b"0[]", b"0{\"sid\":7}", b"0{\"sid\":\"short\"}", FROM] {
+fn only_a_valid_open_packet_is_rewritten() {
+    for body in [&b""[..], b"0", b"1{}", b"0[]", b"0{\"sid\":7}", b"0{\"sid\":\"short\"}", ORIGINAL_REPLY] {
         assert_eq!(rewrite_open(body, 1, |sid| sid.to_string()), None);
     }
 }
@@ -97,9 +98,13 @@ fn what_is_no_open_packet_is_not_rewritten() {
 #[test]
 fn frames_are_replaced_wherever_they_are_in_a_write() {
     let long = vec![b'x'; 300];
-    let written = [text(b"0{}"), text(b"40{a}"), text(&long), text(b"40/g,{a}"), text(b"42[1]")].concat();
+    let written =
+        [text_frame(b"0{}"), text_frame(b"40{a}"), text_frame(&long), text_frame(b"40/g,{a}"), text_frame(b"42[1]")]
+            .concat();
     let list = with_substitutions(&[(b"40/g,{a}", &long), (b"40{a}", b"40{bbb}"), (b"40/h,{a}", b"-")]);
-    let wanted = [text(b"0{}"), text(b"40{bbb}"), text(&long), text(&long), text(b"42[1]")].concat();
+    let wanted =
+        [text_frame(b"0{}"), text_frame(b"40{bbb}"), text_frame(&long), text_frame(&long), text_frame(b"42[1]")]
+            .concat();
     assert_eq!(list.edit_frames(&written, || {}), Some(wanted));
     assert!(list.is_pending(), "an unused substitution stays pending");
 }
@@ -107,11 +112,14 @@ fn frames_are_replaced_wherever_they_are_in_a_write() {
 #[test]
 fn the_offset_follows_the_frames_of_attachments() {
     let editor = OutboundEditor::default();
-    editor.offsets.begin("/", "m1");
+    editor.offsets.set_initial("/", "m1");
     let attachment = [0x82, 1, b'x'];
-    let (event, after) = (text(br#"451-["file",{},"name"]"#), text(br#"42["moim:offset","m1" ]"#));
-    let written = [&event, &attachment[..], &text(b"2")].concat();
-    assert_eq!(editor.edit_frames(&written, || {}), Some([&event, &attachment[..], &after, &text(b"2")].concat()));
+    let (event, after) = (text_frame(br#"451-["file",{},"name"]"#), text_frame(br#"42["moim:offset","m1" ]"#));
+    let written = [&event, &attachment[..], &text_frame(b"2")].concat();
+    assert_eq!(
+        editor.edit_frames(&written, || {}),
+        Some([&event, &attachment[..], &after, &text_frame(b"2")].concat())
+    );
     assert_eq!(editor.edit_frames(&event, || {}), None);
     assert_eq!(editor.edit_frames(&attachment, || {}), Some([&attachment[..], &after].concat()), "in the next write");
 }
@@ -119,14 +127,14 @@ fn the_offset_follows_the_frames_of_attachments() {
 #[test]
 fn the_same_bytes_inside_a_message_are_left_alone() {
     let mut inner = b"451-[".to_vec();
-    inner.extend(text(b"40{a}"));
-    assert_eq!(with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text(&inner), || {}), None);
+    inner.extend(text_frame(b"40{a}"));
+    assert_eq!(with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text_frame(&inner), || {}), None);
 }
 
 #[test]
-fn bytes_that_are_no_whole_frame_are_left_alone() {
-    for cut in 0..text(b"40{a}").len() {
-        assert_eq!(with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text(b"40{a}")[..cut], || {}), None);
+fn incomplete_frames_are_left_alone() {
+    for cut in 0..text_frame(b"40{a}").len() {
+        assert_eq!(with_substitutions(&[(b"40{a}", b"40{b}")]).edit_frames(&text_frame(b"40{a}")[..cut], || {}), None);
     }
     assert_eq!(with_substitutions(&[]).edit_frames(&[0x81, 127, 255, 255, 255, 255, 255, 255, 255, 255], || {}), None);
 }

@@ -19,135 +19,135 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::handlers::NS;
-use crate::harness::{PATIENCE, http};
+use crate::harness::{WAIT_TIMEOUT, http};
 
 pub struct Client {
     pub sid: String,
     /// Secret with which the session can be resumed.
     pub pid: String,
     pub node: usize,
-    shared: Arc<Shared>,
-    last_id: AtomicU64,
+    shared: Arc<ClientState>,
+    next_ack_id: AtomicU64,
     _task: AbortOnDropHandle<()>,
 }
 
-struct Shared {
-    out: mpsc::UnboundedSender<Message>,
+struct ClientState {
+    send_queue: mpsc::UnboundedSender<Message>,
     events: Mutex<Vec<(String, Value)>>,
     attachments: Mutex<Vec<Vec<u8>>>,
     acks: Mutex<HashMap<u64, oneshot::Sender<Value>>>,
-    answers: AtomicBool,
+    acking: AtomicBool,
     paused: watch::Sender<bool>,
     disconnected: AtomicBool,
-    news: Notify,
+    changed: Notify,
 }
 
 impl Client {
     pub async fn connect(address: SocketAddr, node: usize) -> Self {
-        Self::connect_as(address, node, &json!({})).await
+        Self::connect_with_auth(address, node, &json!({})).await
     }
 
     /// Connects with this as the handshake's `auth`.
-    pub async fn connect_as(address: SocketAddr, node: usize, auth: &Value) -> Self {
-        http::let_in(async || Self::try_to_connect(address, node, auth).await).await
+    pub async fn connect_with_auth(address: SocketAddr, node: usize, auth: &Value) -> Self {
+        http::connect_with_retry(async || Self::try_to_connect(address, node, auth).await).await
     }
 
     async fn try_to_connect(address: SocketAddr, node: usize, auth: &Value) -> Option<Self> {
         let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
         let (ws, _) = tokio_tungstenite::connect_async(url).await.ok()?;
         let (mut to, mut from) = ws.split();
-        let (out, mut outgoing) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared {
-            out,
+        let (send_queue, mut outgoing) = mpsc::unbounded_channel();
+        let shared = Arc::new(ClientState {
+            send_queue,
             events: Mutex::default(),
             attachments: Mutex::default(),
             acks: Mutex::default(),
-            answers: true.into(),
+            acking: true.into(),
             paused: watch::Sender::new(false),
             disconnected: false.into(),
-            news: Notify::new(),
+            changed: Notify::new(),
         });
-        let heard = shared.clone();
-        let (tell_sid, sid) = oneshot::channel();
-        let mut tell_sid = Some(tell_sid);
+        let incoming = shared.clone();
+        let (sid_sender, sid) = oneshot::channel();
+        let mut sid_sender = Some(sid_sender);
         let task = tokio::spawn(async move {
             let (mut me, mut pid) = (String::new(), String::new());
             loop {
                 tokio::select! {
                     Some(message) = outgoing.recv() => if to.send(message).await.is_err() { break },
-                    message = heard.next(&mut from) => match message {
+                    message = incoming.next_message(&mut from) => match message {
                         Some(Ok(Message::Text(text))) => {
                             if let Some(connected) = text.strip_prefix(&format!("40{NS},")) {
                                 let reply: Value = serde_json::from_str(connected).unwrap();
                                 me = reply["sid"].as_str().unwrap().to_owned();
                                 pid = reply["pid"].as_str().unwrap().to_owned();
                             }
-                            heard.hear(&text, &me);
-                            if text.contains("[\"ready\"") && let Some(tell) = tell_sid.take() {
-                                tell.send((me.clone(), pid.clone())).ok();
+                            incoming.handle_packet(&text, &me);
+                            if text.contains("[\"ready\"") && let Some(sender) = sid_sender.take() {
+                                sender.send((me.clone(), pid.clone())).ok();
                             }
                         }
                         Some(Ok(Message::Binary(bytes))) => {
-                            heard.attachments.lock().unwrap().push(bytes.to_vec());
-                            heard.news.notify_waiters();
+                            incoming.attachments.lock().unwrap().push(bytes.to_vec());
+                            incoming.changed.notify_waiters();
                         }
                         Some(Ok(_)) => {}
                         Some(Err(_)) | None => break,
                     },
                 }
             }
-            heard.disconnected.store(true, SeqCst);
-            heard.news.notify_waiters();
+            incoming.disconnected.store(true, SeqCst);
+            incoming.changed.notify_waiters();
         });
-        shared.out.send(Message::text(format!("40{NS},{auth}"))).ok()?;
+        shared.send_queue.send(Message::text(format!("40{NS},{auth}"))).ok()?;
         let (sid, pid) = sid.await.ok()?;
-        Some(Self { sid, pid, node, shared, last_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
+        Some(Self { sid, pid, node, shared, next_ack_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
     }
 
     /// Sets whether the client acknowledges events.
-    pub fn answers(&self, answers: bool) {
-        self.shared.answers.store(answers, SeqCst);
+    pub fn set_acking(&self, acking: bool) {
+        self.shared.acking.store(acking, SeqCst);
     }
 
     /// Pauses or resumes reading.
-    pub fn pause(&self, paused: bool) {
+    pub fn set_paused(&self, paused: bool) {
         self.shared.paused.send_replace(paused);
     }
 
     pub async fn emit(&self, name: &str, arg: Value) {
-        self.shared.out.send(Message::text(format!("42{NS},{}", json!([name, arg])))).unwrap();
+        self.shared.send_queue.send(Message::text(format!("42{NS},{}", json!([name, arg])))).unwrap();
     }
 
     /// Emits an event with an ack. The receiver gets the ack's arguments.
-    pub async fn ask(&self, name: &str, arg: Value) -> oneshot::Receiver<Value> {
-        let id = self.last_id.fetch_add(1, SeqCst);
-        let (tell, told) = oneshot::channel();
-        self.shared.acks.lock().unwrap().insert(id, tell);
-        self.shared.out.send(Message::text(format!("42{NS},{id}{}", json!([name, arg])))).unwrap();
-        told
+    pub async fn emit_with_ack(&self, name: &str, arg: Value) -> oneshot::Receiver<Value> {
+        let id = self.next_ack_id.fetch_add(1, SeqCst);
+        let (sender, receiver) = oneshot::channel();
+        self.shared.acks.lock().unwrap().insert(id, sender);
+        self.shared.send_queue.send(Message::text(format!("42{NS},{id}{}", json!([name, arg])))).unwrap();
+        receiver
     }
 
     pub async fn call(&self, name: &str, arg: Value) -> Value {
-        let told = self.ask(name, arg).await;
-        timeout(PATIENCE, told).await.unwrap_or_else(|_| panic!("{name} was not acknowledged")).unwrap()
+        let receiver = self.emit_with_ack(name, arg).await;
+        timeout(WAIT_TIMEOUT, receiver).await.unwrap_or_else(|_| panic!("{name} was not acknowledged")).unwrap()
     }
 
     /// Waits for the next event of this name and returns its arguments.
-    pub async fn expect(&self, name: &str) -> Value {
-        self.until(name, || {
+    pub async fn expect_event(&self, name: &str) -> Value {
+        self.wait_for(name, || {
             let mut events = self.shared.events.lock().unwrap();
-            let at = events.iter().position(|(heard, _)| heard == name)?;
+            let at = events.iter().position(|(incoming, _)| incoming == name)?;
             Some(events.remove(at).1)
         })
         .await
     }
 
-    pub async fn attachment(&self) -> Vec<u8> {
-        self.until("an attachment", || self.shared.attachments.lock().unwrap().pop()).await
+    pub async fn next_attachment(&self) -> Vec<u8> {
+        self.wait_for("an attachment", || self.shared.attachments.lock().unwrap().pop()).await
     }
 
-    pub async fn disconnected(&self) {
-        self.until("disconnected", || self.is_disconnected().then_some(())).await;
+    pub async fn wait_disconnected(&self) {
+        self.wait_for("disconnected", || self.is_disconnected().then_some(())).await;
     }
 
     pub fn is_disconnected(&self) -> bool {
@@ -155,44 +155,44 @@ impl Client {
     }
 
     /// Takes all events of this name that have come so far.
-    pub fn take(&self, name: &str) -> Vec<Value> {
+    pub fn take_events(&self, name: &str) -> Vec<Value> {
         let mut events = self.shared.events.lock().unwrap();
-        let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(heard, _)| heard == name);
+        let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(incoming, _)| incoming == name);
         *events = rest;
         taken.into_iter().map(|(_, args)| args).collect()
     }
 
-    async fn until<T>(&self, what: &str, mut come: impl FnMut() -> Option<T>) -> T {
+    async fn wait_for<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         let waits = async {
             loop {
-                let news = self.shared.news.notified();
-                let mut news = std::pin::pin!(news);
-                news.as_mut().enable();
-                if let Some(come) = come() {
-                    return come;
+                let changed = self.shared.changed.notified();
+                let mut changed = std::pin::pin!(changed);
+                changed.as_mut().enable();
+                if let Some(found) = found() {
+                    return found;
                 }
-                news.await;
+                changed.await;
             }
         };
-        timeout(PATIENCE, waits).await.unwrap_or_else(|_| panic!("{}: {what} did not come", self.sid))
+        timeout(WAIT_TIMEOUT, waits).await.unwrap_or_else(|_| panic!("{}: {what} did not come", self.sid))
     }
 }
 
-impl Shared {
+impl ClientState {
     /// The next packet from the server, unless reading is paused.
-    async fn next<S: futures_util::Stream + Unpin>(&self, from: &mut S) -> Option<S::Item> {
+    async fn next_message<S: futures_util::Stream + Unpin>(&self, from: &mut S) -> Option<S::Item> {
         self.paused.subscribe().wait_for(|paused| !paused).await.ok()?;
         from.next().await
     }
 
-    fn hear(&self, text: &str, me: &str) {
+    fn handle_packet(&self, text: &str, me: &str) {
         if text == "2" {
-            self.out.send(Message::text("3")).ok();
+            self.send_queue.send(Message::text("3")).ok();
         } else if text == format!("41{NS},") {
             self.disconnected.store(true, SeqCst);
-        } else if let Some((kind, id, args)) = parse(text) {
+        } else if let Some((kind, id, args)) = parse_packet(text) {
             match kind {
-                '2' | '5' => self.event(id, args, me),
+                '2' | '5' => self.handle_event(id, args, me),
                 '3' => {
                     let waiting = id.and_then(|id| self.acks.lock().unwrap().remove(&id));
                     if let Some(waiting) = waiting {
@@ -202,22 +202,22 @@ impl Shared {
                 _ => {}
             }
         }
-        self.news.notify_waiters();
+        self.changed.notify_waiters();
     }
 
-    fn event(&self, id: Option<u64>, mut args: Vec<Value>, me: &str) {
+    fn handle_event(&self, id: Option<u64>, mut args: Vec<Value>, me: &str) {
         let name = args.remove(0).as_str().unwrap().to_owned();
         self.events.lock().unwrap().push((name, args.into()));
         if let Some(id) = id
-            && self.answers.load(SeqCst)
+            && self.acking.load(SeqCst)
         {
-            self.out.send(Message::text(format!("43{NS},{id}{}", json!([format!("ack from {me}")])))).ok();
+            self.send_queue.send(Message::text(format!("43{NS},{id}{}", json!([format!("ack from {me}")])))).ok();
         }
     }
 }
 
 /// Kind, ack id and arguments of a packet of this namespace.
-fn parse(text: &str) -> Option<(char, Option<u64>, Vec<Value>)> {
+fn parse_packet(text: &str) -> Option<(char, Option<u64>, Vec<Value>)> {
     let packet = text.strip_prefix('4')?;
     let kind = packet.chars().next()?;
     let (_, rest) = packet[1..].split_once(&format!("{NS},"))?;

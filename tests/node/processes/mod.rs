@@ -14,40 +14,40 @@ use tokio::{
 };
 
 use self::client::Client;
-use crate::harness::{PATIENCE, http, inside, ports};
+use crate::harness::{WAIT_TIMEOUT, http, in_process, ports};
 
-const TOLD: &str = "MOIM_TEST_NODE";
+const NODE_SETTINGS_VAR: &str = "MOIM_TEST_NODE";
 
-pub struct Cluster {
+pub struct ProcessCluster {
     nodes: Vec<Option<Child>>,
-    told: Vec<Value>,
+    settings: Vec<Value>,
     pub clients: Vec<SocketAddr>,
-    pub admins: Vec<SocketAddr>,
+    pub admin_addresses: Vec<SocketAddr>,
     _data: tempfile::TempDir,
 }
 
-impl Cluster {
+impl ProcessCluster {
     pub async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let addrs = ports::addresses(9);
-        let (clients, admins, peers) = (addrs[..3].to_vec(), addrs[3..6].to_vec(), &addrs[6..]);
-        let told = (0..3).map(|n| {
+        let addrs = ports::reserve_addresses(9);
+        let (clients, admin_addresses, peers) = (addrs[..3].to_vec(), addrs[3..6].to_vec(), &addrs[6..]);
+        let settings = (0..3).map(|n| {
             json!({
                 "name": format!("node{n}"), "data": data.path().join(n.to_string()), "join": peers,
-                "client": clients[n], "admin": admins[n], "peer": peers[n],
+                "client": clients[n], "admin": admin_addresses[n], "peer": peers[n],
             })
         });
-        let told = told.collect();
-        let mut cluster = Self { nodes: vec![None, None, None], told, clients, admins, _data: data };
+        let settings = settings.collect();
+        let mut cluster = Self { nodes: vec![None, None, None], settings, clients, admin_addresses, _data: data };
         (0..3).for_each(|n| cluster.spawn(n));
-        cluster.ready().await;
+        cluster.wait_ready().await;
         cluster
     }
 
     fn spawn(&mut self, n: usize) {
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "processes::node", "--ignored", "--nocapture"])
-            .env(TOLD, self.told[n].to_string())
+            .env(NODE_SETTINGS_VAR, self.settings[n].to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .kill_on_drop(true)
@@ -56,24 +56,24 @@ impl Cluster {
     }
 
     /// Waits until all nodes are ready.
-    async fn ready(&self) {
+    async fn wait_ready(&self) {
         for node in &self.clients {
-            http::ready(*node).await;
+            http::wait_ready(*node).await;
         }
     }
 
     /// Stops a node as a signal does, and waits until it has exited.
-    pub async fn end(&mut self, n: usize) {
+    pub async fn stop_node(&mut self, n: usize) {
         let mut node = self.nodes[n].take().unwrap();
         node.stdin.as_mut().unwrap().write_all(b"stop\n").await.unwrap();
-        let ended = timeout(PATIENCE, node.wait()).await.expect("it ends");
+        let ended = timeout(WAIT_TIMEOUT, node.wait()).await.expect("it ends");
         assert!(ended.unwrap().success());
     }
 
     /// Restarts a node on its data and its ports.
-    pub async fn start_again(&mut self, n: usize) {
+    pub async fn restart(&mut self, n: usize) {
         self.spawn(n);
-        self.ready().await;
+        self.wait_ready().await;
     }
 
     /// Connects clients to the nodes, round-robin.
@@ -92,7 +92,7 @@ impl Cluster {
     }
 
     /// Pauses the process: its connections stay open, and it does not respond.
-    pub fn hang(&self, n: usize) {
+    pub fn pause(&self, n: usize) {
         let id = self.nodes[n].as_ref().unwrap().id().unwrap();
         let done = std::process::Command::new("kill").args(["-STOP", &id.to_string()]).status();
         assert!(done.unwrap().success());
@@ -112,12 +112,12 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by the tests, as the process of a node"]
 async fn node() {
-    let told = std::env::var(TOLD).expect("the tests run this, as the process of a node");
-    let told: Value = serde_json::from_str(&told).unwrap();
-    let text = |key: &str| told[key].as_str().unwrap().to_owned();
+    let settings = std::env::var(NODE_SETTINGS_VAR).expect("the tests run this, as the process of a node");
+    let settings: Value = serde_json::from_str(&settings).unwrap();
+    let text = |key: &str| settings[key].as_str().unwrap().to_owned();
     let addresses = ["client", "admin", "peer"].map(|key| text(key).parse().unwrap());
-    let mut config = inside::config(&text("name"), text("data").into(), addresses);
-    config.join = serde_json::from_value(told["join"].clone()).unwrap();
+    let mut config = in_process::config(&text("name"), text("data").into(), addresses);
+    config.join = serde_json::from_value(settings["join"].clone()).unwrap();
     config.expect = Some(3);
     config.drain.window = Duration::from_millis(200);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();

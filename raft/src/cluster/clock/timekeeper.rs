@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{OFF_MAX_MS, millis, signed};
+use super::{SKEW_MAX_MS, millis, signed_stamp};
 use crate::{
     command::Stamp,
     level,
-    state::{State, shifts::Shift},
+    state::{State, clock_shifts::Shift},
 };
 
 /// Time for which a leap must persist before it is accepted.
-pub const LASTS: Duration = Duration::from_secs(20);
+pub const LEAP_DEBOUNCE: Duration = Duration::from_secs(20);
 /// Length of the longest leap that is accepted at once after a start. Machines without a battery start with a date that
 /// is many years wrong, and fetch the right one a moment later.
 const YEAR_MS: i64 = 366 * 24 * 3_600_000;
@@ -50,12 +50,12 @@ impl LogTime {
 pub struct Timekeeper {
     /// The state's clock at `read_at`, under the shift that was made at `shift_since`.
     clock: Stamp,
-    since: Stamp,
-    at: Instant,
+    shift_since: Stamp,
+    read_at: Instant,
     /// The wall clocks as the last comparison found them, and its time.
-    wall: Option<(Stamp, Instant)>,
+    last_wall: Option<(Stamp, Instant)>,
     /// True once the wall clocks have agreed with the log.
-    agreed: bool,
+    has_agreed: bool,
     leap: Option<Leap>,
 }
 
@@ -63,25 +63,29 @@ pub struct Timekeeper {
 #[derive(Clone, Copy, Debug)]
 struct Leap {
     off_ms: i64,
-    first: Instant,
+    first_seen: Instant,
 }
 
 impl Timekeeper {
     pub fn new(now: Instant) -> Self {
-        Self { clock: 0, since: 0, at: now, wall: None, agreed: false, leap: None }
+        Self { clock: 0, shift_since: 0, read_at: now, last_wall: None, has_agreed: false, leap: None }
     }
 
     /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
     pub fn clock(&mut self, log: LogTime, now: Instant) -> Stamp {
         // A node that gets its state from others may have known nothing of their shifts. Its own clock does not count then.
-        let own = if self.since == log.shift.since && self.clock > 0 { self.clock + passed(self.at, now) } else { 0 };
+        let estimate = if self.shift_since == log.shift.since && self.clock > 0 {
+            self.clock + elapsed_ms(self.read_at, now)
+        } else {
+            0
+        };
         // Below level 4, setting the wall clocks back also sets the state's clock back.
-        let is_ahead = own >= log.clock || (self.agreed && !log.can_shift);
-        if own > 0 && is_ahead {
+        let is_ahead = estimate >= log.clock || (self.has_agreed && !log.can_shift);
+        if estimate > 0 && is_ahead {
             // The reference point is kept. A new one for each call would lose a fraction of a millisecond each time.
-            return own;
+            return estimate;
         }
-        (self.clock, self.since, self.at) = (log.clock, log.shift.since, now);
+        (self.clock, self.shift_since, self.read_at) = (log.clock, log.shift.since, now);
         log.clock
     }
 
@@ -91,54 +95,55 @@ impl Timekeeper {
     }
 
     /// Records that the wall clocks show `wall`. Returns a leap that is new and not accepted yet.
-    pub fn compare(&mut self, log: LogTime, wall: Stamp, now: Instant) -> Option<i64> {
-        self.wall = Some((wall, now));
+    pub fn observe_wall_clock(&mut self, log: LogTime, wall: Stamp, now: Instant) -> Option<i64> {
+        self.last_wall = Some((wall, now));
         let off_ms = match self.clock(log, now) {
             0 => 0,
-            clock => self.off_ms(log, clock, now),
+            clock => self.wall_offset_ms(log, clock, now),
         };
-        let is_new = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > OFF_MAX_MS.unsigned_abs());
-        if off_ms.abs() > OFF_MAX_MS && is_new {
-            self.leap = Some(Leap { off_ms, first: now });
+        let is_new = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > SKEW_MAX_MS.unsigned_abs());
+        if off_ms.abs() > SKEW_MAX_MS && is_new {
+            self.leap = Some(Leap { off_ms, first_seen: now });
         }
-        if off_ms.abs() <= OFF_MAX_MS || (!log.can_shift && self.believes(off_ms, now)) {
-            (self.clock, self.since, self.at) = (wall.saturating_add_signed(-log.shift.ms), log.shift.since, now);
-            (self.agreed, self.leap) = (true, None);
+        if off_ms.abs() <= SKEW_MAX_MS || (!log.can_shift && self.accepts_leap(off_ms, now)) {
+            (self.clock, self.shift_since, self.read_at) =
+                (wall.saturating_add_signed(-log.shift.ms), log.shift.since, now);
+            (self.has_agreed, self.leap) = (true, None);
         }
         self.leap_ms().filter(|_| is_new)
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
-    pub fn shift(&mut self, log: LogTime, now: Instant) -> Option<i64> {
+    pub fn due_shift(&mut self, log: LogTime, now: Instant) -> Option<i64> {
         let clock = self.clock(log, now);
-        let off_ms = self.off_ms(log, clock, now);
-        let is_due = log.can_shift && log.clock > 0 && off_ms.abs() > OFF_MAX_MS && self.believes(off_ms, now);
+        let off_ms = self.wall_offset_ms(log, clock, now);
+        let is_due = log.can_shift && log.clock > 0 && off_ms.abs() > SKEW_MAX_MS && self.accepts_leap(off_ms, now);
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
     }
 
     /// Length of the leap that is not accepted yet.
     pub fn leap_ms(&self) -> Option<i64> {
-        self.leap.map(|leap| leap.off_ms).filter(|off_ms| self.agreed || off_ms.abs() >= YEAR_MS)
+        self.leap.map(|leap| leap.off_ms).filter(|off_ms| self.has_agreed || off_ms.abs() >= YEAR_MS)
     }
 
     /// True if the first comparison has found a leap that the log does not have yet.
-    pub fn is_late(&mut self, log: LogTime, now: Instant) -> bool {
-        !self.agreed && self.shift(log, now).is_some()
+    pub fn awaits_shift(&mut self, log: LogTime, now: Instant) -> bool {
+        !self.has_agreed && self.due_shift(log, now).is_some()
     }
 
     /// The wall clocks minus the time of day.
-    fn off_ms(&self, log: LogTime, clock: Stamp, now: Instant) -> i64 {
-        let Some((wall, at)) = self.wall else { return 0 };
-        signed(wall + passed(at, now)).saturating_sub(signed(clock).saturating_add(log.shift.ms))
+    fn wall_offset_ms(&self, log: LogTime, clock: Stamp, now: Instant) -> i64 {
+        let Some((wall, at)) = self.last_wall else { return 0 };
+        signed_stamp(wall + elapsed_ms(at, now)).saturating_sub(signed_stamp(clock).saturating_add(log.shift.ms))
     }
 
-    fn believes(&self, off_ms: i64, now: Instant) -> bool {
-        let lasts = self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first) >= LASTS);
-        lasts || (!self.agreed && off_ms.abs() < YEAR_MS)
+    fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
+        let lasts = self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= LEAP_DEBOUNCE);
+        lasts || (!self.has_agreed && off_ms.abs() < YEAR_MS)
     }
 }
 
-fn passed(since: Instant, now: Instant) -> Stamp {
+fn elapsed_ms(since: Instant, now: Instant) -> Stamp {
     millis(now.saturating_duration_since(since))
 }
 
@@ -150,7 +155,7 @@ mod tests {
     const NOON: Stamp = 1_700_000_000_000;
 
     /// A cluster with one node, whose log takes what the timekeeper proposes.
-    struct Cluster {
+    struct SimulatedCluster {
         log: LogTime,
         keeper: Timekeeper,
         now: Instant,
@@ -158,7 +163,7 @@ mod tests {
         wrong_ms: i64,
     }
 
-    impl Cluster {
+    impl SimulatedCluster {
         fn stopped_at(clock: Stamp, wrong_ms: i64) -> Self {
             let now = Instant::now();
             let log = LogTime { clock, shift: Shift::default(), can_shift: true };
@@ -169,81 +174,81 @@ mod tests {
 
         /// Compares every two seconds, and follows accepted leaps. Returns the error of the time of day at the end, in
         /// seconds.
-        fn runs(&mut self, seconds: u64, begun: Instant) -> i64 {
+        fn run_for(&mut self, seconds: u64, begun: Instant) -> i64 {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);
-                let right = NOON + passed(begun, self.now);
-                self.keeper.compare(self.log, right.saturating_add_signed(self.wrong_ms), self.now);
+                let right = NOON + elapsed_ms(begun, self.now);
+                self.keeper.observe_wall_clock(self.log, right.saturating_add_signed(self.wrong_ms), self.now);
                 self.log.clock = self.keeper.clock(self.log, self.now);
-                if let Some(ms) = self.keeper.shift(self.log, self.now) {
+                if let Some(ms) = self.keeper.due_shift(self.log, self.now) {
                     self.log.shift = Shift { since: self.log.clock, ms };
                 }
             }
             let time = self.keeper.time(self.log, self.now).expect("a time");
-            (signed(time) - signed(NOON + passed(begun, self.now))) / 1000
+            (signed_stamp(time) - signed_stamp(NOON + elapsed_ms(begun, self.now))) / 1000
         }
     }
 
     #[test]
-    fn a_leap_is_followed_when_it_lasts_and_the_clock_never_leaps() {
+    fn a_persistent_leap_shifts_the_time_of_day_but_not_the_state_clock() {
         for leap in [HOUR, -HOUR, 30 * 24 * HOUR, 50 * 366 * 24 * HOUR] {
-            let mut cluster = Cluster::stopped_at(NOON, 0);
+            let mut cluster = SimulatedCluster::stopped_at(NOON, 0);
             let begun = cluster.now;
-            assert_eq!(cluster.runs(10, begun), 0);
+            assert_eq!(cluster.run_for(10, begun), 0);
             cluster.wrong_ms = leap;
-            assert_eq!(cluster.runs(18, begun), 0, "{leap}: it may be a transient fault");
+            assert_eq!(cluster.run_for(18, begun), 0, "{leap}: it may be a transient fault");
             cluster.wrong_ms = 0;
-            assert_eq!(cluster.runs(40, begun), 0, "{leap}");
+            assert_eq!(cluster.run_for(40, begun), 0, "{leap}");
             cluster.wrong_ms = leap;
-            assert_eq!(cluster.runs(24, begun), leap / 1000, "{leap}: it has lasted");
-            assert_eq!(signed(cluster.log.clock) / 1000, signed(NOON) / 1000 + 92, "{leap}");
+            assert_eq!(cluster.run_for(24, begun), leap / 1000, "{leap}: it has lasted");
+            assert_eq!(signed_stamp(cluster.log.clock) / 1000, signed_stamp(NOON) / 1000 + 92, "{leap}");
             cluster.wrong_ms = 0;
-            assert_eq!(cluster.runs(24, begun), 0, "{leap}: and back");
+            assert_eq!(cluster.run_for(24, begun), 0, "{leap}: and back");
         }
     }
 
     #[test]
     fn after_a_stop_the_time_is_right_at_once_unless_it_is_years_away() {
         for off in [8 * HOUR, -9 * HOUR] {
-            let mut cluster = Cluster::stopped_at(NOON.saturating_add_signed(-off), 0);
+            let mut cluster = SimulatedCluster::stopped_at(NOON.saturating_add_signed(-off), 0);
             let begun = cluster.now;
-            cluster.keeper.compare(cluster.log, NOON, begun);
-            assert!(cluster.keeper.is_late(cluster.log, begun));
-            assert_eq!(cluster.runs(2, begun), 0);
-            assert!(!cluster.keeper.is_late(cluster.log, cluster.now));
+            cluster.keeper.observe_wall_clock(cluster.log, NOON, begun);
+            assert!(cluster.keeper.awaits_shift(cluster.log, begun));
+            assert_eq!(cluster.run_for(2, begun), 0);
+            assert!(!cluster.keeper.awaits_shift(cluster.log, cluster.now));
         }
         // A machine without a battery has the year 1970 until a time server responds.
-        let mut cluster = Cluster::stopped_at(NOON - 60_000, -signed(NOON));
+        let mut cluster = SimulatedCluster::stopped_at(NOON - 60_000, -signed_stamp(NOON));
         let begun = cluster.now;
-        assert_eq!(cluster.runs(6, begun), -60);
+        assert_eq!(cluster.run_for(6, begun), -60);
         cluster.wrong_ms = 0;
-        assert_eq!(cluster.runs(2, begun), 0);
+        assert_eq!(cluster.run_for(2, begun), 0);
     }
 
     #[test]
     fn small_differences_are_corrected_and_below_level_4_the_stamps_follow_a_leap() {
-        let mut cluster = Cluster::stopped_at(NOON, 4000);
+        let mut cluster = SimulatedCluster::stopped_at(NOON, 4000);
         let begun = cluster.now;
-        assert_eq!(cluster.runs(2, begun), 4);
+        assert_eq!(cluster.run_for(2, begun), 4);
         assert_eq!(cluster.log.shift, Shift::default());
         for leap in [HOUR, -HOUR] {
-            let mut cluster = Cluster::stopped_at(NOON, 0);
+            let mut cluster = SimulatedCluster::stopped_at(NOON, 0);
             cluster.log.can_shift = false;
             let begun = cluster.now;
-            cluster.runs(10, begun);
+            cluster.run_for(10, begun);
             cluster.wrong_ms = leap;
-            assert_eq!(cluster.runs(18, begun), 0);
-            assert_eq!(cluster.runs(6, begun), leap / 1000);
+            assert_eq!(cluster.run_for(18, begun), 0);
+            assert_eq!(cluster.run_for(6, begun), leap / 1000);
             assert_eq!(cluster.log.shift, Shift::default());
         }
     }
 
     #[test]
-    fn the_clock_goes_on_however_often_it_is_asked() {
+    fn frequent_reads_do_not_slow_the_clock() {
         let begun = Instant::now();
-        let (log, mut keeper) = (Cluster::stopped_at(NOON, 0).log, Timekeeper::new(begun));
-        let asked = (0..=100_000).map(|n| keeper.clock(log, begun + Duration::from_micros(20 * n)));
-        assert_eq!(asked.last(), Some(NOON + 2000));
+        let (log, mut keeper) = (SimulatedCluster::stopped_at(NOON, 0).log, Timekeeper::new(begun));
+        let readings = (0..=100_000).map(|n| keeper.clock(log, begun + Duration::from_micros(20 * n)));
+        assert_eq!(readings.last(), Some(NOON + 2000));
     }
 
     #[test]
@@ -251,7 +256,7 @@ mod tests {
         let now = Instant::now();
         let mut keeper = Timekeeper::new(now);
         let empty = LogTime { clock: 0, shift: Shift::default(), can_shift: false };
-        keeper.compare(empty, NOON, now);
+        keeper.observe_wall_clock(empty, NOON, now);
         assert_eq!(keeper.clock(empty, now), NOON, "a new cluster begins with the wall clock");
         let shift = Shift { since: NOON - 5000, ms: HOUR };
         let log = LogTime { clock: NOON.saturating_add_signed(-HOUR), shift, can_shift: true };

@@ -14,45 +14,45 @@ use crate::{
     error::Error,
     raft::{NodeId, Peer},
     store::Store,
-    test_cluster::{Cluster, until},
+    test_cluster::{Cluster, wait_until},
 };
 
 /// Four nodes with three voters. Returns the indexes of the leader, the learner, and the voter that the learner is to
 /// replace.
-async fn three_and_one() -> (Cluster, usize, usize, usize) {
+async fn cluster_with_learner() -> (Cluster, usize, usize, usize) {
     let c = Cluster::with_lease(4, 3).await;
     let leader = c.leader().await;
     let votes = |i: usize| c.store(leader).status().voters.contains(&c.store(i).node());
     let learner = (0..4).find(|i| !votes(*i)).unwrap();
     let old = (0..4).find(|i| votes(*i) && *i != leader).unwrap();
-    until(|| c.store(leader).read(|state| state.expected_voters()) == Some(3)).await;
+    wait_until(|| c.store(leader).read(|state| state.expected_voters()) == Some(3)).await;
     (c, leader, learner, old)
 }
 
 /// The configuration stays joint, and the next leader has to finish the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_leader_stopped_between_the_two_steps_is_finished_by_the_next() {
-    a_half_done_change().await;
+    interrupt_joint_change().await;
 }
 
 /// The removed voter may lead for a while after the change. A node that waits for its end without yielding would block
 /// everything else on a single thread.
 #[test]
-fn a_leader_that_is_no_member_any_more_is_waited_for_in_peace() {
-    let (done, told) = mpsc::channel();
+fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
+    let (done, finished) = mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for _ in 0..3 {
-            runtime.block_on(a_half_done_change());
+            runtime.block_on(interrupt_joint_change());
         }
         done.send(()).unwrap();
     });
-    told.recv_timeout(Duration::from_secs(90)).expect("the runtime is not blocked");
+    finished.recv_timeout(Duration::from_secs(90)).expect("the runtime is not blocked");
 }
 
 /// The joint and the final configuration of a change in which `new` replaces `old`.
-fn steps(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 2] {
-    let membership = store.changes().consensus.metrics().membership_config.membership().clone();
+fn joint_and_final_configs(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 2] {
+    let membership = store.membership_manager().consensus.metrics().membership_config.membership().clone();
     let before: BTreeSet<NodeId> = membership.voter_ids().collect();
     let mut after = before.clone();
     after.remove(&old);
@@ -64,24 +64,29 @@ fn steps(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 
 }
 
 /// Appends a configuration as the leader. A quorum confirms the leader first, so that its whole lease is left.
-async fn append(store: &Store, membership: Membership<NodeId, Peer>) {
+async fn append_config(store: &Store, membership: Membership<NodeId, Peer>) {
     store.linearizable().await.unwrap();
-    store.changes().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
+    store.membership_manager().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
 }
 
-async fn a_half_done_change() {
-    let (mut c, leader, learner, old) = three_and_one().await;
+async fn interrupt_joint_change() {
+    let (mut c, leader, learner, old) = cluster_with_learner().await;
     let (new_id, old_id, leader_id) = (c.store(learner).node(), c.store(old).node(), c.store(leader).node());
     {
         let store = c.store(leader);
         // Keeps the leader's own task from finishing the change first.
-        let _held = store.changes().state.lock.lock().await;
-        let [joint, _] = steps(&store, new_id, old_id);
-        append(&store, joint).await;
-        assert_eq!(store.changes().consensus.configs().0.len(), 2);
-        until(|| c.running().all(|node| node.store.changes().consensus.configs().0.len() == 2)).await;
+        let _held = store.membership_manager().state.lock.lock().await;
+        let [joint, _] = joint_and_final_configs(&store, new_id, old_id);
+        append_config(&store, joint).await;
+        assert_eq!(store.membership_manager().consensus.voter_sets().0.len(), 2);
+        wait_until(|| c.running().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2))
+            .await;
         tokio::time::sleep(Duration::from_millis(600)).await;
-        assert_eq!(store.changes().consensus.configs().0.len(), 2, "nobody finishes it while the lock is held");
+        assert_eq!(
+            store.membership_manager().consensus.voter_sets().0.len(),
+            2,
+            "nobody finishes it while the lock is held"
+        );
         c.stop(leader).await;
     }
     let wanted = BTreeSet::from([
@@ -92,7 +97,7 @@ async fn a_half_done_change() {
     for node in c.running() {
         let store = &node.store;
         if store.node() != old_id {
-            until(|| store.changes().consensus.configs().0 == [wanted.clone()]).await;
+            wait_until(|| store.membership_manager().consensus.voter_sets().0 == [wanted.clone()]).await;
         }
     }
     c.node(learner).call(Command::EndDrain { node: 0 }).await;
@@ -101,56 +106,56 @@ async fn a_half_done_change() {
 /// The removal was decided, and the leader stopped before it changed the configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_next() {
-    let (mut c, leader, learner, old) = three_and_one().await;
+    let (mut c, leader, learner, old) = cluster_with_learner().await;
     let (old_id, new_id) = (c.store(old).node(), c.store(learner).node());
     {
         let store = c.store(leader);
-        let _held = store.changes().state.lock.lock().await;
+        let _held = store.membership_manager().state.lock.lock().await;
         c.node(leader).call(Command::Removed { node: old_id }).await;
-        until(|| c.running().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
+        wait_until(|| c.running().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert!(store.status().voters.contains(&old_id));
         c.stop(leader).await;
     }
     // The removed voter kept voting until it was out. Without it, the one running voter of three could not have made
     // the change.
-    until(|| c.store(learner).status().voters.contains(&new_id)).await;
-    until(|| !c.store(learner).status().voters.contains(&old_id)).await;
-    until(|| c.store(old).is_removed()).await;
+    wait_until(|| c.store(learner).status().voters.contains(&new_id)).await;
+    wait_until(|| !c.store(learner).status().voters.contains(&old_id)).await;
+    wait_until(|| c.store(old).is_removed()).await;
     c.node(learner).call(Command::EndDrain { node: 0 }).await;
 }
 
 /// A leader uses a new configuration before it is committed, and the next leader may still need the vote that it takes
 /// away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_voter_is_not_sent_away_before_that_is_committed() {
-    let (c, leader, learner, old) = three_and_one().await;
+async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
+    let (c, leader, learner, old) = cluster_with_learner().await;
     let (old_id, new_id) = (c.store(old).node(), c.store(learner).node());
     let other = (0..4).find(|i| ![leader, learner, old].contains(i)).unwrap();
     let store = c.store(leader);
-    let held = store.changes().state.lock.lock().await;
+    let held = store.membership_manager().state.lock.lock().await;
     c.node(leader).call(Command::Removed { node: old_id }).await;
-    let [joint, alone] = steps(&store, new_id, old_id);
-    append(&store, joint).await;
-    until(|| c.running().all(|node| node.store.changes().consensus.configs().0.len() == 2)).await;
-    until(|| c.store(old).read(|state| state.is_removed(old_id))).await;
-    let other = halt(&c.store(other)).await;
+    let [joint, alone] = joint_and_final_configs(&store, new_id, old_id);
+    append_config(&store, joint).await;
+    wait_until(|| c.running().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2)).await;
+    wait_until(|| c.store(old).read(|state| state.is_removed(old_id))).await;
+    let other = halt_raft(&c.store(other)).await;
     store.linearizable().await.unwrap();
-    let learner = halt(&c.store(learner)).await;
-    let raft = store.changes().consensus.raft.clone();
+    let learner = halt_raft(&c.store(learner)).await;
+    let raft = store.membership_manager().consensus.raft.clone();
     let second = tokio::spawn(async move { raft.append_membership(alone, EntryPayload::Blank, []).await });
-    until(|| store.changes().consensus.configs().0.len() == 1).await;
+    wait_until(|| store.membership_manager().consensus.voter_sets().0.len() == 1).await;
     // The node probes five times in this time whether it was removed.
-    let sent_away = tokio::time::timeout(Duration::from_secs(1), c.store(old).fatal()).await;
+    let sent_away = tokio::time::timeout(Duration::from_secs(1), c.store(old).wait_for_fatal()).await;
     assert!(sent_away.is_err(), "no other node has the entry yet: {sent_away:?}");
     drop((held, learner));
     second.await.unwrap().unwrap();
     drop(other);
-    assert!(matches!(c.store(old).fatal().await, Error::Refused(_)));
+    assert!(matches!(c.store(old).wait_for_fatal().await, Error::Refused(_)));
 }
 
 /// Halts the Raft of a node, which then responds to nobody, until the returned sender is dropped.
-async fn halt(store: &Store) -> mpsc::Sender<()> {
+async fn halt_raft(store: &Store) -> mpsc::Sender<()> {
     let (halted, is_halted) = oneshot::channel();
     let (release, released) = mpsc::channel();
     let halt = move |_: &_| {
@@ -158,7 +163,7 @@ async fn halt(store: &Store) -> mpsc::Sender<()> {
         // Other tasks of this thread keep running.
         tokio::task::block_in_place(|| _ = released.recv());
     };
-    store.changes().consensus.raft.external_request(halt).await.unwrap();
+    store.membership_manager().consensus.raft.external_request(halt).await.unwrap();
     is_halted.await.unwrap();
     release
 }

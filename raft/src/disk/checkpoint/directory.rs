@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Point, Pulse, Reader, SledHealth, fill::fill};
+use super::{AppliedPoint, CallHeartbeat, CheckpointReader, SledHealth, bulk_load::load_snapshot};
 use crate::{
     codec::{self, Kind},
     disk::{
@@ -19,12 +19,12 @@ use crate::{
     error::{Error, Result},
 };
 
-const CURRENT: &str = "CURRENT";
-const UNUSABLE: &str = "unusable";
-const ASIDE: &str = "aside";
+const CURRENT_FILE: &str = "CURRENT";
+const UNUSABLE_FILE: &str = "unusable";
+const QUARANTINE_DIR: &str = "aside";
 /// Key of the row that holds the point. No table begins with this byte, so it lies before all pairs and is not one of
 /// them.
-pub const POINT: &[u8] = &[0];
+pub const POINT_KEY: &[u8] = &[0];
 
 /// Pairs in one leaf. Small leaves make random changes and short scans cheaper, because a scan copies the whole leaf it
 /// begins in. Large leaves compress better. A hundred rows took 8 µs to read with 128, and 24 µs with 1024.
@@ -36,11 +36,11 @@ pub const LEAF_PAIRS: usize = FANOUT / 2;
 const CACHE_BYTES: usize = 96 << 20;
 /// Interval of sled's own flush thread, so long that it never runs. If the thread were switched off, a dropped handle
 /// would flush.
-const NEVER_MS: usize = 1 << 50;
+const FLUSH_INTERVAL_MS: usize = 1 << 50;
 /// Timeout for the lock of a directory. A directory that stays locked for longer is unusable.
-const LOCKED_MAX: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Level of zstd. Higher ones save little on such small pairs.
-const COMPRESSION: i32 = 1;
+const ZSTD_LEVEL: i32 = 1;
 
 /// Pairs in one sled batch. A batch locks out the readers of all leaves that it changes.
 pub const BATCH_PAIRS: usize = 1024;
@@ -49,21 +49,21 @@ pub type Db = sled::Db<FANOUT>;
 pub type SledRows = sled::Iter<FANOUT>;
 
 /// An open directory.
-pub struct Directory {
+pub struct SledDirectory {
     pub db: Db,
     pub path: PathBuf,
-    pub point: Option<Point>,
+    pub point: Option<AppliedPoint>,
 }
 
-impl Directory {
-    pub fn reader(&self, health: &SledHealth) -> Reader {
-        Reader::new(self.db.clone(), &self.path, health)
+impl SledDirectory {
+    pub fn reader(&self, health: &SledHealth) -> CheckpointReader {
+        CheckpointReader::new(self.db.clone(), &self.path, health)
     }
 
     /// Creates an empty directory.
     fn create(path: PathBuf) -> Result<Self> {
         if path.exists() {
-            remove(&path)?;
+            remove_if_exists(&path)?;
         }
         let db = open_db(&path)?;
         Ok(Self { db, path, point: None })
@@ -71,7 +71,7 @@ impl Directory {
 
     /// All pairs, without the row of the point.
     pub fn rows(&self) -> SledRows {
-        self.db.range::<&[u8], _>((Bound::Excluded(POINT), Bound::Unbounded))
+        self.db.range::<&[u8], _>((Bound::Excluded(POINT_KEY), Bound::Unbounded))
     }
 
     pub fn rows_from(&self, from: &[u8]) -> SledRows {
@@ -79,40 +79,40 @@ impl Directory {
     }
 
     pub fn flush(&self) -> Result<()> {
-        self.db.flush().map(|_| ()).map_err(|e| failed("write", &self.path, &e))
+        self.db.flush().map(|_| ()).map_err(|e| sled_error("write", &self.path, &e))
     }
 
     pub fn remove(&self, key: &[u8]) -> Result<()> {
-        self.db.remove(key).map(|_| ()).map_err(|e| failed("write", &self.path, &e))
+        self.db.remove(key).map(|_| ()).map_err(|e| sled_error("write", &self.path, &e))
     }
 
-    pub fn apply(&self, batch: sled::Batch) -> Result<()> {
-        self.db.apply_batch(batch).map_err(|e| failed("write", &self.path, &e))
+    pub fn apply_batch(&self, batch: sled::Batch) -> Result<()> {
+        self.db.apply_batch(batch).map_err(|e| sled_error("write", &self.path, &e))
     }
 }
 
 /// Converts an error of sled into a fatal error of the node.
-pub fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
-    disk::failed(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), reason(error)))
+pub fn sled_error(what: &str, path: &Path, error: &io::Error) -> Error {
+    disk::io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), error_text(error)))
 }
 
 /// Text of an error without the source locations that sled puts in front. They are paths on the machine that built
 /// sled, and are of no use to an operator.
-pub fn reason(error: &io::Error) -> String {
+pub fn error_text(error: &io::Error) -> String {
     let text = error.to_string();
     text.rsplit(" -> ").next().unwrap_or_default().to_owned()
 }
 
 /// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
 /// empty one is created.
-pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
-    fs::create_dir_all(dir).map_err(|e| disk::failed("create", dir, &e))?;
-    let named = current(dir)?;
-    let found = named.as_deref().map(|path| usable(dir, path)).transpose()?.flatten();
+pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
+    fs::create_dir_all(dir).map_err(|e| disk::io_error("create", dir, &e))?;
+    let named = current_path(dir)?;
+    let found = named.as_deref().map(|path| open_if_usable(dir, path)).transpose()?.flatten();
     if found.is_none() {
-        set_aside(dir, named.as_deref())?;
+        quarantine(dir, named.as_deref())?;
     }
-    sweep(dir, found.as_ref().map(|found| found.path.as_path()))?;
+    remove_all_except(dir, found.as_ref().map(|found| found.path.as_path()))?;
     let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
     for file in snapshots.newest_first() {
         let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
@@ -123,19 +123,19 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
                 continue;
             }
         };
-        match build(dir, named.as_deref(), &file, &Pulse::default()) {
+        match build_from_snapshot(dir, named.as_deref(), &file, &CallHeartbeat::default()) {
             Ok(built) => {
                 tracing::warn!(index = point.index(), "rebuilt the checkpoint from a snapshot");
-                adopt(dir, &built)?;
+                set_current(dir, &built)?;
                 drop(found);
-                sweep(dir, Some(&built.path))?;
+                remove_all_except(dir, Some(&built.path))?;
                 return Ok(built);
             }
             Err(e @ Error::Refused(_)) => {
                 tracing::error!("the snapshot is not usable: {e}");
                 // Raft reads only the header, which is intact, and would use this file as a snapshot newer than the
                 // checkpoint.
-                snapshots.set_aside(&file)?;
+                snapshots.quarantine(&file)?;
             }
             Err(e) => return Err(e),
         }
@@ -143,8 +143,8 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
     match found {
         Some(found) => Ok(found),
         None => {
-            let fresh = Directory::create(next(dir, named.as_deref()))?;
-            adopt(dir, &fresh)?;
+            let fresh = SledDirectory::create(next_path(dir, named.as_deref()))?;
+            set_current(dir, &fresh)?;
             Ok(fresh)
         }
     }
@@ -152,36 +152,41 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<Directory> {
 
 /// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current`].
 /// Progress is reported to `heartbeat`.
-pub fn build(dir: &Path, before: Option<&Path>, file: &Path, pulse: &Pulse) -> Result<Directory> {
+pub fn build_from_snapshot(
+    dir: &Path,
+    before: Option<&Path>,
+    file: &Path,
+    pulse: &CallHeartbeat,
+) -> Result<SledDirectory> {
     let reading = SnapshotReader::open(file)?;
-    let path = next(dir, before);
-    remove(&path)?;
-    let built = fill(&path, reading, pulse);
+    let path = next_path(dir, before);
+    remove_if_exists(&path)?;
+    let built = load_snapshot(&path, reading, pulse);
     match &built {
         Ok(_) => disk::sync_parent(&path)?,
-        Err(_) => remove(&path)?,
+        Err(_) => remove_if_exists(&path)?,
     }
     built
 }
 
 /// Makes this directory the current one.
-pub fn adopt(dir: &Path, directory: &Directory) -> Result<()> {
+pub fn set_current(dir: &Path, directory: &SledDirectory) -> Result<()> {
     let name = directory.path.file_name().expect("the path ends in a number").to_string_lossy();
-    disk::replace(&dir.join(CURRENT), name.as_bytes())
+    disk::write_atomically(&dir.join(CURRENT_FILE), name.as_bytes())
 }
 
 /// Records that a directory must not be used again. The next start quarantines it.
 pub fn mark_unusable(path: &Path) {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return };
-    if let Err(e) = disk::replace(&dir.join(UNUSABLE), name.as_encoded_bytes()) {
+    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_FILE), name.as_encoded_bytes()) {
         tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
     }
 }
 
 /// Deletes a directory if it exists.
-pub fn remove(path: &Path) -> Result<()> {
+pub fn remove_if_exists(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::failed("remove", path, &e)),
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::io_error("remove", path, &e)),
         _ => Ok(()),
     }
 }
@@ -189,25 +194,25 @@ pub fn remove(path: &Path) -> Result<()> {
 /// Opens sled's files. sled runs `sync` twice first, so this waits for everything that the machine has not written yet.
 /// Those processes may also keep the lock of a directory that another store of this process has just closed.
 pub fn open_db(path: &Path) -> Result<Db> {
-    open_files(path).map_err(|e| failed("open", path, &e))
+    open_files(path).map_err(|e| sled_error("open", path, &e))
 }
 
 fn open_files(path: &Path) -> io::Result<Db> {
     let config = sled::Config::new()
         .path(path)
         .cache_capacity_bytes(CACHE_BYTES)
-        .flush_every_ms(Some(NEVER_MS))
-        .zstd_compression_level(COMPRESSION);
-    disk::unlocked(LOCKED_MAX, || config.open())
+        .flush_every_ms(Some(FLUSH_INTERVAL_MS))
+        .zstd_compression_level(ZSTD_LEVEL);
+    disk::retry_while_locked(LOCK_TIMEOUT, || config.open())
 }
 
 /// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
 ///
 /// # Errors
 /// `Fatal` when the directory may be intact and merely cannot be opened now.
-fn usable(dir: &Path, path: &Path) -> Result<Option<Directory>> {
+fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
     let name = path.file_name().map(OsStr::as_encoded_bytes);
-    if fs::read(dir.join(UNUSABLE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
+    if fs::read(dir.join(UNUSABLE_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
         tracing::error!("the checkpoint in {} was found damaged and will be rebuilt", path.display());
         return Ok(None);
     }
@@ -227,11 +232,12 @@ fn usable(dir: &Path, path: &Path) -> Result<Option<Directory>> {
 }
 
 /// Opens the files and reads the point. `Refused` when they are damaged.
-fn load(path: &Path) -> Result<Directory> {
-    let io = |e| unreadable(path, &e);
+fn load(path: &Path) -> Result<SledDirectory> {
+    let io = |e| classify_open_error(path, &e);
     let db = open_files(path).map_err(io)?;
-    let point = db.get(POINT).map_err(io)?.map(|bytes| codec::decode::<Point>(Kind::Meta, &bytes)).transpose()?;
-    let found = Directory { db, path: path.to_path_buf(), point };
+    let point =
+        db.get(POINT_KEY).map_err(io)?.map(|bytes| codec::decode::<AppliedPoint>(Kind::Meta, &bytes)).transpose()?;
+    let found = SledDirectory { db, path: path.to_path_buf(), point };
     let unknown = found.point.is_none() && found.rows().next().transpose().map_err(io)?.is_some();
     match unknown {
         true => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
@@ -241,9 +247,9 @@ fn load(path: &Path) -> Result<Directory> {
 
 /// Classifies an error of opening. sled writes when it opens, so a full disk or a missing permission does not mean that
 /// the files are damaged.
-fn unreadable(path: &Path, error: &io::Error) -> Error {
+fn classify_open_error(path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
-    let failed = failed("open", path, error);
+    let failed = sled_error("open", path, error);
     match error.kind() {
         StorageFull | QuotaExceeded | PermissionDenied | ReadOnlyFilesystem => Error::fatal(format!(
             "{}. Make room, or let this user write there, then start this node again: nothing in it is lost",
@@ -253,43 +259,45 @@ fn unreadable(path: &Path, error: &io::Error) -> Error {
     }
 }
 
-/// The directory that `CURRENT` names. If the file is unreadable there is none, because the contents cannot be trusted.
-pub fn current(dir: &Path) -> Result<Option<PathBuf>> {
-    let file = dir.join(CURRENT);
+/// The directory that `CURRENT_FILE` names. If the file is unreadable there is none, because the contents cannot be trusted.
+pub fn current_path(dir: &Path) -> Result<Option<PathBuf>> {
+    let file = dir.join(CURRENT_FILE);
     let number = |name: Vec<u8>| std::str::from_utf8(&name).ok()?.trim().parse::<u64>().ok();
     match fs::read(&file) {
         Ok(name) => Ok(number(name).map(|number| dir.join(number.to_string()))),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(disk::failed("read", &file, &e)),
+        Err(e) => Err(disk::io_error("read", &file, &e)),
     }
 }
 
 /// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.
-fn set_aside(dir: &Path, path: Option<&Path>) -> Result<()> {
+fn quarantine(dir: &Path, path: Option<&Path>) -> Result<()> {
     if let Some(path) = path.filter(|path| path.exists()) {
-        let aside = dir.join(ASIDE);
-        remove(&aside)?;
-        fs::rename(path, &aside).map_err(|e| disk::failed("move aside", path, &e))?;
+        let aside = dir.join(QUARANTINE_DIR);
+        remove_if_exists(&aside)?;
+        fs::rename(path, &aside).map_err(|e| disk::io_error("move aside", path, &e))?;
     }
-    match fs::remove_file(dir.join(UNUSABLE)) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(disk::failed("remove", &dir.join(UNUSABLE), &e)),
+    match fs::remove_file(dir.join(UNUSABLE_FILE)) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+            Err(disk::io_error("remove", &dir.join(UNUSABLE_FILE), &e))
+        }
         _ => Ok(()),
     }
 }
 
 /// Removes all directories but one: those of an interrupted installation, and those from before the last one.
-pub fn sweep(dir: &Path, keep: Option<&Path>) -> Result<()> {
-    let entries = fs::read_dir(dir).map_err(|e| disk::failed("read", dir, &e))?;
+pub fn remove_all_except(dir: &Path, keep: Option<&Path>) -> Result<()> {
+    let entries = fs::read_dir(dir).map_err(|e| disk::io_error("read", dir, &e))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let numbered = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()).is_some();
     for path in paths.filter(numbered).filter(|path| Some(path.as_path()) != keep) {
-        remove(&path)?;
+        remove_if_exists(&path)?;
     }
     Ok(())
 }
 
 /// Path of the next new directory.
-fn next(dir: &Path, before: Option<&Path>) -> PathBuf {
+fn next_path(dir: &Path, before: Option<&Path>) -> PathBuf {
     let number = |path: &Path| path.file_name()?.to_str()?.parse::<u64>().ok();
     dir.join((before.and_then(number).unwrap_or(0) + 1).to_string())
 }
@@ -303,20 +311,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_that_is_locked_for_a_moment_is_not_built_anew() {
+    fn briefly_locked_directory_is_not_rebuilt() {
         let temp = tempfile::tempdir().expect("a folder");
         let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
         let snapshots = Snapshots::open(&snapshots).expect("a folder");
         let path = open(&dir, &snapshots).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
-        disk::unlocked(LOCKED_MAX, take).expect("the lock was released");
+        disk::retry_while_locked(LOCK_TIMEOUT, take).expect("the lock was released");
         let holder = thread::spawn(move || {
             thread::sleep(Duration::from_millis(100));
             drop(lock);
         });
         assert_eq!(open(&dir, &snapshots).expect("it opens").path, path);
-        assert!(!dir.join(ASIDE).exists());
+        assert!(!dir.join(QUARANTINE_DIR).exists());
         holder.join().expect("it only sleeps");
     }
 }

@@ -13,9 +13,9 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    Directory, Found, Point, SledHealth, Stored,
-    directory::{self, BATCH_PAIRS, POINT},
-    verify::Verify,
+    AppliedPoint, LoadedState, SledBytes, SledDirectory, SledHealth,
+    directory::{self, BATCH_PAIRS, POINT_KEY},
+    verifier::Verifier,
 };
 use crate::{
     codec::{self, Kind},
@@ -30,7 +30,8 @@ use crate::{
 };
 
 /// Advice for a disk that failed.
-const FAILED: &str = "Make room or repair the disk, then start this node again: what it has acknowledged is kept";
+const DISK_FAILURE_ADVICE: &str =
+    "Make room or repair the disk, then start this node again: what it has acknowledged is kept";
 
 /// Nice value of this thread: the higher, the lower its priority.
 #[cfg(target_os = "linux")]
@@ -38,75 +39,77 @@ const NICENESS: i32 = 5;
 
 /// A request to the thread. Requests are executed in order.
 pub enum CheckpointJob {
-    Checkpoint(Arc<Overlay>, Point),
+    Checkpoint(Arc<Overlay>, AppliedPoint),
     Discard(Arc<Overlay>),
-    Snapshot(oneshot::Sender<Result<(PathBuf, Point)>>),
-    Install { file: PathBuf, expected: Option<WireLogId>, tell: oneshot::Sender<Result<Found>> },
+    Snapshot(oneshot::Sender<Result<(PathBuf, AppliedPoint)>>),
+    Install { file: PathBuf, expected: Option<WireLogId>, respond: oneshot::Sender<Result<LoadedState>> },
     Retire(Box<Kv>),
 }
 
 pub struct CheckpointWriter {
-    on: Directory,
+    current: SledDirectory,
     snapshots: Snapshots,
     health: SledHealth,
     stopping: Arc<AtomicBool>,
     /// `None` once all pairs were read and match the checksum.
-    verify: Option<Verify>,
+    verifier: Option<Verifier>,
 }
 
 impl CheckpointWriter {
-    pub fn new(on: Directory, snapshots: Snapshots, health: SledHealth, stopping: Arc<AtomicBool>) -> Self {
-        Self { on, snapshots, health, stopping, verify: Some(Verify::new()) }
+    pub fn new(current: SledDirectory, snapshots: Snapshots, health: SledHealth, stopping: Arc<AtomicBool>) -> Self {
+        Self { current, snapshots, health, stopping, verifier: Some(Verifier::new()) }
     }
 
     pub fn run(mut self, jobs: &Receiver<CheckpointJob>) {
-        give_way();
+        lower_priority();
         self.health.cpu_wait.measure_this_thread();
         loop {
-            let job = match &self.verify {
-                Some(verify) => jobs.recv_timeout(verify.pause),
+            let job = match &self.verifier {
+                Some(verifier) => jobs.recv_timeout(verifier.delay),
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             // sled panics in some cases where it could return an error. Such a checkpoint would otherwise seem to run
             // forever.
-            let pulse = self.health.writing.clone();
+            let heartbeat = self.health.write_heartbeat.clone();
             let work = || match job {
-                Ok(job) => self.carry_out(job).map(|()| true),
-                Err(RecvTimeoutError::Timeout) => self.verify_more().map(|()| true),
+                Ok(job) => self.run_job(job).map(|()| true),
+                Err(RecvTimeoutError::Timeout) => self.verify_next_batch().map(|()| true),
                 Err(RecvTimeoutError::Disconnected) => Ok(false),
             };
-            let done = pulse.within(|| catch_unwind(AssertUnwindSafe(work)));
+            let done = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(work)));
             match done {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return,
-                Ok(Err(e @ Error::Refused(_))) => break self.health.damaged(&self.on.path, e.why()),
-                Ok(Err(e)) => break self.health.fail(&format!("{}. {FAILED}", e.why())),
-                Err(_) => break self.health.damaged(&self.on.path, "sled panicked"),
+                Ok(Err(e @ Error::Refused(_))) => break self.health.report_damage(&self.current.path, e.why()),
+                Ok(Err(e)) => break self.health.fail(&format!("{}. {DISK_FAILURE_ADVICE}", e.why())),
+                Err(_) => break self.health.report_damage(&self.current.path, "sled panicked"),
             }
         }
         // The last handle to be dropped flushes what remains of a failed checkpoint, and aborts the process if it
         // cannot.
-        std::mem::forget(self.on.db);
+        std::mem::forget(self.current.db);
     }
 
-    fn carry_out(&mut self, job: CheckpointJob) -> Result<()> {
+    fn run_job(&mut self, job: CheckpointJob) -> Result<()> {
         match job {
             CheckpointJob::Checkpoint(changes, point) => {
-                self.checkpoint(&changes, point)?;
+                self.write_checkpoint(&changes, point)?;
                 self.health.progress.send_modify(|progress| progress.written += 1);
             }
             CheckpointJob::Discard(changes) => drop(changes),
-            CheckpointJob::Snapshot(tell) => answer(tell, self.snapshot(), |e| matches!(e, Error::Unavailable(_)))?,
-            CheckpointJob::Install { file, expected, tell } => {
-                let done = self.install(&file, expected);
+            CheckpointJob::Snapshot(respond) => {
+                send_response(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
+            }
+            CheckpointJob::Install { file, expected, respond } => {
+                let done = self.install_snapshot(&file, expected);
                 // `Refused` means that the file was at fault and nothing has changed.
-                answer(tell, done, |e| matches!(e, Error::Refused(_)))?;
+                send_response(respond, done, |e| matches!(e, Error::Refused(_)))?;
             }
             CheckpointJob::Retire(before) => {
                 // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
                 // are gone.
                 drop(before);
-                directory::sweep(&self.dir(), Some(&self.on.path))?;
+                directory::remove_all_except(&self.dir(), Some(&self.current.path))?;
             }
         }
         Ok(())
@@ -116,96 +119,96 @@ impl CheckpointWriter {
     /// writes them in one flush. The first batch also removes the point, and the last one writes it back, so half a
     /// checkpoint is never taken for a whole one. Keys are removed one by one, because a batch would leave empty leaves
     /// behind forever.
-    fn checkpoint(&mut self, changes: &Overlay, point: Point) -> Result<()> {
+    fn write_checkpoint(&mut self, changes: &Overlay, point: AppliedPoint) -> Result<()> {
         fail::point("checkpoint-before-batch")?;
         let mut batch = sled::Batch::default();
-        batch.remove(POINT);
+        batch.remove(POINT_KEY);
         for (nth, (key, value)) in changes.iter().enumerate() {
-            if let Some(verify) = &mut self.verify {
-                verify.note(&self.on, key, value)?;
+            if let Some(verifier) = &mut self.verifier {
+                verifier.record_change(&self.current, key, value)?;
             }
             match value {
                 Some(value) => batch.insert(key, value),
-                None => self.on.remove(key)?,
+                None => self.current.remove(key)?,
             }
             if nth % BATCH_PAIRS == BATCH_PAIRS - 1 {
-                self.on.apply(std::mem::take(&mut batch))?;
-                self.health.writing.step();
+                self.current.apply_batch(std::mem::take(&mut batch))?;
+                self.health.write_heartbeat.report_progress();
             }
         }
-        batch.insert(POINT, codec::encode(Kind::Meta, &point)?);
-        self.on.apply(batch)?;
-        self.on.flush()?;
+        batch.insert(POINT_KEY, codec::encode(Kind::Meta, &point)?);
+        self.current.apply_batch(batch)?;
+        self.current.flush()?;
         fail::point("checkpoint-after-flush")?;
-        self.on.point = Some(point);
+        self.current.point = Some(point);
         Ok(())
     }
 
-    fn snapshot(&mut self) -> Result<(PathBuf, Point)> {
-        let point = self.on.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
-        let path = self.snapshots.write(self.read(self.on.rows()), &point)?;
+    fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
+        let point = self.current.point.clone().ok_or_else(|| Error::unavailable("there is no checkpoint yet"))?;
+        let path = self.snapshots.write(self.cancellable_rows(self.current.rows()), &point)?;
         // Writing the snapshot has read all pairs, and they match the checksum.
-        self.verified();
+        self.set_verified();
         Ok((path, point))
     }
 
     /// Converts rows into results. There may be very many rows, so this is cancelled when the node is stopping.
-    fn read(&self, rows: directory::SledRows) -> impl Iterator<Item = Result<(Stored, Stored)>> {
+    fn cancellable_rows(&self, rows: directory::SledRows) -> impl Iterator<Item = Result<(SledBytes, SledBytes)>> {
         rows.map(|row| {
-            self.health.writing.step();
+            self.health.write_heartbeat.report_progress();
             match self.stopping.load(Ordering::Relaxed) {
                 true => Err(Error::unavailable("the node is stopping")),
-                false => row.map_err(|e| Error::refused(directory::reason(&e))),
+                false => row.map_err(|e| Error::refused(directory::error_text(&e))),
             }
         })
     }
 
-    fn verify_more(&mut self) -> Result<()> {
-        if let Some(verify) = &mut self.verify
-            && verify.step(&self.on)?
+    fn verify_next_batch(&mut self) -> Result<()> {
+        if let Some(verifier) = &mut self.verifier
+            && verifier.verify_batch(&self.current)?
         {
-            self.verified();
+            self.set_verified();
         }
         Ok(())
     }
 
-    fn verified(&mut self) {
-        self.verify = None;
+    fn set_verified(&mut self) {
+        self.verifier = None;
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
     fn dir(&self) -> PathBuf {
-        self.on.path.parent().expect("made below a folder").to_path_buf()
+        self.current.path.parent().expect("made below a folder").to_path_buf()
     }
 
     /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
     /// `add_received`, and once the file has its final name, by building the new state again. The old directory stays
     /// until it is retired.
-    fn install(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<Found> {
+    fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedState> {
         let dir = self.dir();
-        let built = directory::build(&dir, Some(&self.on.path), file, &self.health.writing)?;
+        let built = directory::build_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
             drop(built);
-            directory::remove(&path)?;
+            directory::remove_if_exists(&path)?;
             return Err(Error::refused("the snapshot is of another point than its offer said"));
         }
-        let kept = self.snapshots.adopt(file, &point)?;
+        let kept = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;
-        directory::adopt(&dir, &built)?;
+        directory::set_current(&dir, &built)?;
         fail::point("install-after-current")?;
-        self.on = built;
-        self.verified();
+        self.current = built;
+        self.set_verified();
         tracing::info!(file = %kept.display(), "installed a snapshot");
-        Ok(Found { kv: Kv::on(self.on.reader(&self.health), point.sum()), point: Some(point) })
+        Ok(LoadedState { kv: Kv::on_checkpoint(self.current.reader(&self.health), point.sum()), point: Some(point) })
     }
 }
 
 /// Lowers the priority of this thread. A checkpoint may take seconds, but a commit should take milliseconds. The p99
 /// latency of three nodes on two cores, with 256 proposers on a follower, fell by a quarter, and 10 % more joins were
 /// applied. The priority is not lower still, because apply waits for checkpoints that are far behind.
-fn give_way() {
+fn lower_priority() {
     // Other systems would change the priority of the whole process.
     #[cfg(target_os = "linux")]
     if let Err(e) = rustix::process::nice(NICENESS) {
@@ -215,9 +218,13 @@ fn give_way() {
 
 /// Responds to a request, and returns the error if it is one that ends the thread. The requester gets the error too,
 /// and may end the node first.
-fn answer<T>(tell: oneshot::Sender<Result<T>>, done: Result<T>, harmless: impl Fn(&Error) -> bool) -> Result<()> {
+fn send_response<T>(
+    respond: oneshot::Sender<Result<T>>,
+    done: Result<T>,
+    harmless: impl Fn(&Error) -> bool,
+) -> Result<()> {
     let fatal = done.as_ref().err().filter(|e| !harmless(e)).cloned();
     // openraft does not wait any more while it is being stopped.
-    _ = tell.send(done);
+    _ = respond.send(done);
     fatal.map_or(Ok(()), Err)
 }

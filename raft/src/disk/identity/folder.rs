@@ -11,50 +11,51 @@ use std::{
 
 use tokio::task::spawn_blocking;
 
-use super::{FILE, failed};
+use super::{IDENTITY_FILE, folder_error};
 use crate::{
     disk::{
         self,
-        marker::{self, Marker},
-        successor::{self, READY, UNFINISHED},
+        marker::{self, FolderMarker},
+        successor_node::{self, READY_DIR, STAGING_DIR},
     },
     error::{Error, Result},
 };
 
-pub(super) const LOCK: &str = "lock";
+pub(super) const LOCK_FILE: &str = "lock";
 /// Timeout for acquiring the lock of a folder.
-const LOCKED_MAX: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the previous process to exit, when a node starts.
-const ENDS_WITHIN: Duration = Duration::from_secs(5);
+const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// `lost+found`: some file systems create it in their root. Ignored.
-pub(super) const FOUND: &str = "lost+found";
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
-const KNOWN: [&str; 8] = [LOCK, "reserve", "log", "state", "snapshots", FOUND, READY, UNFINISHED];
+const KNOWN_NAMES: [&str; 8] =
+    [LOCK_FILE, "reserve", "log", "state", "snapshots", LOST_AND_FOUND, READY_DIR, STAGING_DIR];
 /// Subfolders that a node creates after its identity file.
-pub(super) const MADE_LATER: [&str; 3] = ["log", "state", "snapshots"];
+pub(super) const DATA_SUBFOLDERS: [&str; 3] = ["log", "state", "snapshots"];
 
 /// A data folder that this process holds exclusively until the value is dropped.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct DataFolder {
     pub path: PathBuf,
-    pub marker: Arc<Marker>,
+    pub marker: Arc<FolderMarker>,
     lock: File,
 }
 
-impl Folder {
+impl DataFolder {
     /// Locks the folder, which is created if it is missing, and finishes installing a successor node that is ready in
     /// it.
     ///
     /// # Errors
     /// `Refused` when another process uses the folder, it belongs to something else, or no marker can be created beside it.
-    pub fn hold(path: impl Into<PathBuf>) -> Result<Self> {
-        let path = named(path.into())?;
-        refuse_foreign(&path)?;
-        marker::check_place(&path)?;
-        make_folder(&path).map_err(|e| failed(&path, "make", &e))?;
-        let lock = lock(&path)?;
-        let marker = Arc::new(Marker::open(&path)?);
-        successor::complete(&path, &marker)?;
+    pub fn acquire(path: impl Into<PathBuf>) -> Result<Self> {
+        let path = with_file_name(path.into())?;
+        refuse_foreign_folder(&path)?;
+        marker::check_writable(&path)?;
+        make_folder(&path).map_err(|e| folder_error(&path, "make", &e))?;
+        let lock = acquire_lock(&path)?;
+        let marker = Arc::new(FolderMarker::open(&path)?);
+        successor_node::finish_install(&path, &marker)?;
         Ok(Self { path, marker, lock })
     }
 
@@ -66,7 +67,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for DataFolder {
     fn drop(&mut self) {
         self.unlock();
     }
@@ -76,18 +77,20 @@ impl Drop for Folder {
 ///
 /// # Errors
 /// `Unavailable` if the folder is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
-pub(crate) async fn becomes_free(dir: &Path) -> Result<()> {
+pub(crate) async fn wait_until_unlocked(dir: &Path) -> Result<()> {
     // Opening the folder reports all other errors.
-    let Ok(lock) = OpenOptions::new().write(true).open(dir.join(LOCK)) else { return Ok(()) };
-    let free =
-        move || disk::unlocked(ENDS_WITHIN, || lock.try_lock().map_err(io::Error::from)).and_then(|()| lock.unlock());
+    let Ok(lock) = OpenOptions::new().write(true).open(dir.join(LOCK_FILE)) else { return Ok(()) };
+    let free = move || {
+        disk::retry_while_locked(PREDECESSOR_EXIT_TIMEOUT, || lock.try_lock().map_err(io::Error::from))
+            .and_then(|()| lock.unlock())
+    };
     match spawn_blocking(free).await {
-        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(in_use(dir))),
+        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(in_use_message(dir))),
         _ => Ok(()),
     }
 }
 
-fn in_use(dir: &Path) -> String {
+fn in_use_message(dir: &Path) -> String {
     format!("another process is using the data folder {}; each node needs its own folder", dir.display())
 }
 
@@ -95,13 +98,13 @@ fn in_use(dir: &Path) -> String {
 ///
 /// # Errors
 /// `Refused` when it is not empty.
-pub(crate) fn must_be_empty(path: &Path) -> Result<()> {
-    const EMPTY: [&str; 3] = [LOCK, FOUND, UNFINISHED];
-    let names = names(path)?;
-    let Some(found) = names.iter().find(|name| !EMPTY.contains(&name.as_str())) else {
-        return marker::check_place(path);
+pub(crate) fn check_empty(path: &Path) -> Result<()> {
+    const IGNORED_NAMES: [&str; 3] = [LOCK_FILE, LOST_AND_FOUND, STAGING_DIR];
+    let names = list_names(path)?;
+    let Some(found) = names.iter().find(|name| !IGNORED_NAMES.contains(&name.as_str())) else {
+        return marker::check_writable(path);
     };
-    let what = match names.iter().any(|name| name == FILE) {
+    let what = match names.iter().any(|name| name == IDENTITY_FILE) {
         true => "the data of a node".to_owned(),
         false => found.clone(),
     };
@@ -115,11 +118,11 @@ pub(crate) fn must_be_empty(path: &Path) -> Result<()> {
 ///
 /// # Errors
 /// `Refused` when it has none: a backup was being restored into an empty folder.
-pub(super) fn discard_unfinished(path: &Path, has_node: bool) -> Result<()> {
-    let unfinished = path.join(UNFINISHED);
+pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
+    let unfinished = path.join(STAGING_DIR);
     match unfinished.exists() {
         false => Ok(()),
-        true if has_node => successor::discard(path),
+        true if has_node => successor_node::discard_staging(path),
         true => Err(Error::refused(format!(
             "a backup was being restored into {} and that was not finished: restore it again, or delete {}",
             path.display(),
@@ -129,8 +132,8 @@ pub(super) fn discard_unfinished(path: &Path, has_node: bool) -> Result<()> {
 }
 
 /// Lists the file names in a folder; none if the folder is missing.
-fn names(path: &Path) -> Result<Vec<String>> {
-    let failed = |e: io::Error| failed(path, "list", &e);
+fn list_names(path: &Path) -> Result<Vec<String>> {
+    let failed = |e: io::Error| folder_error(path, "list", &e);
     let files = match fs::read_dir(path) {
         Ok(files) => files.collect::<io::Result<Vec<_>>>().map_err(failed)?,
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -141,10 +144,12 @@ fn names(path: &Path) -> Result<Vec<String>> {
 
 /// Refuses a folder that holds other people's files, before anything is written or locked there; and one that has lost
 /// its identity file, because its log needs the old id.
-fn refuse_foreign(dir: &Path) -> Result<()> {
-    let names = names(dir)?;
-    let is_ours = |name: &&String| name.starts_with(FILE) || name.starts_with('.') || KNOWN.contains(&name.as_str());
-    if names.iter().any(|name| name == FILE || name == READY) {
+fn refuse_foreign_folder(dir: &Path) -> Result<()> {
+    let names = list_names(dir)?;
+    let is_ours = |name: &&String| {
+        name.starts_with(IDENTITY_FILE) || name.starts_with('.') || KNOWN_NAMES.contains(&name.as_str())
+    };
+    if names.iter().any(|name| name == IDENTITY_FILE || name == READY_DIR) {
         return Ok(());
     }
     if let Some(other) = names.iter().find(|name| !is_ours(name)) {
@@ -154,19 +159,19 @@ fn refuse_foreign(dir: &Path) -> Result<()> {
         )));
     }
     // An empty subfolder may be a mount point.
-    let left = MADE_LATER.iter().map(|name| dir.join(name)).find(|path| holds_something(path));
-    left.map_or(Ok(()), |left| Err(identity_is_gone(dir, &left)))
+    let left = DATA_SUBFOLDERS.iter().map(|name| dir.join(name)).find(|path| has_files(path));
+    left.map_or(Ok(()), |left| Err(missing_identity_error(dir, &left)))
 }
 
-fn holds_something(dir: &Path) -> bool {
-    fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != FOUND))
+fn has_files(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != LOST_AND_FOUND))
 }
 
 /// Error for a folder with data but no identity file. A node with a new id would not know its cluster, and would not be
 /// bound by the votes in this folder.
-fn identity_is_gone(dir: &Path, left: &Path) -> Error {
+fn missing_identity_error(dir: &Path, left: &Path) -> Error {
     Error::refused(format!(
-        "the data folder {} has lost its file {FILE}, which says whose it is; {} is still there. Put the file back; or move the \
+        "the data folder {} has lost its file {IDENTITY_FILE}, which says whose it is; {} is still there. Put the file back; or move the \
          whole folder aside and start with an empty one: then the node joins its cluster (--join) as a new one",
         dir.display(),
         left.display()
@@ -188,19 +193,19 @@ fn make_folder(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns a path to the folder that ends in a name, because the marker is named after it. `.` and `..` are no names.
-fn named(dir: PathBuf) -> Result<PathBuf> {
+fn with_file_name(dir: PathBuf) -> Result<PathBuf> {
     match dir.file_name() {
         Some(_) => Ok(dir),
-        None => dir.canonicalize().map_err(|e| failed(&dir, "find", &e)),
+        None => dir.canonicalize().map_err(|e| folder_error(&dir, "find", &e)),
     }
 }
 
-fn lock(dir: &Path) -> Result<File> {
-    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join(LOCK));
-    let file = file.map_err(|e| failed(dir, "open the lock in", &e))?;
-    match disk::unlocked(LOCKED_MAX, || file.try_lock().map_err(io::Error::from)) {
+fn acquire_lock(dir: &Path) -> Result<File> {
+    let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join(LOCK_FILE));
+    let file = file.map_err(|e| folder_error(dir, "open the lock in", &e))?;
+    match disk::retry_while_locked(LOCK_TIMEOUT, || file.try_lock().map_err(io::Error::from)) {
         Ok(()) => Ok(file),
-        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(in_use(dir))),
-        Err(e) => Err(failed(dir, "lock", &e)),
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(in_use_message(dir))),
+        Err(e) => Err(folder_error(dir, "lock", &e)),
     }
 }

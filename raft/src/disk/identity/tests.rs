@@ -3,12 +3,12 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::{
-    folder::{FOUND, LOCK, MADE_LATER},
+    folder::{DATA_SUBFOLDERS, LOCK_FILE, LOST_AND_FOUND},
     *,
 };
 
-fn settled(cluster: &str) -> Belongs {
-    Belongs::Settled { cluster: cluster.to_owned(), founding: Vec::new() }
+fn settled_in(cluster: &str) -> ClusterBinding {
+    ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() }
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn an_identity_survives_reopening_and_incarnations_only_grow() {
     let mut identity = Identity::open(&dir).unwrap();
     let node = identity.node();
     assert_eq!((identity.next_incarnation(0).unwrap(), identity.next_incarnation(0).unwrap()), (1, 2));
-    identity.set_belongs(settled("abc")).unwrap();
+    identity.set_binding(settled_in("abc")).unwrap();
     drop(identity);
     let mut identity = Identity::open(&dir).unwrap();
     assert_eq!((identity.node(), identity.cluster().map(String::as_str)), (node, Some("abc")));
@@ -26,7 +26,7 @@ fn an_identity_survives_reopening_and_incarnations_only_grow() {
 }
 
 #[test]
-fn a_second_process_on_a_folder_is_refused_and_told_so() {
+fn second_process_on_a_folder_is_refused_with_the_reason() {
     let temp = tempfile::tempdir().unwrap();
     let first = Identity::open(temp.path()).unwrap();
     let Err(Error::Refused(why)) = Identity::open(temp.path()) else { panic!("must be refused") };
@@ -39,21 +39,21 @@ fn a_second_process_on_a_folder_is_refused_and_told_so() {
 fn an_empty_folder_beside_a_marker_may_not_form_but_may_join() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    Identity::open(&dir).unwrap().set_belongs(settled("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_binding(settled_in("abc")).unwrap();
     fs::remove_dir_all(&dir).unwrap();
     for _ in 0..2 {
         Identity::open(&dir).unwrap().next_incarnation(0).unwrap();
-        let why = Identity::open(&dir).unwrap().may_form().unwrap_err().to_string();
+        let why = Identity::open(&dir).unwrap().check_may_form().unwrap_err().to_string();
         assert!(why.contains("abc") && why.contains("n1.cluster") && why.contains("delete the marker"), "{why}");
     }
     let mut identity = Identity::open(&dir).unwrap();
-    identity.set_belongs(settled("abc")).unwrap();
-    identity.may_form().unwrap();
+    identity.set_binding(settled_in("abc")).unwrap();
+    identity.check_may_form().unwrap();
 }
 
 /// Reads the identity file, which counts how often the folder was started.
-fn copy(dir: &Path) -> Vec<u8> {
-    fs::read(dir.join(FILE)).unwrap()
+fn read_identity_file(dir: &Path) -> Vec<u8> {
+    fs::read(dir.join(IDENTITY_FILE)).unwrap()
 }
 
 #[test]
@@ -61,34 +61,34 @@ fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     let mut identity = Identity::open(&dir).unwrap();
-    identity.set_belongs(settled("abc")).unwrap();
+    identity.set_binding(settled_in("abc")).unwrap();
     identity.next_incarnation(0).unwrap();
-    let old = copy(&dir);
+    let old = read_identity_file(&dir);
     identity.next_incarnation(0).unwrap();
     drop(identity);
-    let new = copy(&dir);
-    fs::write(dir.join(FILE), &old).unwrap();
+    let new = read_identity_file(&dir);
+    fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     let why = Identity::open(&dir).unwrap_err().to_string();
     assert!(why.starts_with("refused: the data folder") && why.contains("started 1 times, the node 2 times"), "{why}");
     assert!(why.contains("moim node replace") && why.contains("n1.cluster"), "{why}");
-    assert_eq!(copy(&dir), old, "it is left as it was");
-    fs::write(dir.join(FILE), &new).unwrap();
+    assert_eq!(read_identity_file(&dir), old, "it is left as it was");
+    fs::write(dir.join(IDENTITY_FILE), &new).unwrap();
     drop(Identity::open(&dir).unwrap());
     // A copy at another path has no marker, so it starts: the operator may have a reason.
     let elsewhere = temp.path().join("n2");
     fs::create_dir(&elsewhere).unwrap();
-    fs::write(elsewhere.join(FILE), &old).unwrap();
+    fs::write(elsewhere.join(IDENTITY_FILE), &old).unwrap();
     assert_eq!(Identity::open(&elsewhere).unwrap().next_incarnation(0).unwrap(), 2);
-    fs::write(dir.join(FILE), &old).unwrap();
+    fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     fs::remove_file(temp.path().join("n1.cluster")).unwrap();
     assert_eq!(Identity::open(&dir).unwrap().next_incarnation(0).unwrap(), 2);
 }
 
 #[test]
-fn a_crash_before_the_marker_was_written_and_an_old_marker_are_no_old_copy() {
+fn lagging_marker_does_not_refuse_the_folder() {
     let temp = tempfile::tempdir().unwrap();
     let (dir, marker) = (temp.path().join("n1"), temp.path().join("n1.cluster"));
-    Identity::open(&dir).unwrap().set_belongs(settled("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_binding(settled_in("abc")).unwrap();
     assert_eq!(fs::read_to_string(&marker).unwrap(), "abc\n");
     let before = fs::read(&marker).unwrap();
     Identity::open(&dir).unwrap().next_incarnation(0).unwrap();
@@ -106,7 +106,7 @@ fn the_marker_is_beside_the_folder_however_it_is_named() {
         if *tail == "x/.." {
             fs::create_dir(dir.join(".x")).unwrap();
         }
-        Identity::open(dir.join(tail.replace('x', ".x"))).unwrap().set_belongs(settled("abc")).unwrap();
+        Identity::open(dir.join(tail.replace('x', ".x"))).unwrap().set_binding(settled_in("abc")).unwrap();
         assert!(temp.path().join(format!("n{i}.cluster")).exists(), "{tail:?}");
         assert!(!dir.join(".cluster").exists());
     }
@@ -116,9 +116,9 @@ fn the_marker_is_beside_the_folder_however_it_is_named() {
 fn a_settled_folder_never_changes_its_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let mut identity = Identity::open(temp.path().join("n1")).unwrap();
-    identity.set_belongs(settled("abc")).unwrap();
-    assert!(identity.set_belongs(settled("xyz")).is_err());
-    assert!(identity.set_belongs(Belongs::Nowhere).is_err());
+    identity.set_binding(settled_in("abc")).unwrap();
+    assert!(identity.set_binding(settled_in("xyz")).is_err());
+    assert!(identity.set_binding(ClusterBinding::Nowhere).is_err());
     assert_eq!(identity.cluster().map(String::as_str), Some("abc"));
 }
 
@@ -126,7 +126,7 @@ fn a_settled_folder_never_changes_its_cluster() {
 fn a_damaged_identity_is_refused_not_replaced() {
     let temp = tempfile::tempdir().unwrap();
     drop(Identity::open(temp.path()).unwrap());
-    let path = temp.path().join(FILE);
+    let path = temp.path().join(IDENTITY_FILE);
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, &bytes).unwrap();
@@ -135,7 +135,7 @@ fn a_damaged_identity_is_refused_not_replaced() {
 }
 
 #[test]
-fn a_folder_of_somebody_else_is_refused_and_left_as_it_is() {
+fn foreign_folder_is_refused_and_left_unchanged() {
     let temp = tempfile::tempdir().unwrap();
     fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(temp.path().join("letter"), "dear").unwrap();
@@ -154,20 +154,20 @@ fn a_folder_of_somebody_else_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn a_folder_that_lost_its_identity_alone_is_not_called_empty() {
+fn folder_with_data_but_no_identity_file_is_refused() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    Identity::open(&dir).unwrap().set_belongs(settled("abc")).unwrap();
-    fs::remove_file(dir.join(FILE)).unwrap();
-    for name in MADE_LATER {
+    Identity::open(&dir).unwrap().set_binding(settled_in("abc")).unwrap();
+    fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
+    for name in DATA_SUBFOLDERS {
         let inside = dir.join(name).join("1");
-        fs::create_dir_all(dir.join(name).join(FOUND)).unwrap();
+        fs::create_dir_all(dir.join(name).join(LOST_AND_FOUND)).unwrap();
         Identity::open(&dir).unwrap();
-        fs::remove_file(dir.join(FILE)).unwrap();
+        fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
         fs::write(&inside, "").unwrap();
         let why = Identity::open(&dir).unwrap_err().to_string();
         assert!(why.starts_with("refused") && why.contains("lost its file identity") && why.contains(name), "{why}");
-        assert!(why.contains("Put the file back") && !dir.join(FILE).exists(), "{why}");
+        assert!(why.contains("Put the file back") && !dir.join(IDENTITY_FILE).exists(), "{why}");
         fs::remove_file(inside).unwrap();
     }
 }
@@ -176,10 +176,10 @@ fn a_folder_that_lost_its_identity_alone_is_not_called_empty() {
 fn only_the_owner_can_read_folder_and_files() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
-    Identity::open(&dir).unwrap().set_belongs(settled("abc")).unwrap();
+    Identity::open(&dir).unwrap().set_binding(settled_in("abc")).unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&dir), 0o700);
-    for path in [dir.join(FILE), dir.join(LOCK), marker::path(&dir)] {
+    for path in [dir.join(IDENTITY_FILE), dir.join(LOCK_FILE), marker::path(&dir)] {
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
 }

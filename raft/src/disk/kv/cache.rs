@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 
 use super::KeyBytes;
-use crate::disk::checkpoint::Stored;
+use crate::disk::checkpoint::SledBytes;
 
 /// Largest number of entries. All are removed when there are more. That is rare, and rows that are still needed are
 /// soon cached again.
@@ -17,20 +17,20 @@ const ENTRIES_MAX: usize = 65_536;
 const VALUE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-pub struct Cache {
-    rows: HashMap<KeyBytes, Stored>,
+pub struct RowCache {
+    rows: HashMap<KeyBytes, SledBytes>,
     /// True while reads must not add entries.
-    pub is_closed: bool,
+    pub is_read_only: bool,
 }
 
-impl Cache {
+impl RowCache {
     /// The checkpoint's value for the key, which `read` returns if it is not cached.
-    pub fn get(&mut self, key: &[u8], read: impl FnOnce() -> Option<Stored>) -> Option<Stored> {
+    pub fn get(&mut self, key: &[u8], read: impl FnOnce() -> Option<SledBytes>) -> Option<SledBytes> {
         if let Some(known) = self.rows.get(key) {
             return Some(known.clone());
         }
         let value = read()?;
-        if value.len() <= VALUE_BYTES_MAX && !self.is_closed {
+        if value.len() <= VALUE_BYTES_MAX && !self.is_read_only {
             if self.rows.len() >= ENTRIES_MAX {
                 self.rows.clear();
             }
@@ -39,7 +39,7 @@ impl Cache {
         Some(value)
     }
 
-    pub fn forget(&mut self, key: &[u8]) {
+    pub fn invalidate(&mut self, key: &[u8]) {
         self.rows.remove(key);
     }
 }

@@ -10,16 +10,16 @@
 use std::collections::VecDeque;
 
 use crate::{
-    disk::wal::{Extent, record::LogPlace},
+    disk::wal::{Extent, record::WalPosition},
     raft::{Entry, LogId, Vote},
 };
 
 /// Memory overhead of an entry, in addition to its bytes.
-const ENTRY_BYTES: u64 = size_of::<Entry>() as u64;
+const ENTRY_OVERHEAD_BYTES: u64 = size_of::<Entry>() as u64;
 
 /// Position of an entry in the files. Its length is the difference to the end of the entry before it.
 #[derive(Clone, Copy, Debug)]
-struct Location {
+struct EntryLocation {
     /// Number of the segment; 0 while the entry is queued.
     segment: u32,
     /// Offset in the file. While the entry is queued, the id of its append.
@@ -28,28 +28,28 @@ struct Location {
     end: u64,
 }
 
-const _: () = assert!(size_of::<Location>() == 16);
+const _: () = assert!(size_of::<EntryLocation>() == 16);
 
 /// One append that is queued for the file.
 #[derive(Clone, Copy, Debug)]
-pub struct Queued {
+pub struct QueuedAppend {
     first: u64,
     count: usize,
-    ticket: u32,
+    append_id: u32,
     /// Total size of all entries before it, as in [`EntryLocation::end`].
-    start: u64,
+    start_bytes: u64,
 }
 
 /// Sources for a read: first extents in the files, then entries in memory.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct ReadPlan {
     pub first: u64,
     pub stored: Vec<Extent>,
     pub cached: Vec<Entry>,
 }
 
 /// The log in memory. See the module.
-pub struct Tail {
+pub struct LogTail {
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
     pub committed: Option<LogId>,
@@ -57,14 +57,14 @@ pub struct Tail {
     /// Index of the first location.
     first: u64,
     /// Total size of all entries before it, as in [`EntryLocation::end`].
-    start: u64,
-    locations: VecDeque<Location>,
+    bytes_before_first: u64,
+    locations: VecDeque<EntryLocation>,
     cached: VecDeque<Entry>,
     cache_bytes: u64,
-    ticket: u32,
+    last_append_id: u32,
 }
 
-impl Tail {
+impl LogTail {
     /// An empty log. It keeps this many bytes of entries in memory, besides those that are queued.
     pub fn new(cache_bytes: usize) -> Self {
         Self {
@@ -73,11 +73,11 @@ impl Tail {
             committed: None,
             last: None,
             first: 0,
-            start: 0,
+            bytes_before_first: 0,
             locations: VecDeque::new(),
             cached: VecDeque::new(),
             cache_bytes: cache_bytes as u64,
-            ticket: 0,
+            last_append_id: 0,
         }
     }
 
@@ -86,59 +86,65 @@ impl Tail {
     }
 
     /// Index of the next entry. `None` if there never was an entry: then any index will do.
-    pub fn next(&self) -> Option<u64> {
+    pub fn next_index(&self) -> Option<u64> {
         Some(self.last?.index + 1)
     }
 
     /// Appends entries, each with the size of its record. They must follow the last entry.
-    pub fn append(&mut self, entries: Vec<Entry>, bytes: impl Iterator<Item = usize>) -> Queued {
+    pub fn append(&mut self, entries: Vec<Entry>, bytes: impl Iterator<Item = usize>) -> QueuedAppend {
         if self.locations.is_empty()
             && let Some(entry) = entries.first()
         {
             self.first = entry.log_id.index;
         }
-        self.ticket = self.ticket.wrapping_add(1);
+        self.last_append_id = self.last_append_id.wrapping_add(1);
         let (first, start, count) = (self.end_index(), self.end_bytes(), entries.len());
         let mut end = start;
         for bytes in bytes {
             end += bytes as u64;
-            self.locations.push_back(Location { segment: 0, offset: self.ticket, end });
+            self.locations.push_back(EntryLocation { segment: 0, offset: self.last_append_id, end });
         }
         self.last = entries.last().map(|entry| entry.log_id).or(self.last);
         self.cached.extend(entries);
-        Queued { first, count, ticket: self.ticket, start }
+        QueuedAppend { first, count, append_id: self.last_append_id, start_bytes: start }
     }
 
     /// Records that an append was written at `position`; entries that were truncated since are skipped. Then evicts
     /// entries that exceed the cache limit and are in the files.
-    pub fn written(&mut self, queued: Queued, place: LogPlace) {
+    pub fn mark_written(&mut self, queued: QueuedAppend, position: WalPosition) {
         for index in queued.first.max(self.first)..queued.first + queued.count as u64 {
             let at = (index - self.first) as usize;
             let start = self.start_bytes(at);
             let Some(location) = self.locations.get_mut(at) else { break };
-            if (location.segment, location.offset) == (0, queued.ticket)
+            if (location.segment, location.offset) == (0, queued.append_id)
                 && let (Ok(segment), Ok(offset)) =
-                    (place.segment.try_into(), (place.offset + start - queued.start).try_into())
+                    (position.segment.try_into(), (position.offset + start - queued.start_bytes).try_into())
             {
-                *location = Location { segment, offset, ..*location };
+                *location = EntryLocation { segment, offset, ..*location };
             }
         }
         self.evict();
     }
 
     fn evict(&mut self) {
-        while let Some(at) = self.cached_at().filter(|at| self.locations[*at].segment != 0)
-            && self.end_bytes() - self.start_bytes(at) + ENTRY_BYTES * self.cached.len() as u64 > self.cache_bytes
+        while let Some(at) = self.first_cached().filter(|at| self.locations[*at].segment != 0)
+            && self.end_bytes() - self.start_bytes(at) + ENTRY_OVERHEAD_BYTES * self.cached.len() as u64
+                > self.cache_bytes
         {
             self.cached.pop_front();
         }
     }
 
     /// Adds an entry that was found in the file. `bytes` is the size of its record.
-    pub fn found(&mut self, index: u64, place: LogPlace, bytes: usize) -> Result<(), std::num::TryFromIntError> {
-        let location = Location {
-            segment: place.segment.try_into()?,
-            offset: place.offset.try_into()?,
+    pub fn add_recovered(
+        &mut self,
+        index: u64,
+        position: WalPosition,
+        bytes: usize,
+    ) -> Result<(), std::num::TryFromIntError> {
+        let location = EntryLocation {
+            segment: position.segment.try_into()?,
+            offset: position.offset.try_into()?,
             end: self.end_bytes() + bytes as u64,
         };
         if self.locations.is_empty() {
@@ -174,7 +180,7 @@ impl Tail {
         let kept = self.cached.split_off(cached);
         let freed = std::mem::replace(&mut self.cached, kept);
         if let Some(at) = gone.checked_sub(1) {
-            self.start = self.locations[at].end;
+            self.bytes_before_first = self.locations[at].end;
         }
         self.locations.drain(..gone);
         self.locations.shrink_to(self.locations.len() * 2);
@@ -187,20 +193,20 @@ impl Tail {
     }
 
     /// Plans a read of the entries in `start..end` that exist: up to `limit` bytes, but at least one entry.
-    pub fn plan(&self, start: u64, end: u64, limit: u64) -> Plan {
+    pub fn plan_read(&self, start: u64, end: u64, limit: u64) -> ReadPlan {
         let first = start.max(self.first);
         let end = end.min(self.end_index());
         if first >= end {
-            return Plan { first, ..Plan::default() };
+            return ReadPlan { first, ..ReadPlan::default() };
         }
         let at = |index: u64| (index - self.first) as usize;
         let from = self.start_bytes(at(first));
         let most = self.locations.partition_point(|location| location.end - from.min(location.end) <= limit);
         let end = at(end).min(most.max(at(first) + 1));
-        let cached_at = self.cached_at().unwrap_or(usize::MAX);
+        let cached_at = self.first_cached().unwrap_or(usize::MAX);
         let stored = (at(first)..end.min(cached_at)).map(|at| self.extent(at)).collect();
         let cached = (at(first).max(cached_at)..end).map(|at| self.cached[at - cached_at].clone()).collect();
-        Plan { first, stored, cached }
+        ReadPlan { first, stored, cached }
     }
 
     /// True if the log begins after this index.
@@ -215,13 +221,13 @@ impl Tail {
     }
 
     /// Size of all entries, in bytes.
-    pub fn bytes_in_all(&self) -> u64 {
-        self.end_bytes() - self.start
+    pub fn entry_bytes(&self) -> u64 {
+        self.end_bytes() - self.bytes_before_first
     }
 
     /// Lowest index from which the entries up to `last` have no more than `bytes` together; `last + 1` if there is
     /// none.
-    pub fn reach_back(&self, last: u64, bytes: u64) -> u64 {
+    pub fn first_index_within(&self, last: u64, bytes: u64) -> u64 {
         let at = ((last + 1).saturating_sub(self.first) as usize).min(self.locations.len());
         let end = self.start_bytes(at);
         // An entry begins where the one before it ends.
@@ -258,22 +264,27 @@ impl Tail {
     }
 
     fn end_bytes(&self) -> u64 {
-        self.locations.back().map_or(self.start, |location| location.end)
+        self.locations.back().map_or(self.bytes_before_first, |location| location.end)
     }
 
     /// Total size of the entries before the one at this position of `locations`.
     fn start_bytes(&self, at: usize) -> u64 {
-        at.checked_sub(1).and_then(|before| self.locations.get(before)).map_or(self.start, |location| location.end)
+        at.checked_sub(1)
+            .and_then(|before| self.locations.get(before))
+            .map_or(self.bytes_before_first, |location| location.end)
     }
 
     /// Position in `locations` of the first entry that is in memory; `None` if none is.
-    fn cached_at(&self) -> Option<usize> {
+    fn first_cached(&self) -> Option<usize> {
         (!self.cached.is_empty()).then(|| self.locations.len() - self.cached.len())
     }
 
     fn extent(&self, at: usize) -> Extent {
-        let Location { segment, offset, end } = self.locations[at];
-        Extent { place: LogPlace { segment: segment.into(), offset: offset.into() }, bytes: end - self.start_bytes(at) }
+        let EntryLocation { segment, offset, end } = self.locations[at];
+        Extent {
+            place: WalPosition { segment: segment.into(), offset: offset.into() },
+            bytes: end - self.start_bytes(at),
+        }
     }
 }
 
@@ -288,67 +299,67 @@ mod tests {
     }
 
     /// Entries of ten bytes each.
-    fn append(tail: &mut Tail, term: u64, indexes: std::ops::Range<u64>) -> Queued {
+    fn append(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
         let count = indexes.clone().count();
         tail.append(entries(term, indexes), std::iter::repeat_n(10, count))
     }
 
-    fn at(segment: u64, offset: u64) -> LogPlace {
-        LogPlace { segment, offset }
+    fn wal_position(segment: u64, offset: u64) -> WalPosition {
+        WalPosition { segment, offset }
     }
 
-    fn stored(plan: &Plan) -> Vec<(u64, u64)> {
+    fn stored_positions(plan: &ReadPlan) -> Vec<(u64, u64)> {
         plan.stored.iter().map(|extent| (extent.place.segment, extent.place.offset)).collect()
     }
 
     #[test]
-    fn what_was_written_leaves_the_memory_and_what_is_queued_stays() {
-        let mut tail = Tail::new(0);
+    fn written_entries_are_evicted_and_queued_entries_stay() {
+        let mut tail = LogTail::new(0);
         let first = append(&mut tail, 1, 5..8);
         append(&mut tail, 1, 8..9);
         assert!(tail.is_stored(4) && !tail.is_stored(5));
-        tail.written(first, at(3, 100));
+        tail.mark_written(first, wal_position(3, 100));
         assert_eq!([7, 8, 9].map(|index| tail.is_stored(index)), [true, false, false]);
         assert_eq!(tail.counts(), (1, 4));
-        let plan = tail.plan(0, 99, u64::MAX);
-        assert_eq!((plan.first, stored(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
+        let plan = tail.plan_read(0, 99, u64::MAX);
+        assert_eq!((plan.first, stored_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
         assert_eq!(plan.cached, entries(1, 8..9));
-        assert_eq!(stored(&tail.plan(6, 99, 15)), [(3, 110)]);
-        assert_eq!(stored(&tail.plan(6, 99, 1)), [(3, 110)], "one is always given");
-        assert_eq!(tail.plan(9, 99, 1).stored, []);
+        assert_eq!(stored_positions(&tail.plan_read(6, 99, 15)), [(3, 110)]);
+        assert_eq!(stored_positions(&tail.plan_read(6, 99, 1)), [(3, 110)], "one is always given");
+        assert_eq!(tail.plan_read(9, 99, 1).stored, []);
     }
 
     #[test]
-    fn a_late_word_of_what_was_replaced_meanwhile_changes_nothing() {
-        let mut tail = Tail::new(0);
+    fn late_write_completion_skips_truncated_entries() {
+        let mut tail = LogTail::new(0);
         let old = append(&mut tail, 3, 0..6);
         tail.truncate(2, Some(entries(3, 1..2)[0].log_id));
         let new = append(&mut tail, 2, 2..4);
-        tail.written(old, at(1, 100));
-        assert_eq!(stored(&tail.plan(0, 9, u64::MAX)), [(1, 100), (1, 110)]);
-        assert_eq!(tail.plan(0, 9, u64::MAX).cached, entries(2, 2..4));
-        tail.written(new, at(2, 500));
-        assert_eq!(stored(&tail.plan(0, 9, u64::MAX)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
+        tail.mark_written(old, wal_position(1, 100));
+        assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110)]);
+        assert_eq!(tail.plan_read(0, 9, u64::MAX).cached, entries(2, 2..4));
+        tail.mark_written(new, wal_position(2, 500));
+        assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
         tail.purge(entries(3, 1..2)[0].log_id);
-        assert_eq!(stored(&tail.plan(0, 9, u64::MAX)), [(2, 500), (2, 510)]);
+        assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(2, 500), (2, 510)]);
         assert_eq!(tail.last().unwrap().index, 3);
     }
 
     #[test]
     fn bytes_are_counted_back_from_the_end() {
-        let mut tail = Tail::new(usize::MAX);
+        let mut tail = LogTail::new(usize::MAX);
         append(&mut tail, 1, 0..10);
         assert_eq!(tail.bytes_after(9), 0);
         assert_eq!(tail.bytes_after(6), 30);
         assert_eq!(tail.bytes_after(99), 0);
-        assert_eq!(tail.reach_back(9, 35), 7);
-        assert_eq!(tail.reach_back(9, 30), 7);
-        assert_eq!(tail.reach_back(7, 30), 5);
-        assert_eq!(tail.reach_back(9, 0), 10);
-        assert_eq!(tail.reach_back(9, 1000), 0);
+        assert_eq!(tail.first_index_within(9, 35), 7);
+        assert_eq!(tail.first_index_within(9, 30), 7);
+        assert_eq!(tail.first_index_within(7, 30), 5);
+        assert_eq!(tail.first_index_within(9, 0), 10);
+        assert_eq!(tail.first_index_within(9, 1000), 0);
         tail.purge(entries(1, 3..4)[0].log_id);
-        assert_eq!((tail.reach_back(9, 1000), tail.reach_back(9, 35), tail.bytes_after(0)), (4, 7, 60));
+        assert_eq!((tail.first_index_within(9, 1000), tail.first_index_within(9, 35), tail.bytes_after(0)), (4, 7, 60));
         tail.purge(entries(1, 20..21)[0].log_id);
-        assert_eq!((tail.reach_back(9, 1000), tail.bytes_after(20), tail.next()), (21, 0, Some(21)));
+        assert_eq!((tail.first_index_within(9, 1000), tail.bytes_after(20), tail.next_index()), (21, 0, Some(21)));
     }
 }

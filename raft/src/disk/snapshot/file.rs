@@ -9,22 +9,22 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{PART_BYTES, Rows, read_rows};
+use super::rows::{PART_BYTES, RowEncoder, read_rows};
 use crate::{
     codec::{self, BODY_BYTES_MAX, HEADER_BYTES, Kind},
-    disk::{self, checkpoint::Point, kv::Sum},
+    disk::{self, checkpoint::AppliedPoint, kv::KvChecksum},
     error::{Error, Result},
     wire::WireLogId,
 };
 
 /// Number of parts between two syncs. Syncing a large file only at its end would delay the log, which is on the same
 /// disk.
-const SYNC_PARTS: usize = 16;
+const PARTS_PER_SYNC: usize = 16;
 
 /// One part of a file. It is stored, so variants may only be added at the end.
 #[derive(Serialize, Deserialize)]
 enum FilePart {
-    Header(Point),
+    Header(AppliedPoint),
     Rows(Bytes),
     End { pairs: u64, hash: u128 },
 }
@@ -34,31 +34,37 @@ enum FilePart {
 /// # Errors
 /// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full. Errors of `fill`
 /// are returned as they are.
-pub fn write(aside: &Path, point: &Point, fill: impl FnOnce(&mut dyn Sink) -> Result<()>) -> Result<()> {
-    let io = |e| unwritten("write", aside, &e);
-    let mut synced =
-        Synced { writer: SnapshotWriter::begin(File::create(aside).map_err(io)?, point, aside)?, parts: 0 };
+pub fn write_file(
+    temp_path: &Path,
+    point: &AppliedPoint,
+    fill: impl FnOnce(&mut dyn PairSink) -> Result<()>,
+) -> Result<()> {
+    let io = |e| write_error("write", temp_path, &e);
+    let mut synced = SyncingWriter {
+        writer: SnapshotWriter::begin(File::create(temp_path).map_err(io)?, point, temp_path)?,
+        parts: 0,
+    };
     fill(&mut synced)?;
     synced.writer.finish()?.sync_all().map_err(io)
 }
 
 /// Receives pairs in key order.
-pub trait Sink {
+pub trait PairSink {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 }
 
 /// A snapshot writer that syncs its file as the file grows.
-struct Synced<'a> {
+struct SyncingWriter<'a> {
     writer: SnapshotWriter<'a, File>,
     parts: usize,
 }
 
-impl Sink for Synced<'_> {
+impl PairSink for SyncingWriter<'_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.writer.add(key, value)? {
             self.parts += 1;
-            if self.parts.is_multiple_of(SYNC_PARTS) {
-                self.writer.out.sync_data().map_err(|e| unwritten("write", self.writer.path, &e))?;
+            if self.parts.is_multiple_of(PARTS_PER_SYNC) {
+                self.writer.out.sync_data().map_err(|e| write_error("write", self.writer.path, &e))?;
             }
         }
         Ok(())
@@ -70,15 +76,15 @@ pub struct SnapshotWriter<'a, W> {
     out: W,
     /// Name for errors.
     path: &'a Path,
-    expected: Sum,
-    sum: Sum,
-    rows: Rows,
+    expected: KvChecksum,
+    sum: KvChecksum,
+    rows: RowEncoder,
 }
 
 impl<'a, W: Write> SnapshotWriter<'a, W> {
-    pub fn begin(mut out: W, point: &Point, path: &'a Path) -> Result<Self> {
+    pub fn begin(mut out: W, point: &AppliedPoint, path: &'a Path) -> Result<Self> {
         write_part(&mut out, &FilePart::Header(point.clone()), path)?;
-        Ok(Self { out, path, expected: point.sum(), sum: Sum::default(), rows: Rows::default() })
+        Ok(Self { out, path, expected: point.sum(), sum: KvChecksum::default(), rows: RowEncoder::default() })
     }
 
     /// Adds a pair. Returns true if a part became full and was written.
@@ -87,7 +93,7 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
         self.rows.push(key, value);
         let full = self.rows.bytes() >= PART_BYTES;
         if full {
-            write_part(&mut self.out, &FilePart::Rows(self.rows.take()), self.path)?;
+            write_part(&mut self.out, &FilePart::Rows(self.rows.finish_part()), self.path)?;
         }
         Ok(full)
     }
@@ -97,17 +103,17 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
     /// # Errors
     /// `Refused` when the pairs do not match the checksum of the point.
     pub fn finish(mut self) -> Result<W> {
-        let Sum { pairs, hash } = self.sum;
+        let KvChecksum { pairs, hash } = self.sum;
         if self.sum != self.expected {
             return Err(Error::refused(format!("{pairs} pairs do not add up to its hash")));
         }
-        write_part(&mut self.out, &FilePart::Rows(self.rows.take()), self.path)?;
+        write_part(&mut self.out, &FilePart::Rows(self.rows.finish_part()), self.path)?;
         write_part(&mut self.out, &FilePart::End { pairs, hash }, self.path)?;
         Ok(self.out)
     }
 }
 
-impl<W: Write> Sink for SnapshotWriter<'_, W> {
+impl<W: Write> PairSink for SnapshotWriter<'_, W> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.add(key, value).map(|_| ())
     }
@@ -115,12 +121,12 @@ impl<W: Write> Sink for SnapshotWriter<'_, W> {
 
 /// Error for a file that nothing relies on yet. A full disk only means that there is no snapshot for now; any other
 /// error is fatal.
-pub fn unwritten(what: &str, aside: &Path, error: &io::Error) -> Error {
+pub fn write_error(what: &str, temp_path: &Path, error: &io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Error::unavailable(format!("there is no free space for the snapshot {}: {error}", aside.display()))
+            Error::unavailable(format!("there is no free space for the snapshot {}: {error}", temp_path.display()))
         }
-        _ => disk::failed(what, aside, error),
+        _ => disk::io_error(what, temp_path, error),
     }
 }
 
@@ -128,12 +134,12 @@ pub fn unwritten(what: &str, aside: &Path, error: &io::Error) -> Error {
 pub struct SnapshotReader {
     input: BufReader<File>,
     path: PathBuf,
-    point: Point,
+    point: AppliedPoint,
 }
 
 impl SnapshotReader {
     pub fn open(path: &Path) -> Result<Self> {
-        let file = File::open(path).map_err(|e| disk::failed("open", path, &e))?;
+        let file = File::open(path).map_err(|e| disk::io_error("open", path, &e))?;
         Self::of(BufReader::new(file), path)
     }
 
@@ -146,7 +152,7 @@ impl SnapshotReader {
     }
 
     /// The point that the header names.
-    pub fn point(&self) -> &Point {
+    pub fn point(&self) -> &AppliedPoint {
         &self.point
     }
 
@@ -157,7 +163,7 @@ impl SnapshotReader {
     pub fn for_each(mut self, mut each: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
         let path = self.path.clone();
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
-        let (mut sum, mut before) = (Sum::default(), None::<Vec<u8>>);
+        let (mut sum, mut before) = (KvChecksum::default(), None::<Vec<u8>>);
         let end = loop {
             match read_part(&mut self.input, &self.path)? {
                 FilePart::Rows(rows) => read_rows(&rows, |key, value| {
@@ -171,7 +177,7 @@ impl SnapshotReader {
                     each(key, value)
                 })
                 .map_err(|e| e.unwrap_or_else(|| damaged("a row is cut")))?,
-                FilePart::End { pairs, hash } => break Sum { pairs, hash },
+                FilePart::End { pairs, hash } => break KvChecksum { pairs, hash },
                 FilePart::Header(_) => return Err(damaged("two headers")),
             }
         };
@@ -189,18 +195,18 @@ impl SnapshotReader {
 ///
 /// # Errors
 /// `Refused` when the file is damaged or of another point.
-pub fn check(path: &Path, last: Option<WireLogId>) -> Result<()> {
-    let reading = SnapshotReader::open(path)?;
-    if reading.point().applied != last {
+pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
+    let reader = SnapshotReader::open(path)?;
+    if reader.point().applied != last {
         return Err(Error::refused("the snapshot is of another point than its offer said"));
     }
-    reading.for_each(|_, _| Ok(()))
+    reader.for_each(|_, _| Ok(()))
 }
 
 fn write_part(out: &mut impl Write, part: &FilePart, path: &Path) -> Result<()> {
     let bytes = codec::encode(Kind::Snapshot, part)?;
     let length = (bytes.len() as u32).to_be_bytes();
-    out.write_all(&length).and_then(|()| out.write_all(&bytes)).map_err(|e| unwritten("write", path, &e))
+    out.write_all(&length).and_then(|()| out.write_all(&bytes)).map_err(|e| write_error("write", path, &e))
 }
 
 fn read_part(input: &mut impl Read, path: &Path) -> Result<FilePart> {

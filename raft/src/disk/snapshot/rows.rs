@@ -9,22 +9,22 @@ pub const PART_BYTES: usize = 1 << 20;
 
 /// The rows of a part that is being written.
 #[derive(Default)]
-pub struct Rows {
+pub struct RowEncoder {
     bytes: Vec<u8>,
-    last: Vec<u8>,
+    last_key: Vec<u8>,
 }
 
-impl Rows {
+impl RowEncoder {
     pub fn push(&mut self, key: &[u8], value: &[u8]) {
-        let shared = self.last.iter().zip(key).take_while(|(a, b)| a == b).count();
+        let shared = self.last_key.iter().zip(key).take_while(|(a, b)| a == b).count();
         for number in [shared, key.len() - shared] {
-            put_number(&mut self.bytes, number);
+            put_varint(&mut self.bytes, number);
         }
         self.bytes.extend_from_slice(&key[shared..]);
-        put_number(&mut self.bytes, value.len());
+        put_varint(&mut self.bytes, value.len());
         self.bytes.extend_from_slice(value);
-        self.last.truncate(shared);
-        self.last.extend_from_slice(&key[shared..]);
+        self.last_key.truncate(shared);
+        self.last_key.extend_from_slice(&key[shared..]);
     }
 
     pub fn bytes(&self) -> usize {
@@ -32,8 +32,8 @@ impl Rows {
     }
 
     /// Returns the encoded rows. The next key is written in full, because it begins a new part.
-    pub fn take(&mut self) -> Bytes {
-        self.last.clear();
+    pub fn finish_part(&mut self) -> Bytes {
+        self.last_key.clear();
         std::mem::replace(&mut self.bytes, Vec::with_capacity(PART_BYTES + (PART_BYTES >> 2))).into()
     }
 }
@@ -45,7 +45,7 @@ pub fn read_rows(
 ) -> std::result::Result<(), Option<Error>> {
     let mut key = Vec::new();
     while !rows.is_empty() {
-        let shared = take_number(&mut rows).filter(|shared| *shared <= key.len()).ok_or(None)?;
+        let shared = take_varint(&mut rows).filter(|shared| *shared <= key.len()).ok_or(None)?;
         key.truncate(shared);
         key.extend_from_slice(take_bytes(&mut rows).ok_or(None)?);
         each(&key, take_bytes(&mut rows).ok_or(None)?).map_err(Some)?;
@@ -54,7 +54,7 @@ pub fn read_rows(
 }
 
 /// Writes a varint: seven bits per byte, the lowest first.
-fn put_number(to: &mut Vec<u8>, mut number: usize) {
+fn put_varint(to: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         to.push(number as u8 | 0x80);
         number >>= 7;
@@ -62,7 +62,7 @@ fn put_number(to: &mut Vec<u8>, mut number: usize) {
     to.push(number as u8);
 }
 
-fn take_number(from: &mut &[u8]) -> Option<usize> {
+fn take_varint(from: &mut &[u8]) -> Option<usize> {
     let mut number = 0;
     for shift in (0..28).step_by(7) {
         let (&byte, rest) = from.split_first()?;
@@ -76,7 +76,7 @@ fn take_number(from: &mut &[u8]) -> Option<usize> {
 }
 
 fn take_bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = take_number(from)?;
+    let length = take_varint(from)?;
     let (bytes, rest) = from.split_at_checked(length)?;
     *from = rest;
     Some(bytes)
@@ -87,12 +87,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_bytes_of_a_part_make_its_reader_panic() {
-        let mut rows = Rows::default();
+    fn damaged_part_never_panics_the_reader() {
+        let mut rows = RowEncoder::default();
         for n in 0..20_u32 {
             rows.push(&[&b"a prefix that all of them share "[..], &n.to_be_bytes()].concat(), &vec![7; n as usize]);
         }
-        let whole = rows.take();
+        let whole = rows.finish_part();
         for bit in 0..whole.len().min(400) * 8 {
             let mut damaged = whole.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);

@@ -4,30 +4,30 @@ use std::{io, path::Path};
 
 /// A file system with this many free bytes is never full, however large it is. A tenth of a large disk is more than a
 /// node ever writes.
-const PLENTY_BYTES: u64 = 4 << 30;
+const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// A file system that can still create this many files is never out of files. A node has some hundreds.
-const PLENTY_FILES: u64 = 10_000;
+const AMPLE_FREE_FILES: u64 = 10_000;
 
 /// A resource that a file system can run out of: bytes, and often files (inodes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Resource {
+pub(super) enum DiskResource {
     Bytes,
     Files,
 }
 
-impl Resource {
+impl DiskResource {
     /// Describes a disk that has used up this part of the resource.
-    pub fn used(self, percent: u64) -> String {
+    pub fn describe_usage(self, percent: u64) -> String {
         match self {
             Self::Bytes => format!("is more than {percent} % full"),
             Self::Files => format!("has used up more than {percent} % of its files (inodes, see `df -i`)"),
         }
     }
 
-    pub fn plenty(self) -> String {
+    pub fn describe_ample(self) -> String {
         match self {
-            Self::Bytes => format!("{} GiB are left", PLENTY_BYTES >> 30),
-            Self::Files => format!("{PLENTY_FILES} more files can be made"),
+            Self::Bytes => format!("{} GiB are left", AMPLE_FREE_BYTES >> 30),
+            Self::Files => format!("{AMPLE_FREE_FILES} more files can be made"),
         }
     }
 }
@@ -37,37 +37,37 @@ impl Resource {
 /// # Errors
 /// If the file system cannot be queried.
 pub fn used_percent(dir: &Path) -> io::Result<u64> {
-    Usage::of(dir, 0).map(|usage| usage.percent.max(usage.files_percent))
+    DiskUsage::of(dir, 0).map(|usage| usage.bytes_percent.max(usage.files_percent))
 }
 
 /// Usage of a file system. Space that is reserved for root counts as neither used nor free.
-pub(super) struct Usage {
-    pub percent: u64,
-    is_plenty_left: bool,
+pub(super) struct DiskUsage {
+    pub bytes_percent: u64,
+    has_ample_bytes: bool,
     /// Percentage of the files that are in use. Some file systems set no limit on them, and never run out.
     files_percent: u64,
-    are_many_files_left: bool,
+    has_ample_files: bool,
 }
 
-impl Usage {
+impl DiskUsage {
     /// Usage of the file system that `dir` is on, if `more` bytes were written there.
     pub fn of(dir: &Path, more: u64) -> io::Result<Self> {
         let found = rustix::fs::statvfs(dir)?;
         let used = found.f_blocks.saturating_sub(found.f_bfree) + more / found.f_frsize.max(1);
         let files = found.f_files.saturating_sub(found.f_ffree);
         Ok(Self {
-            percent: percent(used, found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
-            is_plenty_left: found.f_bavail.saturating_mul(found.f_frsize) >= more.saturating_add(PLENTY_BYTES),
+            bytes_percent: percent(used, found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
+            has_ample_bytes: found.f_bavail.saturating_mul(found.f_frsize) >= more.saturating_add(AMPLE_FREE_BYTES),
             files_percent: percent(files, files + found.f_favail),
-            are_many_files_left: found.f_files == 0 || found.f_favail >= PLENTY_FILES,
+            has_ample_files: found.f_files == 0 || found.f_favail >= AMPLE_FREE_FILES,
         })
     }
 
     /// Percentage that is compared with the thresholds, and the resource that it measures. 0 while both are ample.
-    pub fn counted(&self) -> (u64, Resource) {
-        let bytes = if self.is_plenty_left { 0 } else { self.percent };
-        let files = if self.are_many_files_left { 0 } else { self.files_percent };
-        if files > bytes { (files, Resource::Files) } else { (bytes, Resource::Bytes) }
+    pub fn effective_percent(&self) -> (u64, DiskResource) {
+        let bytes = if self.has_ample_bytes { 0 } else { self.bytes_percent };
+        let files = if self.has_ample_files { 0 } else { self.files_percent };
+        if files > bytes { (files, DiskResource::Files) } else { (bytes, DiskResource::Bytes) }
     }
 }
 
@@ -80,11 +80,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_without_files_is_full() {
-        let usage =
-            |free, many| Usage { percent: 50, is_plenty_left: free, files_percent: 99, are_many_files_left: many };
-        assert_eq!(usage(true, false).counted(), (99, Resource::Files));
-        assert_eq!(usage(false, true).counted(), (50, Resource::Bytes));
-        assert_eq!(usage(true, true).counted(), (0, Resource::Bytes));
+    fn disk_without_free_inodes_is_full() {
+        let usage = |free, many| DiskUsage {
+            bytes_percent: 50,
+            has_ample_bytes: free,
+            files_percent: 99,
+            has_ample_files: many,
+        };
+        assert_eq!(usage(true, false).effective_percent(), (99, DiskResource::Files));
+        assert_eq!(usage(false, true).effective_percent(), (50, DiskResource::Bytes));
+        assert_eq!(usage(true, true).effective_percent(), (0, DiskResource::Bytes));
     }
 }

@@ -25,28 +25,28 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    GROUP_BYTES_MAX, Hint, LogFailure, LogJob, Options, SyncedTo,
-    mark::Mark,
-    record::{self, LogPlace, Record},
-    recover::RecoveredLog,
+    CommitHint, GROUP_BYTES_MAX, LogFailure, LogJob, Options, WriteProgress,
+    record::{self, Record, WalPosition},
+    recovery::RecoveredLog,
     segment::{self, SegmentHeader},
-    state::LogState,
+    state::WalState,
+    sync_mark::SyncMark,
 };
 use crate::fail;
 
 pub struct Flusher {
     dir: PathBuf,
     options: Options,
-    mark: Mark,
-    marked: Instant,
-    state: LogState,
+    mark: SyncMark,
+    marked_at: Instant,
+    state: WalState,
     header: SegmentHeader,
     file: File,
     /// Position of the next record. Everything before it is synced.
-    end: LogPlace,
+    end: WalPosition,
     /// End of the file. There are zeros between `end` and this.
     file_end: u64,
-    hint: Arc<Mutex<Hint>>,
+    hint: Arc<Mutex<CommitHint>>,
     /// Number of jobs that were taken from the queue.
     jobs: u64,
     buffer: Vec<u8>,
@@ -60,11 +60,11 @@ impl Flusher {
         dir: PathBuf,
         options: Options,
         recovered: RecoveredLog,
-        hint: Arc<Mutex<Hint>>,
+        hint: Arc<Mutex<CommitHint>>,
         bytes: Arc<AtomicU64>,
         failure: Arc<watch::Sender<Option<LogFailure>>>,
     ) -> io::Result<Self> {
-        let RecoveredLog { mut mark, mut state, open, end } = recovered;
+        let RecoveredLog { mut mark, mut state, open_segment: open, end } = recovered;
         mark.set(end)?;
         let (header, file, end) = match open {
             Some((header, file)) => (header, file, end),
@@ -76,7 +76,7 @@ impl Flusher {
             dir,
             options,
             mark,
-            marked,
+            marked_at: marked,
             state,
             header,
             file,
@@ -92,15 +92,16 @@ impl Flusher {
 
     /// Works until the queue is closed and empty.
     pub fn run(mut self, queue: &Receiver<LogJob>) {
-        while let Some((mut group, mark_is_due)) = self.next(queue) {
-            let failed = self.write(&mut group).err().map(|e| self.fail("written", &e));
-            group.into_iter().for_each(|job| job.answer(failed.as_ref()));
-            let failed = failed.or_else(|| self.tidy(mark_is_due).err().map(|e| self.fail("kept in order", &e)));
+        while let Some((mut group, mark_is_due)) = self.next_group(queue) {
+            let failed = self.write_group(&mut group).err().map(|e| self.fail("written", &e));
+            group.into_iter().for_each(|job| job.complete(failed.as_ref()));
+            let failed =
+                failed.or_else(|| self.run_housekeeping(mark_is_due).err().map(|e| self.fail("kept in order", &e)));
             if let Some(failure) = failed {
-                return queue.iter().for_each(|job| job.answer(Some(&failure)));
+                return queue.iter().for_each(|job| job.complete(Some(&failure)));
             }
         }
-        if let Err(e) = self.trim() {
+        if let Err(e) = self.trim_preallocated() {
             self.fail("closed", &e);
         }
     }
@@ -119,8 +120,8 @@ impl Flusher {
     /// Takes the next group from the queue: up to [`GROUP_BYTES_MAX`]. If nothing comes for [`Options::mark_every`], or
     /// the queue is closed, the group is empty and only the mark is moved. `None` when the queue is closed and the mark
     /// is at the end.
-    fn next(&mut self, queue: &Receiver<LogJob>) -> Option<(Vec<LogJob>, bool)> {
-        let first = if self.rests() {
+    fn next_group(&mut self, queue: &Receiver<LogJob>) -> Option<(Vec<LogJob>, bool)> {
+        let first = if self.try_go_idle() {
             queue.recv().ok()?
         } else {
             match queue.recv_timeout(self.options.mark_every) {
@@ -128,7 +129,7 @@ impl Flusher {
                 Err(_) => return Some((vec![], true)),
             }
         };
-        self.hint.lock().resting = false;
+        self.hint.lock().flusher_idle = false;
         let mut bytes = first.bytes();
         let mut group = vec![first];
         while bytes < GROUP_BYTES_MAX
@@ -138,41 +139,41 @@ impl Flusher {
             group.push(job);
         }
         self.jobs += group.len() as u64;
-        Some((group, self.marked.elapsed() >= self.options.mark_every))
+        Some((group, self.marked_at.elapsed() >= self.options.mark_every))
     }
 
     /// Marks the thread as idle and returns true if there is nothing to do until a job arrives. The next commit point
     /// then queues a job too, which wakes this thread.
-    fn rests(&self) -> bool {
+    fn try_go_idle(&self) -> bool {
         let mut hint = self.hint.lock();
-        hint.resting = hint.point(self.reach()).is_none() && self.mark.at() == self.end;
-        hint.resting
+        hint.flusher_idle = hint.writable(self.progress()).is_none() && self.mark.position() == self.end;
+        hint.flusher_idle
     }
 
-    fn reach(&self) -> SyncedTo {
-        SyncedTo { next: self.state.span.next, jobs: self.jobs }
+    fn progress(&self) -> WriteProgress {
+        WriteProgress { next_index: self.state.span.next, jobs: self.jobs }
     }
 
     /// Writes and syncs the group, with the newest commit point. A commit point alone is written only when the mark is
     /// moved.
-    fn write(&mut self, group: &mut [LogJob]) -> io::Result<()> {
+    fn write_group(&mut self, group: &mut [LogJob]) -> io::Result<()> {
         let alone = group.iter().all(|job| job.records.is_empty());
-        if alone && (!group.is_empty() || self.hint.lock().point(self.reach()).is_none()) {
+        if alone && (!group.is_empty() || self.hint.lock().writable(self.progress()).is_none()) {
             return Ok(());
         }
         if self.end.offset >= self.options.segment_bytes {
-            self.trim()?;
+            self.trim_preallocated()?;
             (self.header, self.file, self.end) = begin_segment(&self.dir, &mut self.mark, &mut self.state, self.end)?;
             self.file_end = self.end.offset;
         }
         self.buffer.clear();
-        record::frame_group(&mut self.buffer, self.header.spot(self.end.offset));
+        record::frame_group(&mut self.buffer, self.header.salted_offset(self.end.offset));
         for job in group {
-            job.place = LogPlace { offset: self.end.offset + self.buffer.len() as u64, ..self.end };
-            job.records.iter().try_for_each(|record| self.add(record))?;
+            job.position = WalPosition { offset: self.end.offset + self.buffer.len() as u64, ..self.end };
+            job.records.iter().try_for_each(|record| self.buffer_record(record))?;
         }
-        let committed = self.hint.lock().take(self.reach());
-        committed.iter().try_for_each(|record| self.add(record))?;
+        let committed = self.hint.lock().take_writable(self.progress());
+        committed.iter().try_for_each(|record| self.buffer_record(record))?;
         fail::point("log-before-write")?;
         self.file.write_all_at(&self.buffer, self.end.offset)?;
         fail::point("log-after-write")?;
@@ -183,14 +184,14 @@ impl Flusher {
         Ok(())
     }
 
-    fn add(&mut self, record: &Record<'_>) -> io::Result<()> {
+    fn buffer_record(&mut self, record: &Record<'_>) -> io::Result<()> {
         self.state.apply(record)?;
-        record.frame(&mut self.buffer, self.header.spot(self.end.offset));
+        record.frame(&mut self.buffer, self.header.salted_offset(self.end.offset));
         Ok(())
     }
 
     /// Preallocates zeros after the end once half of them are used up. The sync of the next group covers them.
-    fn write_ahead(&mut self) -> io::Result<()> {
+    fn preallocate(&mut self) -> io::Result<()> {
         let ahead = self.options.ahead_bytes;
         if self.file_end - self.end.offset < ahead.div_ceil(2) {
             let zeros = vec![0; (self.end.offset + ahead - self.file_end) as usize];
@@ -201,7 +202,7 @@ impl Flusher {
     }
 
     /// Truncates the zeros after the last record.
-    fn trim(&mut self) -> io::Result<()> {
+    fn trim_preallocated(&mut self) -> io::Result<()> {
         if self.file_end > self.end.offset {
             self.file.set_len(self.end.offset)?;
             self.file.sync_all()?;
@@ -212,19 +213,19 @@ impl Flusher {
 
     /// Does the work that can wait until the group's jobs have completed: removes obsolete files, preallocates zeros
     /// for the next groups, and moves the mark.
-    fn tidy(&mut self, mark_is_due: bool) -> io::Result<()> {
+    fn run_housekeeping(&mut self, mark_is_due: bool) -> io::Result<()> {
         let mut removed = false;
-        while let Some(segment) = self.state.take_unneeded() {
+        while let Some(segment) = self.state.pop_obsolete_segment() {
             fs::remove_file(segment::path(&self.dir, segment.number))?;
             removed = true;
         }
         if removed {
             segment::sync_dir(&self.dir)?;
         }
-        self.write_ahead()?;
+        self.preallocate()?;
         if mark_is_due {
             self.mark.set(self.end)?;
-            self.marked = Instant::now();
+            self.marked_at = Instant::now();
         }
         if let Some(segment) = self.state.segments.back_mut() {
             segment.bytes = self.end.offset;
@@ -247,18 +248,18 @@ impl Drop for Flusher {
 /// segment, and then into the new one before its first group is written. So neither can go missing unnoticed.
 fn begin_segment(
     dir: &Path,
-    mark: &mut Mark,
-    state: &mut LogState,
-    end: LogPlace,
-) -> io::Result<(SegmentHeader, File, LogPlace)> {
+    mark: &mut SyncMark,
+    state: &mut WalState,
+    end: WalPosition,
+) -> io::Result<(SegmentHeader, File, WalPosition)> {
     mark.set(end)?;
     if let Some(old) = state.segments.back_mut() {
         old.bytes = end.offset;
     }
     let header = SegmentHeader::after(end, state.span);
-    let (file, offset) = segment::create(dir, &header, &state.carry)?;
-    state.begin(header.number);
-    let end = LogPlace { segment: header.number, offset };
+    let (file, offset) = segment::create(dir, &header, &state.latest)?;
+    state.begin_segment(header.number);
+    let end = WalPosition { segment: header.number, offset };
     mark.set(end)?;
     Ok((header, file, end))
 }

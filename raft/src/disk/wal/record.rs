@@ -18,13 +18,13 @@ pub const HEADER_BYTES: usize = 13;
 /// Longest body that is written or accepted: enough for a body of [`crate::codec`] and an index.
 pub const BODY_BYTES_MAX: usize = crate::codec::BODY_BYTES_MAX + 1024;
 /// Kind of the empty record in front of each group. See [`super`].
-pub const GROUP: u8 = 1;
+pub const KIND_GROUP: u8 = 1;
 
-const ENTRY: u8 = 2;
-const VOTE: u8 = 3;
-const TRUNCATE: u8 = 4;
-const PURGE: u8 = 5;
-const COMMITTED: u8 = 6;
+const KIND_ENTRY: u8 = 2;
+const KIND_VOTE: u8 = 3;
+const KIND_TRUNCATE: u8 = 4;
+const KIND_PURGE: u8 = 5;
+const KIND_COMMITTED: u8 = 6;
 
 /// One change of the log. The bodies are opaque here. The indexes are not, because they determine which segments are
 /// still needed.
@@ -56,13 +56,13 @@ impl<'a> Record<'a> {
     }
 
     /// Appends the frame to `out`, which will be written at `start`.
-    pub fn frame(&self, out: &mut Vec<u8>, start: Spot) {
+    pub fn frame(&self, out: &mut Vec<u8>, start: SaltedOffset) {
         match self {
-            Self::Entry { index, body } => frame(out, start, ENTRY, &index.to_be_bytes(), body),
-            Self::Vote(body) => frame(out, start, VOTE, body, &[]),
-            Self::Truncate { next } => frame(out, start, TRUNCATE, &next.to_be_bytes(), &[]),
-            Self::Purge { first, body } => frame(out, start, PURGE, &first.to_be_bytes(), body),
-            Self::Committed(body) => frame(out, start, COMMITTED, body, &[]),
+            Self::Entry { index, body } => append_frame(out, start, KIND_ENTRY, &index.to_be_bytes(), body),
+            Self::Vote(body) => append_frame(out, start, KIND_VOTE, body, &[]),
+            Self::Truncate { next } => append_frame(out, start, KIND_TRUNCATE, &next.to_be_bytes(), &[]),
+            Self::Purge { first, body } => append_frame(out, start, KIND_PURGE, &first.to_be_bytes(), body),
+            Self::Committed(body) => append_frame(out, start, KIND_COMMITTED, body, &[]),
         }
     }
 
@@ -85,12 +85,12 @@ impl<'a> Record<'a> {
             None => Err(Error::refused(format!("a record of kind {kind} is too short"))),
         };
         Ok(Some(match kind {
-            GROUP => return Ok(None),
-            ENTRY => number().map(|(index, body)| Self::Entry { index, body })?,
-            VOTE => Self::Vote(body.into()),
-            TRUNCATE => number().map(|(next, _)| Self::Truncate { next })?,
-            PURGE => number().map(|(first, body)| Self::Purge { first, body })?,
-            COMMITTED => Self::Committed(body.into()),
+            KIND_GROUP => return Ok(None),
+            KIND_ENTRY => number().map(|(index, body)| Self::Entry { index, body })?,
+            KIND_VOTE => Self::Vote(body.into()),
+            KIND_TRUNCATE => number().map(|(next, _)| Self::Truncate { next })?,
+            KIND_PURGE => number().map(|(first, body)| Self::Purge { first, body })?,
+            KIND_COMMITTED => Self::Committed(body.into()),
             _ => return Err(Error::refused(format!("a record of kind {kind}, which only a later version knows"))),
         }))
     }
@@ -98,12 +98,12 @@ impl<'a> Record<'a> {
 
 /// Position of a record as its checksum covers it: the salt of the file, and the offset.
 #[derive(Clone, Copy, Debug)]
-pub struct Spot {
+pub struct SaltedOffset {
     pub salt: u64,
     pub offset: u64,
 }
 
-impl Spot {
+impl SaltedOffset {
     pub fn plus(self, bytes: usize) -> Self {
         Self { offset: self.offset + bytes as u64, ..self }
     }
@@ -111,25 +111,25 @@ impl Spot {
 
 /// A position in the log: the number of a segment, and an offset in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPlace {
+pub struct WalPosition {
     pub segment: u64,
     pub offset: u64,
 }
 
-impl fmt::Display for LogPlace {
+impl fmt::Display for WalPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "segment {} byte {}", self.segment, self.offset)
     }
 }
 
 /// Appends the empty record with which a group starts.
-pub fn frame_group(out: &mut Vec<u8>, start: Spot) {
-    frame(out, start, GROUP, &[], &[]);
+pub fn frame_group(out: &mut Vec<u8>, start: SaltedOffset) {
+    append_frame(out, start, KIND_GROUP, &[], &[]);
 }
 
 /// Appends a frame to `out`, which will be written at `start`. So the length of `out` gives the offset of this record.
-fn frame(out: &mut Vec<u8>, start: Spot, kind: u8, head: &[u8], body: &[u8]) {
-    let spot = start.plus(out.len());
+fn append_frame(out: &mut Vec<u8>, start: SaltedOffset, kind: u8, head: &[u8], body: &[u8]) {
+    let position = start.plus(out.len());
     let mut crc = crc32fast::Hasher::new();
     crc.update(head);
     crc.update(body);
@@ -138,24 +138,24 @@ fn frame(out: &mut Vec<u8>, start: Spot, kind: u8, head: &[u8], body: &[u8]) {
     header[4] = kind;
     header[5..].copy_from_slice(&crc.finalize().to_be_bytes());
     out.extend(header);
-    out.extend(header_crc(spot, &header).to_be_bytes());
+    out.extend(header_crc(position, &header).to_be_bytes());
     out.extend(head);
     out.extend(body);
 }
 
-fn header_crc(spot: Spot, header: &[u8]) -> u32 {
+fn header_crc(position: SaltedOffset, header: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&spot.salt.to_be_bytes());
-    crc.update(&spot.offset.to_be_bytes());
+    crc.update(&position.salt.to_be_bytes());
+    crc.update(&position.offset.to_be_bytes());
     crc.update(header);
     crc.finalize()
 }
 
 /// Kind and body of the frame at the beginning of `bytes`; `None` if no complete frame was written at `position`.
-pub fn parse(bytes: &[u8], spot: Spot) -> Option<(u8, &[u8])> {
+pub fn parse(bytes: &[u8], position: SaltedOffset) -> Option<(u8, &[u8])> {
     let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    if u32_at(9) != header_crc(spot, &header[..9]) {
+    if u32_at(9) != header_crc(position, &header[..9]) {
         return None;
     }
     let body = rest.get(..u32_at(0) as usize)?;
@@ -164,18 +164,18 @@ pub fn parse(bytes: &[u8], spot: Spot) -> Option<(u8, &[u8])> {
 
 /// True if `bytes`, which begin at `position`, contain the first record of a group. Five fixed bytes are compared
 /// first, because that is cheap.
-pub fn holds_group(bytes: &[u8], spot: Spot) -> bool {
+pub fn has_group_start(bytes: &[u8], position: SaltedOffset) -> bool {
     bytes
         .windows(HEADER_BYTES)
         .enumerate()
-        .any(|(at, header)| header[..5] == [0, 0, 0, 0, GROUP] && parse(header, spot.plus(at)).is_some())
+        .any(|(at, header)| header[..5] == [0, 0, 0, 0, KIND_GROUP] && parse(header, position.plus(at)).is_some())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SPOT: Spot = Spot { salt: 3, offset: 4711 };
+    const FRAME_OFFSET: SaltedOffset = SaltedOffset { salt: 3, offset: 4711 };
 
     #[test]
     fn a_record_is_read_only_where_it_was_written() {
@@ -188,16 +188,16 @@ mod tests {
         ];
         for record in records {
             let mut out = Vec::new();
-            record.frame(&mut out, SPOT);
+            record.frame(&mut out, FRAME_OFFSET);
             assert_eq!(out.len(), record.bytes());
-            let (kind, body) = parse(&out, SPOT).unwrap();
+            let (kind, body) = parse(&out, FRAME_OFFSET).unwrap();
             assert_eq!(Record::read(kind, body).unwrap(), Some(record));
-            assert_eq!(parse(&out, Spot { salt: 4, ..SPOT }), None);
-            assert_eq!(parse(&out, SPOT.plus(1)), None);
+            assert_eq!(parse(&out, SaltedOffset { salt: 4, ..FRAME_OFFSET }), None);
+            assert_eq!(parse(&out, FRAME_OFFSET.plus(1)), None);
             for bit in 0..out.len() * 8 {
                 let mut damaged = out.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(parse(&damaged, SPOT), None, "bit {bit}");
+                assert_eq!(parse(&damaged, FRAME_OFFSET), None, "bit {bit}");
             }
         }
     }
@@ -205,10 +205,10 @@ mod tests {
     #[test]
     fn a_group_is_found_wherever_it_starts() {
         let mut out = Vec::new();
-        frame(&mut out, SPOT, VOTE, b"some vote", &[]);
-        assert!(!holds_group(&out, SPOT));
-        frame_group(&mut out, SPOT);
-        assert!(holds_group(&out, SPOT));
-        assert!(!holds_group(&out[1..], SPOT), "written elsewhere");
+        append_frame(&mut out, FRAME_OFFSET, KIND_VOTE, b"some vote", &[]);
+        assert!(!has_group_start(&out, FRAME_OFFSET));
+        frame_group(&mut out, FRAME_OFFSET);
+        assert!(has_group_start(&out, FRAME_OFFSET));
+        assert!(!has_group_start(&out[1..], FRAME_OFFSET), "written elsewhere");
     }
 }

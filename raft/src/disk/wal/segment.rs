@@ -17,13 +17,13 @@ use std::{
 };
 
 use super::{
-    record::{self, LogPlace, Record, Spot},
-    state::{Carry, IndexSpan},
+    record::{self, Record, SaltedOffset, WalPosition},
+    state::{IndexSpan, LatestRecords},
 };
 use crate::error::{Error, Result};
 
 const MAGIC: &[u8; 8] = b"moim-wal";
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// Length of a segment's header.
 pub const HEADER_BYTES: usize = 56;
 
@@ -32,28 +32,28 @@ pub const HEADER_BYTES: usize = 56;
 pub struct SegmentHeader {
     pub number: u64,
     /// Length of the segment before this one, all of it synced; 0 in the first segment.
-    pub before: u64,
+    pub previous_len: u64,
     pub span: IndexSpan,
     pub salt: u64,
 }
 
 impl SegmentHeader {
     /// Header for the segment that follows the position `end`.
-    pub fn after(end: LogPlace, span: IndexSpan) -> Self {
+    pub fn after(end: WalPosition, span: IndexSpan) -> Self {
         // The standard library makes the hasher's keys from random numbers.
         let salt = RandomState::new().hash_one(end.segment);
-        Self { number: end.segment + 1, before: end.offset, span, salt }
+        Self { number: end.segment + 1, previous_len: end.offset, span, salt }
     }
 
     /// Salted offset of a record at `offset` of this segment.
-    pub fn spot(&self, offset: u64) -> Spot {
-        Spot { salt: self.salt, offset }
+    pub fn salted_offset(&self, offset: u64) -> SaltedOffset {
+        SaltedOffset { salt: self.salt, offset }
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::from(MAGIC);
-        out.extend(FORMAT.to_be_bytes());
-        let numbers = [self.number, self.before, self.span.first, self.span.next, self.salt];
+        out.extend(FORMAT_VERSION.to_be_bytes());
+        let numbers = [self.number, self.previous_len, self.span.first, self.span.next, self.salt];
         numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
         out.extend(crc32fast::hash(&out).to_be_bytes());
         out
@@ -68,9 +68,9 @@ impl SegmentHeader {
             return Ok(None);
         }
         match u32_at(8) {
-            FORMAT => {
+            FORMAT_VERSION => {
                 let span = IndexSpan { first: u64_at(28), next: u64_at(36) };
-                Ok(Some(Self { number, before: u64_at(20), span, salt: u64_at(44) }))
+                Ok(Some(Self { number, previous_len: u64_at(20), span, salt: u64_at(44) }))
             }
             other => {
                 Err(Error::refused(format!("segment {number} has format {other}, which only a later version knows")))
@@ -84,7 +84,7 @@ pub fn path(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// Reads the header of a segment's file. `None` if the file does not start with a complete header of that number.
-pub fn header(dir: &Path, number: u64) -> Result<Option<SegmentHeader>> {
+pub fn read_header(dir: &Path, number: u64) -> Result<Option<SegmentHeader>> {
     let mut start = [0; HEADER_BYTES];
     match File::open(path(dir, number)).and_then(|file| file.read_exact_at(&mut start, 0)) {
         Ok(()) => SegmentHeader::decode(&start, number),
@@ -107,9 +107,9 @@ pub fn list(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Creates a segment with its header and the records that must outlive the earlier segments. File and folder are synced
 /// when this returns. Returns the file and its length.
-pub fn create(dir: &Path, header: &SegmentHeader, carry: &Carry) -> io::Result<(File, u64)> {
+pub fn create(dir: &Path, header: &SegmentHeader, carry: &LatestRecords) -> io::Result<(File, u64)> {
     let mut bytes = header.encode();
-    carry.records().for_each(|record| record.frame(&mut bytes, header.spot(0)));
+    carry.records().for_each(|record| record.frame(&mut bytes, header.salted_offset(0)));
     let file = OpenOptions::new().read(true).write(true).create_new(true).open(path(dir, header.number))?;
     file.write_all_at(&bytes, 0)?;
     file.sync_all()?;
@@ -124,20 +124,20 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Passes every record to `visit`, in order, with its offset. Returns the offset of the first incomplete record, or the
 /// length of the file.
-pub fn scan(
+pub fn scan_records(
     bytes: &[u8],
     header: &SegmentHeader,
     dir: &Path,
     mut visit: impl FnMut(Record<'_>, u64) -> Result<()>,
 ) -> Result<usize> {
     let mut offset = HEADER_BYTES;
-    while let Some((kind, body)) = record::parse(&bytes[offset..], header.spot(offset as u64)) {
+    while let Some((kind, body)) = record::parse(&bytes[offset..], header.salted_offset(offset as u64)) {
         let read =
             Record::read(kind, body).and_then(|record| record.map_or(Ok(()), |record| visit(record, offset as u64)));
         if let Err(Error::Refused(why)) = read {
-            let place = LogPlace { segment: header.number, offset: offset as u64 };
+            let position = WalPosition { segment: header.number, offset: offset as u64 };
             return Err(Error::refused(format!(
-                "the log in {} is intact at {place}, but this version cannot read it: {why}. Start the version that wrote it",
+                "the log in {} is intact at {position}, but this version cannot read it: {why}. Start the version that wrote it",
                 dir.display()
             )));
         }
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_header_is_read_only_under_its_own_number_and_format() {
-        let header = SegmentHeader::after(LogPlace { segment: 6, offset: 812 }, IndexSpan { first: 3, next: 9 });
+        let header = SegmentHeader::after(WalPosition { segment: 6, offset: 812 }, IndexSpan { first: 3, next: 9 });
         let mut bytes = header.encode();
         assert_eq!(bytes.len(), HEADER_BYTES);
         assert_eq!(SegmentHeader::decode(&bytes, 7).unwrap(), Some(header));

@@ -49,13 +49,13 @@ impl IndexSpan {
 /// The latest vote, purge and commit point: the kinds of which only the last record counts. Each segment starts with
 /// them, so earlier segments can be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Carry {
+pub struct LatestRecords {
     vote: Option<Record<'static>>,
     purge: Option<Record<'static>>,
     committed: Option<Record<'static>>,
 }
 
-impl Carry {
+impl LatestRecords {
     pub fn records(&self) -> impl Iterator<Item = &Record<'static>> {
         [&self.vote, &self.purge, &self.committed].into_iter().flatten()
     }
@@ -76,45 +76,45 @@ pub struct Segment {
     pub number: u64,
     pub bytes: u64,
     /// Index after the highest entry in the segment that was not truncated; 0 if there is none.
-    top: u64,
+    end_index: u64,
 }
 
 /// State of the log. See the module.
 #[derive(Debug, Default)]
-pub struct LogState {
+pub struct WalState {
     pub span: IndexSpan,
-    pub carry: Carry,
+    pub latest: LatestRecords,
     /// All segments, oldest first. The last one is being written.
     pub segments: VecDeque<Segment>,
     /// Lowest index from which all entries were seen. If it is above `span.first`, entries are missing.
-    seen: u64,
+    first_seen: u64,
 }
 
-impl LogState {
+impl WalState {
     /// State at the start of a segment whose predecessors were not read.
     pub fn from_span(span: IndexSpan) -> Self {
-        Self { span, seen: span.next, ..Self::default() }
+        Self { span, first_seen: span.next, ..Self::default() }
     }
 
     /// Begins segment `number`: later records are part of it.
-    pub fn begin(&mut self, number: u64) {
-        self.segments.push_back(Segment { number, bytes: 0, top: 0 });
+    pub fn begin_segment(&mut self, number: u64) {
+        self.segments.push_back(Segment { number, bytes: 0, end_index: 0 });
     }
 
     pub fn apply(&mut self, record: &Record<'_>) -> Result<()> {
         let was_empty = self.span.is_empty();
         self.span.apply(record)?;
-        self.carry.apply(record);
+        self.latest.apply(record);
         match record {
             Record::Entry { index, .. } => {
-                self.seen = if was_empty { *index } else { self.seen.min(*index) };
+                self.first_seen = if was_empty { *index } else { self.first_seen.min(*index) };
                 if let Some(segment) = self.segments.back_mut() {
-                    segment.top = index + 1;
+                    segment.end_index = index + 1;
                 }
             }
             Record::Truncate { next } => {
-                self.seen = self.seen.min(*next);
-                self.segments.iter_mut().for_each(|segment| segment.top = segment.top.min(*next));
+                self.first_seen = self.first_seen.min(*next);
+                self.segments.iter_mut().for_each(|segment| segment.end_index = segment.end_index.min(*next));
             }
             Record::Purge { .. } | Record::Vote(_) | Record::Committed(_) => {}
         }
@@ -123,12 +123,12 @@ impl LogState {
 
     /// True if all entries of the log were among the records.
     pub fn is_complete(&self) -> bool {
-        self.span.is_empty() || self.seen <= self.span.first
+        self.span.is_empty() || self.first_seen <= self.span.first
     }
 
     /// Removes the oldest segment from the list if nothing in it is needed any more, and returns it.
-    pub fn take_unneeded(&mut self) -> Option<Segment> {
-        let unneeded = self.segments.len() > 1 && self.segments[0].top <= self.span.first;
+    pub fn pop_obsolete_segment(&mut self) -> Option<Segment> {
+        let unneeded = self.segments.len() > 1 && self.segments[0].end_index <= self.span.first;
         unneeded.then(|| self.segments.pop_front())?
     }
 
@@ -151,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_refused() {
-        let mut state = LogState::default();
+    fn gap_in_indexes_is_refused() {
+        let mut state = WalState::default();
         state.apply(&entry(3)).unwrap();
         assert!(state.apply(&entry(5)).is_err());
         assert!(state.apply(&entry(3)).is_err());
@@ -163,24 +163,24 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_goes_once_its_live_entries_are_purged() {
-        let mut state = LogState::default();
-        state.begin(1);
+    fn segment_is_obsolete_once_its_live_entries_are_purged() {
+        let mut state = WalState::default();
+        state.begin_segment(1);
         (0..20).for_each(|index| state.apply(&entry(index)).unwrap());
-        state.begin(2);
+        state.begin_segment(2);
         state.apply(&Record::Truncate { next: 14 }).unwrap();
         state.apply(&entry(14)).unwrap();
         state.apply(&purge(13)).unwrap();
-        assert!(state.take_unneeded().is_none(), "13 lies in segment 1");
+        assert!(state.pop_obsolete_segment().is_none(), "13 lies in segment 1");
         state.apply(&purge(14)).unwrap();
-        assert_eq!(state.take_unneeded().unwrap().number, 1);
+        assert_eq!(state.pop_obsolete_segment().unwrap().number, 1);
         state.apply(&purge(99)).unwrap();
-        assert!(state.take_unneeded().is_none(), "the last segment stays");
+        assert!(state.pop_obsolete_segment().is_none(), "the last segment stays");
     }
 
     #[test]
-    fn entries_of_unread_segments_are_missed() {
-        let mut state = LogState::from_span(IndexSpan { first: 5, next: 10 });
+    fn state_is_incomplete_while_unread_segments_hold_entries() {
+        let mut state = WalState::from_span(IndexSpan { first: 5, next: 10 });
         state.apply(&entry(10)).unwrap();
         assert!(!state.is_complete());
         state.apply(&Record::Truncate { next: 7 }).unwrap();

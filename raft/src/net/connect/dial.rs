@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::handshake::{HANDSHAKE_TIMEOUT, Hellos, Remote};
+use super::handshake::{HANDSHAKE_TIMEOUT, HelloExchange, Remote};
 use crate::{
     error::{Error, Result},
     net::{local::Local, protocol::hello::Lane, transport::stream::Stream},
@@ -35,25 +35,25 @@ use crate::{
 /// during the backoff after that, the address is refused without dialing.
 pub async fn dial(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
     if let Some(node) = wanted
-        && let Some(at) = local.moved.instead_of(node, addr)
+        && let Some(at) = local.address_hints.newer_address(node, addr)
     {
-        match knock(local, &at, lane, wanted).await {
+        match dial_with_backoff(local, &at, lane, wanted).await {
             Ok(reached) => return Ok(reached),
-            Err(_) => local.moved.is_not_at(node, &at),
+            Err(_) => local.address_hints.forget_address(node, &at),
         }
     }
-    knock(local, addr, lane, wanted).await
+    dial_with_backoff(local, addr, lane, wanted).await
 }
 
-async fn knock(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
-    let door = (addr.to_owned(), wanted, lane);
-    if let Some(why) = local.refusals.waits(&door) {
+async fn dial_with_backoff(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
+    let target = (addr.to_owned(), wanted, lane);
+    if let Some(why) = local.refusals.backoff_reason(&target) {
         return Err(Error::refused(why));
     }
     let dialed = dial_at(local, addr, lane, wanted).await;
     match &dialed {
-        Ok(_) => local.refusals.welcomed(&door),
-        Err(Error::Refused(why)) => local.refusals.refused(door, why),
+        Ok(_) => local.refusals.reset_backoff(&target),
+        Err(Error::Refused(why)) => local.refusals.record(target, why),
         Err(_) => {}
     }
     dialed
@@ -61,10 +61,10 @@ async fn knock(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) ->
 
 /// Connects to exactly this address, and ignores any backoff.
 pub(super) async fn dial_at(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
-    let late = |_| Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"));
+    let timed_out = |_| Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"));
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let connected = timeout_at(deadline, connect(addr)).await.map_err(late)??;
-    match timeout_at(deadline, shake(local, addr, connected, lane, wanted)).await.map_err(late)? {
+    let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
+    match timeout_at(deadline, handshake_as_dialer(local, addr, connected, lane, wanted)).await.map_err(timed_out)? {
         Err(Error::Refused(why)) => Err(Error::refused(format!("{addr}: {why}"))),
         Err(Error::Unavailable(why)) => Err(Error::unavailable(format!("{addr}: {why}"))),
         reached => reached,
@@ -72,38 +72,38 @@ pub(super) async fn dial_at(local: &Local, addr: &str, lane: Lane, wanted: Optio
 }
 
 /// Makes the handshake on a connection to `addr`. Reconnects if the choice between TLS and plain was wrong.
-async fn shake(
+async fn handshake_as_dialer(
     local: &Local,
     addr: &str,
     connected: TcpStream,
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(Stream, Remote)> {
-    let encrypt = local.encrypts() && !wanted.is_some_and(|node| local.seems_plain(node));
+    let encrypt = local.uses_tls() && !wanted.is_some_and(|node| local.seems_to_lack_tls(node));
     let mut stream = match encrypt {
         false => Stream::Plain(connected),
-        true => match local.tls()?.connect(connected).await {
-            Err(_) if !local.demands_tls() => Stream::Plain(connect(addr).await?),
+        true => match local.tls_config()?.connect(connected).await {
+            Err(_) if !local.requires_tls() => Stream::Plain(connect_tcp(addr).await?),
             encrypted => encrypted?,
         },
     };
     local.check_certificate(&stream, addr)?;
-    let mut hellos = Hellos::exchange(local, &mut stream, lane, wanted).await?;
-    if hellos.need_tls(local, &stream) {
+    let mut hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
+    if hellos.needs_tls(local, &stream) {
         let blocked = |e: Error| {
             let why = "both nodes know TLS, but something between them does not let TLS through";
             Error::refused(format!("{why}: {}", e.why()))
         };
-        stream = local.tls()?.connect(connect(addr).await?).await.map_err(blocked)?;
+        stream = local.tls_config()?.connect(connect_tcp(addr).await?).await.map_err(blocked)?;
         local.check_certificate(&stream, addr)?;
-        hellos = Hellos::exchange(local, &mut stream, lane, wanted).await?;
+        hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
     }
-    let remote = hellos.prove(local, &mut stream).await?;
-    local.was_reached(remote.node, stream.is_encrypted());
+    let remote = hellos.authenticate(local, &mut stream).await?;
+    local.record_encryption(remote.node, stream.is_encrypted());
     Ok((stream, remote))
 }
 
-async fn connect(addr: &str) -> Result<TcpStream> {
+async fn connect_tcp(addr: &str) -> Result<TcpStream> {
     let connected = TcpStream::connect(addr).await.map_err(|e| match e.kind() {
         io::ErrorKind::ConnectionRefused => Error::unavailable(format!("{addr} does not answer")),
         _ => Error::unavailable(format!("{addr} is not reached: {e}")),

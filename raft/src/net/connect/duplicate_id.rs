@@ -24,26 +24,26 @@ use crate::{
 };
 
 /// Timeout for dialing the known address. It is shorter than the time that the new process waits for this node.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Admits a process if it is the node that it claims to be.
 ///
 /// # Errors
 /// `Refused` when another process is that node.
-pub(in crate::net) async fn admit(local: &Local, remote: &Remote) -> Result<()> {
+pub(in crate::net) async fn verify_process(local: &Local, remote: &Remote) -> Result<()> {
     // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
-    if local.originals.is(remote.node, process) {
+    if local.known_processes.is_verified(remote.node, process) {
         return Ok(());
     }
-    let _one = local.originals.asking.lock().await;
-    if local.originals.is(remote.node, process) {
+    let _guard = local.known_processes.verifying.lock().await;
+    if local.known_processes.is_verified(remote.node, process) {
         return Ok(());
     }
     // A node that is no member yet has no original.
     let Some(addr) = local.addr_of(remote.node) else { return Ok(()) };
     // The connection is closed after the handshake, so the other side never has to verify this node in return.
-    let dialed = timeout(ANSWER_MAX, dial_at(local, &addr, Lane::Call, Some(remote.node))).await;
+    let dialed = timeout(VERIFY_TIMEOUT, dial_at(local, &addr, Lane::Call, Some(remote.node))).await;
     if let Ok(Ok((_, there))) = dialed
         && there.process != remote.process
     {
@@ -53,6 +53,6 @@ pub(in crate::net) async fn admit(local: &Local, remote: &Remote) -> Result<()> 
             remote.node, there.name
         )));
     }
-    local.originals.known.lock().insert(remote.node, process);
+    local.known_processes.known.lock().insert(remote.node, process);
     Ok(())
 }

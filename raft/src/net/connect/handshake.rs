@@ -34,7 +34,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
 use super::successor_cluster;
 use crate::{
-    disk::identity::{ClusterId, Process},
+    disk::identity::{ClusterId, ProcessToken},
     error::{Error, Result},
     level,
     net::{
@@ -42,8 +42,8 @@ use crate::{
         protocol::{
             frame,
             hello::{HandshakeStep, Hello, Lane},
-            membership::REMOVED,
-            preamble::Prelude,
+            membership::REMOVED_MESSAGE,
+            preamble::Preamble,
         },
         transport::{secret, stream::Stream, tls},
     },
@@ -63,66 +63,66 @@ pub struct Remote {
     pub cluster: Option<ClusterId>,
     pub lane: Lane,
     /// The process of that node; `None` for versions that do not send it.
-    pub process: Option<Process>,
+    pub process: Option<ProcessToken>,
 }
 
 /// The hellos of both sides, as the dialer has them before either side has proved anything.
-pub(super) struct Hellos {
+pub(super) struct HelloExchange {
     mine: Hello,
     theirs: Hello,
 }
 
-impl Hellos {
+impl HelloExchange {
     /// The dialer's first step: exchanges preambles and hellos.
-    pub async fn exchange(local: &Local, stream: &mut Stream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
-        let mine = hello(local, lane, wanted)?;
-        Prelude::send(stream).await?;
-        send(stream, &HandshakeStep::Hello(mine.clone())).await?;
+    pub async fn start(local: &Local, stream: &mut Stream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
+        let mine = make_hello(local, lane, wanted)?;
+        Preamble::send(stream).await?;
+        send_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
         if stream.is_encrypted() {
-            let proof = Proofs::new(local, stream, &mine)?.make(b"dialer", None)?;
-            send(stream, &HandshakeStep::Proof(proof)).await?;
+            let proof = ProofContext::new(local, stream, &mine)?.prove(b"dialer", None)?;
+            send_step(stream, &HandshakeStep::Proof(proof)).await?;
         }
-        Prelude::read(stream).await?.check()?;
+        Preamble::read(stream).await?.check()?;
         let theirs = receive_hello(stream).await?;
         Ok(Self { mine, theirs })
     }
 
     /// True if this connection is plain although the other side supports TLS.
-    pub fn need_tls(&self, local: &Local, stream: &Stream) -> bool {
+    pub fn needs_tls(&self, local: &Local, stream: &Stream) -> bool {
         check_encryption(local, stream, &self.mine, &self.theirs).is_err()
     }
 
     /// The dialer's second step: completes the exchange of proofs. Returns the node at the other end.
-    pub async fn prove(self, local: &Local, stream: &mut Stream) -> Result<Remote> {
+    pub async fn authenticate(self, local: &Local, stream: &mut Stream) -> Result<Remote> {
         let Self { mine, theirs } = self;
-        let proofs = Proofs::new(local, stream, &mine)?;
+        let proofs = ProofContext::new(local, stream, &mine)?;
         check_encryption(local, stream, &mine, &theirs)?;
         if !stream.is_encrypted() {
-            send(stream, &HandshakeStep::Proof(proofs.make(b"dialer", Some(&theirs))?)).await?;
+            send_step(stream, &HandshakeStep::Proof(proofs.prove(b"dialer", Some(&theirs))?)).await?;
         }
-        let proof = match receive(stream).await? {
+        let proof = match receive_step(stream).await? {
             HandshakeStep::Proof(proof) => proof,
-            HandshakeStep::Removed(proof) if in_one_cluster(&mine, &theirs) => {
-                proofs.check(b"removed", Some(&theirs), &proof)?;
+            HandshakeStep::Removed(proof) if is_same_cluster(&mine, &theirs) => {
+                proofs.verify(b"removed", Some(&theirs), &proof)?;
                 local.expel();
-                return Err(Error::refused(REMOVED));
+                return Err(Error::refused(REMOVED_MESSAGE));
             }
             HandshakeStep::Heir { proof, is_alone } => {
-                proofs.check(successor_cluster::role(is_alone), Some(&theirs), &proof)?;
-                return Err(successor_cluster::give_way(local, &theirs, is_alone));
+                proofs.verify(successor_cluster::proof_role(is_alone), Some(&theirs), &proof)?;
+                return Err(successor_cluster::yield_to_successor(local, &theirs, is_alone));
             }
-            _ => return Err(unexpected()),
+            _ => return Err(unexpected_step()),
         };
-        proofs.check(b"listener", Some(&theirs), &proof)?;
-        agree(&mine, &theirs, &mine.wanted, theirs.node)?;
+        proofs.verify(b"listener", Some(&theirs), &proof)?;
+        check_hellos(&mine, &theirs, &mine.wanted, theirs.node)?;
         let lane = mine.lane;
-        Ok(remote(theirs, lane))
+        Ok(remote_from_hello(theirs, lane))
     }
 }
 
 /// The kind of listener that [`identify_occupant`] found at an address.
 #[derive(Debug)]
-pub(crate) enum Greeted {
+pub(crate) enum Occupant {
     Node(Remote),
     /// Something accepts connections and sends nothing, such as a node on a disk that hangs. It may resume later.
     Silent,
@@ -134,36 +134,36 @@ pub(crate) enum Greeted {
 
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
 /// is not needed.
-pub(crate) async fn greet(addr: &str) -> Greeted {
+pub(crate) async fn identify_occupant(addr: &str) -> Occupant {
     let stream = match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Greeted::Nobody,
-        Ok(Err(_)) | Err(_) => return Greeted::Unreachable,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::Nobody,
+        Ok(Err(_)) | Err(_) => return Occupant::Unreachable,
     };
-    let asked = timeout(HANDSHAKE_TIMEOUT, async {
+    let exchange = timeout(HANDSHAKE_TIMEOUT, async {
         let mut stream = Stream::Plain(stream);
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(Error::fatal)?;
         let (lane, name, levels) = (Lane::Call, "a command".to_owned(), level::KNOWN);
         let (cluster, wanted, level) = (None, None, None);
         let mine = Hello { lane, cluster, settled: false, node: 0, name, wanted, levels, level, nonce };
-        Prelude::send(&mut stream).await?;
-        send(&mut stream, &HandshakeStep::Hello(mine)).await?;
-        Prelude::read(&mut stream).await?.check()?;
-        receive_hello(&mut stream).await.map(|theirs| remote(theirs, lane))
+        Preamble::send(&mut stream).await?;
+        send_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
+        Preamble::read(&mut stream).await?.check()?;
+        receive_hello(&mut stream).await.map(|theirs| remote_from_hello(theirs, lane))
     });
-    match asked.await {
-        Ok(Ok(node)) => Greeted::Node(node),
-        Ok(Err(_)) => Greeted::Nobody,
-        Err(_) => Greeted::Silent,
+    match exchange.await {
+        Ok(Ok(node)) => Occupant::Node(node),
+        Ok(Err(_)) => Occupant::Nobody,
+        Err(_) => Occupant::Silent,
     }
 }
 
 /// Refuses a plain connection between two nodes that support TLS, and every plain one once the whole cluster supports
 /// it. The result counts only when the hellos are proved: a man in the middle could have changed them.
 pub(super) fn check_encryption(local: &Local, stream: &Stream, mine: &Hello, theirs: &Hello) -> Result<()> {
-    let both = tls::is_known_to(mine.levels) && tls::is_known_to(theirs.levels);
-    if stream.is_encrypted() || !local.encrypts() || !(both || local.demands_tls()) {
+    let both = tls::is_supported_by(mine.levels) && tls::is_supported_by(theirs.levels);
+    if stream.is_encrypted() || !local.uses_tls() || !(both || local.requires_tls()) {
         return Ok(());
     }
     Err(Error::refused(format!(
@@ -175,15 +175,15 @@ pub(super) fn check_encryption(local: &Local, stream: &Stream, mine: &Hello, the
 
 /// Checks the rules for a connection, at both ends. `wanted` is the node that the dialer wants, `reached` the one that
 /// responded.
-pub(super) fn agree(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>, reached: NodeId) -> Result<()> {
+pub(super) fn check_hellos(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>, reached: NodeId) -> Result<()> {
     if let Some(wanted) = wanted
         && *wanted != reached
     {
         return Err(Error::refused(format!("node {wanted:016x} is wanted, but node {reached:016x} is here")));
     }
     if mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none() {
-        understands(theirs, mine)?;
-        understands(mine, theirs)?;
+        check_level(theirs, mine)?;
+        check_level(mine, theirs)?;
     }
     let name = |cluster: &Option<ClusterId>| cluster.clone().unwrap_or_else(|| "none".to_owned());
     let foreign = || {
@@ -213,7 +213,7 @@ pub(super) fn agree(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>, reach
 
 /// Checks that `who` knows the level at which `other` sees the cluster. A node that lags behind may see an old level,
 /// so the lower end of the range counts only for a node that has not applied any level yet.
-fn understands(who: &Hello, other: &Hello) -> Result<()> {
+fn check_level(who: &Hello, other: &Hello) -> Result<()> {
     match other.level {
         Some(level) if level > who.levels.max || who.level.is_none() => who.levels.check(level, &who.name),
         _ => Ok(()),
@@ -221,14 +221,14 @@ fn understands(who: &Hello, other: &Hello) -> Result<()> {
 }
 
 /// True if both sides have settled in the same cluster.
-pub(super) fn in_one_cluster(mine: &Hello, theirs: &Hello) -> bool {
+pub(super) fn is_same_cluster(mine: &Hello, theirs: &Hello) -> bool {
     mine.settled && theirs.settled && mine.cluster == theirs.cluster
 }
 
-pub(super) fn hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
+pub(super) fn make_hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
     let identity = local.identity();
     let mut nonce = [0; 32];
-    let (process, fresh) = nonce.split_at_mut(size_of::<Process>());
+    let (process, fresh) = nonce.split_at_mut(size_of::<ProcessToken>());
     process.copy_from_slice(&identity.process());
     getrandom::fill(fresh).map_err(Error::fatal)?;
     Ok(Hello {
@@ -244,14 +244,14 @@ pub(super) fn hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> Result
     })
 }
 
-pub(super) fn remote(theirs: Hello, lane: Lane) -> Remote {
+pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> Remote {
     let named = theirs.levels.supports(level::PROCESS_IDS).then_some(theirs.nonce);
     let process = named.and_then(|nonce| nonce.first_chunk().copied());
     Remote { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
 }
 
 /// Inputs of the proofs of one handshake.
-pub(super) struct Proofs<'a> {
+pub(super) struct ProofContext<'a> {
     /// All accepted secrets. The first one is proved.
     secrets: Vec<Vec<u8>>,
     /// See [`Stream::channel_binding`].
@@ -259,9 +259,9 @@ pub(super) struct Proofs<'a> {
     dialer: &'a Hello,
 }
 
-impl<'a> Proofs<'a> {
+impl<'a> ProofContext<'a> {
     pub fn new(local: &Local, stream: &Stream, dialer: &'a Hello) -> Result<Self> {
-        Ok(Self { secrets: local.secret.all(), binding: stream.binding()?, dialer })
+        Ok(Self { secrets: local.secret.accepted(), binding: stream.channel_binding()?, dialer })
     }
 
     fn mac(&self, secret: &[u8], role: &[u8], listener: Option<&Hello>) -> Result<Hmac<Sha256>> {
@@ -275,13 +275,13 @@ impl<'a> Proofs<'a> {
         Ok(mac)
     }
 
-    pub fn make(&self, role: &[u8], listener: Option<&Hello>) -> Result<[u8; 32]> {
+    pub fn prove(&self, role: &[u8], listener: Option<&Hello>) -> Result<[u8; 32]> {
         Ok(self.mac(&self.secrets[0], role, listener)?.finalize().into_bytes().into())
     }
 
     /// Checks a proof of the other side, in constant time.
-    pub fn check(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
-        for known in self.secrets.iter().flat_map(|secret| secret::forms(secret)) {
+    pub fn verify(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
+        for known in self.secrets.iter().flat_map(|secret| secret::accepted_encodings(secret)) {
             if self.mac(&known, role, listener)?.verify_slice(proof).is_ok() {
                 return Ok(());
             }
@@ -290,12 +290,12 @@ impl<'a> Proofs<'a> {
     }
 }
 
-pub(super) async fn send(stream: &mut Stream, step: &HandshakeStep) -> Result<()> {
+pub(super) async fn send_step(stream: &mut Stream, step: &HandshakeStep) -> Result<()> {
     stream.write_all(&frame::encode(step)?).await.map_err(Error::unavailable)?;
     stream.flush().await.map_err(Error::unavailable)
 }
 
-pub(super) async fn receive(stream: &mut Stream) -> Result<HandshakeStep> {
+pub(super) async fn receive_step(stream: &mut Stream) -> Result<HandshakeStep> {
     match frame::read(stream, HELLO_BYTES_MAX).await? {
         Some(HandshakeStep::Refuse(why)) => Err(Error::refused(why)),
         Some(step) => Ok(step),
@@ -304,12 +304,12 @@ pub(super) async fn receive(stream: &mut Stream) -> Result<HandshakeStep> {
 }
 
 pub(super) async fn receive_hello(stream: &mut Stream) -> Result<Hello> {
-    match receive(stream).await? {
+    match receive_step(stream).await? {
         HandshakeStep::Hello(hello) => Ok(hello),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_step()),
     }
 }
 
-pub(super) fn unexpected() -> Error {
+pub(super) fn unexpected_step() -> Error {
     Error::refused("an unexpected step of the handshake")
 }

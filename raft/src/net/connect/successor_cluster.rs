@@ -16,12 +16,12 @@ use crate::{
 };
 
 /// Role in the proof with which a node claims that its cluster is the successor of the dialer's.
-pub(super) fn role(is_alone: bool) -> &'static [u8] {
+pub(super) fn proof_role(is_alone: bool) -> &'static [u8] {
     if is_alone { b"heir, alone" } else { b"heir" }
 }
 
 /// `Some` if this node's cluster is the successor of a dialer's: true if this node is alone in it.
-pub(super) fn goes_on_for(local: &Local, theirs: &Hello) -> Option<bool> {
+pub(super) fn as_successor_of(local: &Local, theirs: &Hello) -> Option<bool> {
     let cluster =
         theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
     let view = local.view()?;
@@ -29,10 +29,10 @@ pub(super) fn goes_on_for(local: &Local, theirs: &Hello) -> Option<bool> {
 }
 
 /// Suffix of a refusal by a node whose cluster has several nodes and a majority.
-pub(crate) const HAS_MAJORITY: &str = "; that one has its majority";
+pub(crate) const MAJORITY_SUFFIX: &str = "; that one has its majority";
 
 /// Extends the reason `why` for which this node refuses a node of another cluster.
-pub(super) fn explain(local: &Local, theirs: &Hello, why: &str) -> String {
+pub(super) fn explain_refusal(local: &Local, theirs: &Hello, why: &str) -> String {
     let (here, there) = (local.cluster().unwrap_or_default(), theirs.cluster.clone().unwrap_or_default());
     let Some(view) = local.view().filter(|_| here != there) else { return why.to_owned() };
     if view.succeeds(&there).is_some() {
@@ -43,23 +43,23 @@ pub(super) fn explain(local: &Local, theirs: &Hello, why: &str) -> String {
         );
     }
     let has_majority = view.members() > 1 && view.has_quorum();
-    format!("{why}{}", if has_majority { HAS_MAJORITY } else { "" })
+    format!("{why}{}", if has_majority { MAJORITY_SUFFIX } else { "" })
 }
 
 /// Applies the table above on a node of the old cluster. Returns the reason for which the connection ends.
-pub(super) fn give_way(local: &Local, heir: &Hello, is_alone: bool) -> Error {
+pub(super) fn yield_to_successor(local: &Local, successor: &Hello, is_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
-    let new = heir.cluster.clone().unwrap_or_default();
-    let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", heir.name);
+    let new = successor.cluster.clone().unwrap_or_default();
+    let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", successor.name);
     let (members, has_quorum) = local.view().map_or((0, false), |view| (view.members(), view.has_quorum()));
     if members == 0 {
-        return forget(local).err().unwrap_or_else(|| Error::refused(recovered));
+        return forget_cluster(local).err().unwrap_or_else(|| Error::refused(recovered));
     }
     if is_alone && has_quorum {
         return Error::refused(format!(
             "{recovered}, though it has its majority: there would be two chats. Stop {}, move its data folder away and start \
              it again",
-            heir.name
+            successor.name
         ));
     }
     let why = format!(
@@ -70,7 +70,7 @@ pub(super) fn give_way(local: &Local, heir: &Hello, is_alone: bool) -> Error {
 }
 
 /// Leaves a cluster that this node had agreed to join, and of which it holds no data.
-fn forget(local: &Local) -> Result<()> {
+fn forget_cluster(local: &Local) -> Result<()> {
     let mut identity = local.identity();
     if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }
 }

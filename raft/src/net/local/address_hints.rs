@@ -13,23 +13,23 @@ use parking_lot::Mutex;
 use crate::raft::NodeId;
 
 #[derive(Default)]
-pub(in crate::net) struct MovedNodes(Mutex<HashMap<NodeId, String>>);
+pub(in crate::net) struct AddressHints(Mutex<HashMap<NodeId, String>>);
 
-impl MovedNodes {
+impl AddressHints {
     /// Records that a member has announced the address `addr`.
-    pub fn is_at(&self, node: NodeId, addr: &str) {
+    pub fn set_address(&self, node: NodeId, addr: &str) {
         if self.0.lock().insert(node, addr.to_owned()).is_none_or(|before| before != addr) {
             tracing::info!("node {node:016x} has the new address {addr}");
         }
     }
 
     /// The newer address of a node, if it differs from `addr`.
-    pub fn instead_of(&self, node: NodeId, addr: &str) -> Option<String> {
+    pub fn newer_address(&self, node: NodeId, addr: &str) -> Option<String> {
         self.0.lock().get(&node).filter(|at| *at != addr).cloned()
     }
 
     /// Forgets an address at which the node was not reached.
-    pub fn is_not_at(&self, node: NodeId, addr: &str) {
+    pub fn forget_address(&self, node: NodeId, addr: &str) {
         let mut moved = self.0.lock();
         if moved.get(&node).is_some_and(|at| at == addr) {
             moved.remove(&node);

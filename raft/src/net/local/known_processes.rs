@@ -4,18 +4,18 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use crate::{disk::identity::Process, raft::NodeId};
+use crate::{disk::identity::ProcessToken, raft::NodeId};
 
 /// The process that is known to be each node. Bounded by the ids of the cluster.
 #[derive(Default)]
-pub(in crate::net) struct Originals {
-    pub known: Mutex<HashMap<NodeId, Process>>,
+pub(in crate::net) struct KnownProcesses {
+    pub known: Mutex<HashMap<NodeId, ProcessToken>>,
     /// Held while a process is being verified. Connections that arrive meanwhile use the same result.
-    pub asking: tokio::sync::Mutex<()>,
+    pub verifying: tokio::sync::Mutex<()>,
 }
 
-impl Originals {
-    pub fn is(&self, node: NodeId, process: Process) -> bool {
+impl KnownProcesses {
+    pub fn is_verified(&self, node: NodeId, process: ProcessToken) -> bool {
         self.known.lock().get(&node) == Some(&process)
     }
 }

@@ -12,18 +12,18 @@ use tokio::sync::Notify;
 use crate::raft::NodeId;
 
 /// Connections that end within this time of each other ended for the same reason.
-const ONE_END: Duration = Duration::from_secs(1);
+const DISCONNECT_WINDOW: Duration = Duration::from_secs(1);
 
 /// Liveness of another node. A time is `None` if the event has not occurred since this node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Signs {
+pub struct Liveness {
     /// Time since anything arrived.
     pub heard: Option<Duration>,
     /// Time since one of its connections ended. If that is shorter than `heard`, the node seems to be gone.
     pub gone: Option<Duration>,
 }
 
-impl Signs {
+impl Liveness {
     /// True if a connection ended and nothing arrived since.
     pub fn is_gone(&self) -> bool {
         self.gone.is_some_and(|gone| self.heard.is_none_or(|heard| gone <= heard))
@@ -31,39 +31,39 @@ impl Signs {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct AllSigns {
-    last: Mutex<BTreeMap<NodeId, LastSign>>,
+pub(super) struct LivenessTracker {
+    last: Mutex<BTreeMap<NodeId, PeerActivity>>,
     /// Notified when a connection has ended.
-    pub ended: Notify,
+    pub disconnected: Notify,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct LastSign {
-    heard: Option<Instant>,
-    gone: Option<Instant>,
+struct PeerActivity {
+    last_frame: Option<Instant>,
+    last_disconnect: Option<Instant>,
 }
 
-impl AllSigns {
-    pub fn heard(&self, node: NodeId) {
-        self.last.lock().entry(node).or_default().heard = Some(Instant::now());
+impl LivenessTracker {
+    pub fn record_frame(&self, node: NodeId) {
+        self.last.lock().entry(node).or_default().last_frame = Some(Instant::now());
     }
 
-    pub fn gone(&self, node: NodeId) {
+    pub fn record_disconnect(&self, node: NodeId) {
         let now = Instant::now();
         let mut all = self.last.lock();
         let seen = all.entry(node).or_default();
         // The first of several disconnects is nearest to the end of the process.
-        let same = |gone: Instant| now - gone < ONE_END && seen.heard.is_none_or(|heard| heard < gone);
-        if !seen.gone.is_some_and(same) {
-            seen.gone = Some(now);
+        let same = |gone: Instant| now - gone < DISCONNECT_WINDOW && seen.last_frame.is_none_or(|heard| heard < gone);
+        if !seen.last_disconnect.is_some_and(same) {
+            seen.last_disconnect = Some(now);
         }
-        self.ended.notify_one();
+        self.disconnected.notify_one();
     }
 
-    pub fn of(&self, node: NodeId) -> Signs {
+    pub fn get(&self, node: NodeId) -> Liveness {
         let seen = self.last.lock().get(&node).copied().unwrap_or_default();
         let ago = |at: Option<Instant>| at.map(|at| at.elapsed());
-        Signs { heard: ago(seen.heard), gone: ago(seen.gone) }
+        Liveness { heard: ago(seen.last_frame), gone: ago(seen.last_disconnect) }
     }
 }
 
@@ -72,17 +72,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ends_of_one_process_are_one_sign_and_a_word_undoes_it() {
-        let signs = AllSigns::default();
-        signs.heard(1);
-        assert!(!signs.of(1).is_gone());
-        signs.gone(1);
-        let first = signs.last.lock()[&1].gone;
-        signs.gone(1);
-        assert!(signs.of(1).is_gone() && signs.last.lock()[&1].gone == first);
-        signs.heard(1);
-        assert!(!signs.of(1).is_gone());
-        signs.gone(1);
-        assert!(signs.of(1).is_gone() && signs.last.lock()[&1].gone > first);
+    fn close_disconnects_count_once_and_a_frame_revives_the_node() {
+        let tracker = LivenessTracker::default();
+        tracker.record_frame(1);
+        assert!(!tracker.get(1).is_gone());
+        tracker.record_disconnect(1);
+        let first = tracker.last.lock()[&1].last_disconnect;
+        tracker.record_disconnect(1);
+        assert!(tracker.get(1).is_gone() && tracker.last.lock()[&1].last_disconnect == first);
+        tracker.record_frame(1);
+        assert!(!tracker.get(1).is_gone());
+        tracker.record_disconnect(1);
+        assert!(tracker.get(1).is_gone() && tracker.last.lock()[&1].last_disconnect > first);
     }
 }

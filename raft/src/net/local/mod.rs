@@ -26,12 +26,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::{
-    address_hints::MovedNodes,
-    known_processes::Originals,
-    liveness::{AllSigns, Signs},
+    address_hints::AddressHints,
+    known_processes::KnownProcesses,
+    liveness::{Liveness, LivenessTracker},
     refusals::Refusals,
     runtimes::Runtimes,
-    snapshot_progress::Arrival,
+    snapshot_progress::SnapshotProgress,
 };
 use super::transport::{
     certificates::Certificates,
@@ -87,25 +87,25 @@ pub struct Local {
     expelled: watch::Sender<bool>,
     /// Reason why this node must stop: its cluster was abandoned, and has a successor.
     superseded: watch::Sender<Option<String>>,
-    signs: AllSigns,
-    tls: OnceLock<PeerTlsConfig>,
+    signs: LivenessTracker,
+    tls_config: OnceLock<PeerTlsConfig>,
     /// True for each node whose last connection was encrypted. Bounded by the ids that this process ever reached.
-    reached: Mutex<HashMap<NodeId, bool>>,
+    last_encrypted: Mutex<HashMap<NodeId, bool>>,
     /// Progress of a snapshot that this node receives.
-    pub(crate) arrival: Arc<Arrival>,
+    pub(crate) snapshot_progress: Arc<SnapshotProgress>,
     pub(super) refusals: Refusals,
-    pub(super) moved: MovedNodes,
-    pub(super) originals: Originals,
+    pub(super) address_hints: AddressHints,
+    pub(super) known_processes: KnownProcesses,
     pub(crate) tunnels: Tunnels,
     pub(crate) runtimes: Runtimes,
 }
 
 impl Local {
     pub fn new(identity: Identity, peer: Peer, secret: Secret) -> Self {
-        Self::of(Arc::new(Mutex::new(identity)), peer, secret)
+        Self::with_shared_identity(Arc::new(Mutex::new(identity)), peer, secret)
     }
 
-    fn of(identity: Arc<Mutex<Identity>>, peer: Peer, secret: Secret) -> Self {
+    fn with_shared_identity(identity: Arc<Mutex<Identity>>, peer: Peer, secret: Secret) -> Self {
         let (node, dir) = {
             let identity = identity.lock();
             (identity.node(), identity.dir().to_owned())
@@ -121,13 +121,13 @@ impl Local {
             identity,
             expelled: watch::Sender::new(false),
             superseded: watch::Sender::default(),
-            signs: AllSigns::default(),
-            tls: OnceLock::new(),
-            reached: Mutex::default(),
-            arrival: Arc::default(),
+            signs: LivenessTracker::default(),
+            tls_config: OnceLock::new(),
+            last_encrypted: Mutex::default(),
+            snapshot_progress: Arc::default(),
             refusals: Refusals::default(),
-            moved: MovedNodes::default(),
-            originals: Originals::default(),
+            address_hints: AddressHints::default(),
+            known_processes: KnownProcesses::default(),
             tunnels: Tunnels::default(),
             runtimes: Runtimes::default(),
         }
@@ -136,7 +136,7 @@ impl Local {
     /// This node as it would present itself with another secret.
     pub(crate) fn with_secret(&self, secret: Secret) -> Self {
         let Self { certificates, levels, .. } = self;
-        let local = Self::of(self.identity.clone(), self.peer.clone(), secret);
+        let local = Self::with_shared_identity(self.identity.clone(), self.peer.clone(), secret);
         Self { certificates: certificates.clone(), levels: *levels, ..local }
     }
 
@@ -145,26 +145,26 @@ impl Local {
     }
 
     /// Liveness of another node, as this one sees it.
-    pub fn signs(&self, of: NodeId) -> Signs {
-        self.signs.of(of)
+    pub fn liveness(&self, node: NodeId) -> Liveness {
+        self.signs.get(node)
     }
 
     /// Waits until a connection of another node has ended since the last call. Only one task may wait.
-    pub(crate) async fn connection_ended(&self) {
-        self.signs.ended.notified().await;
+    pub(crate) async fn wait_for_disconnect(&self) {
+        self.signs.disconnected.notified().await;
     }
 
     /// Reason why another node refused this one a moment ago, if one did.
-    pub fn refused(&self) -> Option<String> {
-        self.refusals.newest()
+    pub fn last_refusal(&self) -> Option<String> {
+        self.refusals.newest_reason()
     }
 
-    pub(super) fn heard(&self, from: NodeId) {
-        self.signs.heard(from);
+    pub(super) fn record_frame(&self, from: NodeId) {
+        self.signs.record_frame(from);
     }
 
-    pub(super) fn gone(&self, node: NodeId) {
-        self.signs.gone(node);
+    pub(super) fn record_disconnect(&self, node: NodeId) {
+        self.signs.record_disconnect(node);
     }
 
     pub fn dir(&self) -> &std::path::Path {
@@ -178,7 +178,7 @@ impl Local {
 
     /// Sets the view of the cluster; may be called once. Each handshake reads the view again: a copy would still admit
     /// a node that was removed since.
-    pub fn see(&self, view: impl ClusterView) {
+    pub fn set_view(&self, view: impl ClusterView) {
         if self.view.set(Box::new(view)).is_err() {
             tracing::error!("a second view of the cluster was ignored (a bug)");
         }
@@ -195,37 +195,37 @@ impl Local {
     }
 
     /// True if this node encrypts its connections to all nodes that support TLS.
-    pub(super) fn encrypts(&self) -> bool {
-        !self.secret.is_empty() && tls::is_known_to(self.levels)
+    pub(super) fn uses_tls(&self) -> bool {
+        !self.secret.is_empty() && tls::is_supported_by(self.levels)
     }
 
     /// True if plain connections are refused: either the whole cluster supports TLS, or certificates are required.
-    pub(super) fn demands_tls(&self) -> bool {
-        self.encrypts() && (self.certificates.are_demanded() || self.supports(level::PEER_TLS))
+    pub(super) fn requires_tls(&self) -> bool {
+        self.uses_tls() && (self.certificates.are_required() || self.supports(level::PEER_TLS))
     }
 
     /// True if a node seems to run a version without TLS, judged by the last connection to it, or else by the levels
     /// that it announced at its last start.
-    pub(super) fn seems_plain(&self, node: NodeId) -> bool {
-        if let Some(encrypted) = self.reached.lock().get(&node) {
+    pub(super) fn seems_to_lack_tls(&self, node: NodeId) -> bool {
+        if let Some(encrypted) = self.last_encrypted.lock().get(&node) {
             return !encrypted;
         }
         let levels = self.view.get().and_then(|view| view.levels_of(node));
-        levels.is_some_and(|levels| !tls::is_known_to(levels))
+        levels.is_some_and(|levels| !tls::is_supported_by(levels))
     }
 
     /// Records whether the last connection to a node was encrypted.
-    pub(super) fn was_reached(&self, node: NodeId, encrypted: bool) {
-        self.reached.lock().insert(node, encrypted);
+    pub(super) fn record_encryption(&self, node: NodeId, encrypted: bool) {
+        self.last_encrypted.lock().insert(node, encrypted);
     }
 
     /// The TLS configuration of this process. Its certificate is made on first use.
-    pub(super) fn tls(&self) -> Result<&PeerTlsConfig> {
-        if let Some(made) = self.tls.get() {
+    pub(super) fn tls_config(&self) -> Result<&PeerTlsConfig> {
+        if let Some(made) = self.tls_config.get() {
             return Ok(made);
         }
         let made = PeerTlsConfig::new(self.certificates.clone())?;
-        Ok(self.tls.get_or_init(|| made))
+        Ok(self.tls_config.get_or_init(|| made))
     }
 
     /// Checks the certificate that the node `other` has presented. A plain connection passes: `check_encryption` in the
@@ -233,7 +233,7 @@ impl Local {
     pub(super) fn check_certificate(&self, stream: &Stream, other: &str) -> Result<()> {
         match stream {
             Stream::Plain(_) => Ok(()),
-            Stream::Tls(stream) => self.certificates.check(&self.peer.name, other, tls::shown(stream)),
+            Stream::Tls(stream) => self.certificates.check(&self.peer.name, other, tls::peer_certificates(stream)),
         }
     }
 

@@ -17,68 +17,68 @@ use parking_lot::Mutex;
 use crate::{net::protocol::hello::Lane, raft::NodeId};
 
 /// Delay before the first retry. Each further delay doubles, up to [`BACKOFF_MAX`].
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LAST_PAUSE: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Age up to which a refusal is reported as the reason why this node cannot connect.
-const TELLING: Duration = Duration::from_secs(15);
+const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between two log lines about the same refusal.
-const SAY_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of refusals, and of texts, that are remembered. All are forgotten when there are more.
-const KNOWN_MAX: usize = 1024;
+const ENTRIES_MAX: usize = 1024;
 
 /// Target of a refused connection: an address, the node that was wanted there, and the lane.
-pub(super) type Door = (String, Option<NodeId>, Lane);
+pub(super) type DialTarget = (String, Option<NodeId>, Lane);
 
 #[derive(Default)]
 pub(in crate::net) struct Refusals {
-    by: Mutex<HashMap<Door, Refusal>>,
-    said: Mutex<HashMap<String, Instant>>,
+    by_target: Mutex<HashMap<DialTarget, Refusal>>,
+    logged_at: Mutex<HashMap<String, Instant>>,
 }
 
 struct Refusal {
     why: String,
     at: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl Refusals {
     /// Reason of the last refusal, while its backoff lasts.
-    pub fn waits(&self, door: &Door) -> Option<String> {
-        let by = self.by.lock();
-        let refusal = by.get(door)?;
-        (refusal.at.elapsed() < refusal.pause).then(|| refusal.why.clone())
+    pub fn backoff_reason(&self, target: &DialTarget) -> Option<String> {
+        let by = self.by_target.lock();
+        let refusal = by.get(target)?;
+        (refusal.at.elapsed() < refusal.backoff).then(|| refusal.why.clone())
     }
 
-    pub fn refused(&self, door: Door, why: &str) {
-        let mut by = self.by.lock();
-        if by.len() >= KNOWN_MAX {
+    pub fn record(&self, target: DialTarget, why: &str) {
+        let mut by = self.by_target.lock();
+        if by.len() >= ENTRIES_MAX {
             by.clear();
         }
-        let pause = by.get(&door).map_or(FIRST_PAUSE, |before| (before.pause * 2).min(LAST_PAUSE));
-        by.insert(door, Refusal { why: why.to_owned(), at: Instant::now(), pause });
+        let backoff = by.get(&target).map_or(BACKOFF_MIN, |before| (before.backoff * 2).min(BACKOFF_MAX));
+        by.insert(target, Refusal { why: why.to_owned(), at: Instant::now(), backoff });
     }
 
-    pub fn welcomed(&self, door: &Door) {
-        self.by.lock().remove(door);
+    pub fn reset_backoff(&self, target: &DialTarget) {
+        self.by_target.lock().remove(target);
     }
 
     /// Reason of the newest refusal, if it is recent enough to report.
-    pub fn newest(&self) -> Option<String> {
-        let by = self.by.lock();
+    pub fn newest_reason(&self) -> Option<String> {
+        let by = self.by_target.lock();
         let newest = by.values().max_by_key(|refusal| refusal.at)?;
-        (newest.at.elapsed() < TELLING).then(|| newest.why.clone())
+        (newest.at.elapsed() < REPORT_AGE_MAX).then(|| newest.why.clone())
     }
 
     /// True if this refusal should be logged. Starts its `LOG_INTERVAL` if so.
-    pub fn is_news(&self, why: &str) -> bool {
-        let mut said = self.said.lock();
-        if said.get(why).is_some_and(|at| at.elapsed() < SAY_EVERY) {
+    pub fn should_log(&self, why: &str) -> bool {
+        let mut logged_at = self.logged_at.lock();
+        if logged_at.get(why).is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             return false;
         }
-        if said.len() >= KNOWN_MAX {
-            said.clear();
+        if logged_at.len() >= ENTRIES_MAX {
+            logged_at.clear();
         }
-        said.insert(why.to_owned(), Instant::now());
+        logged_at.insert(why.to_owned(), Instant::now());
         true
     }
 }
@@ -87,41 +87,41 @@ impl Refusals {
 mod tests {
     use super::*;
 
-    fn door(addr: &str) -> Door {
+    fn target(addr: &str) -> DialTarget {
         (addr.to_owned(), Some(7), Lane::Beat)
     }
 
     #[test]
-    fn each_pause_is_longer_up_to_a_bound_and_a_welcome_ends_it() {
+    fn backoff_doubles_up_to_a_limit_and_success_resets_it() {
         let refusals = Refusals::default();
-        assert_eq!(refusals.waits(&door("a")), None);
-        let pauses: Vec<Duration> = (0..10)
+        assert_eq!(refusals.backoff_reason(&target("a")), None);
+        let backoffs: Vec<Duration> = (0..10)
             .map(|_| {
-                refusals.refused(door("a"), "foreign");
-                assert_eq!(refusals.waits(&door("a")).as_deref(), Some("foreign"));
-                refusals.by.lock()[&door("a")].pause
+                refusals.record(target("a"), "foreign");
+                assert_eq!(refusals.backoff_reason(&target("a")).as_deref(), Some("foreign"));
+                refusals.by_target.lock()[&target("a")].backoff
             })
             .collect();
-        assert_eq!((pauses[0], pauses[1], pauses[9]), (FIRST_PAUSE, FIRST_PAUSE * 2, LAST_PAUSE));
-        assert_eq!(refusals.waits(&door("b")), None);
-        assert_eq!(refusals.newest().as_deref(), Some("foreign"));
-        refusals.welcomed(&door("a"));
-        assert_eq!((refusals.waits(&door("a")), refusals.newest()), (None, None));
+        assert_eq!((backoffs[0], backoffs[1], backoffs[9]), (BACKOFF_MIN, BACKOFF_MIN * 2, BACKOFF_MAX));
+        assert_eq!(refusals.backoff_reason(&target("b")), None);
+        assert_eq!(refusals.newest_reason().as_deref(), Some("foreign"));
+        refusals.reset_backoff(&target("a"));
+        assert_eq!((refusals.backoff_reason(&target("a")), refusals.newest_reason()), (None, None));
     }
 
     #[test]
-    fn the_same_word_is_said_once() {
+    fn the_same_refusal_is_logged_once() {
         let refusals = Refusals::default();
-        assert_eq!(["a", "b", "a", "b"].map(|why| refusals.is_news(why)), [true, true, false, false]);
+        assert_eq!(["a", "b", "a", "b"].map(|why| refusals.should_log(why)), [true, true, false, false]);
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn remembered_refusals_are_bounded() {
         let refusals = Refusals::default();
-        for n in 0..3 * KNOWN_MAX {
-            refusals.refused(door(&n.to_string()), "foreign");
-            refusals.is_news(&n.to_string());
+        for n in 0..3 * ENTRIES_MAX {
+            refusals.record(target(&n.to_string()), "foreign");
+            refusals.should_log(&n.to_string());
         }
-        assert!(refusals.by.lock().len() <= KNOWN_MAX && refusals.said.lock().len() <= KNOWN_MAX);
+        assert!(refusals.by_target.lock().len() <= ENTRIES_MAX && refusals.logged_at.lock().len() <= ENTRIES_MAX);
     }
 }

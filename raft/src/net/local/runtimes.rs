@@ -8,8 +8,8 @@ pub(crate) struct Runtimes(Option<(Handle, Handle)>);
 
 impl Runtimes {
     /// Uses the current runtime for the store, and `app` for the work of the layers above.
-    pub fn new(above: Handle) -> Self {
-        Self(Some((Handle::current(), above)))
+    pub fn new(app: Handle) -> Self {
+        Self(Some((Handle::current(), app)))
     }
 
     /// Runtime of the links. Raft shares some of them with the layers above, and must not wait for those.
@@ -18,7 +18,7 @@ impl Runtimes {
     }
 
     /// Runtime of the tunnels, which carry the bytes of clients.
-    pub fn above(&self) -> Handle {
-        self.0.as_ref().map_or_else(Handle::current, |(_, above)| above.clone())
+    pub fn app(&self) -> Handle {
+        self.0.as_ref().map_or_else(Handle::current, |(_, app)| app.clone())
     }
 }

@@ -3,37 +3,37 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Debug, Default)]
-pub(crate) struct Arrival {
+pub(crate) struct SnapshotProgress {
     bytes: AtomicU64,
     /// Size of the snapshot; 0 while none is being received.
     size: AtomicU64,
 }
 
-impl Arrival {
+impl SnapshotProgress {
     /// Percentage that has arrived. `None` if no snapshot is being received.
     pub fn percent(&self) -> Option<u64> {
         let (bytes, size) = (self.bytes.load(Relaxed), self.size.load(Relaxed));
         (size > 0).then(|| (100 * bytes / size).min(100))
     }
 
-    pub(in crate::net) fn begin(&self) -> Arriving<'_> {
-        Arriving(self)
+    pub(in crate::net) fn begin(&self) -> ProgressGuard<'_> {
+        ProgressGuard(self)
     }
 }
 
 /// Reports the progress of a running transfer, and resets it when dropped.
-pub(in crate::net) struct Arriving<'a>(&'a Arrival);
+pub(in crate::net) struct ProgressGuard<'a>(&'a SnapshotProgress);
 
-impl Arriving<'_> {
-    pub fn note(&self, bytes: u64, size: u64) {
+impl ProgressGuard<'_> {
+    pub fn set_progress(&self, bytes: u64, size: u64) {
         self.0.bytes.store(bytes, Relaxed);
         self.0.size.store(size, Relaxed);
     }
 }
 
-impl Drop for Arriving<'_> {
+impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
-        self.note(0, 0);
+        self.set_progress(0, 0);
     }
 }
 
@@ -43,12 +43,12 @@ mod tests {
 
     #[test]
     fn the_progress_is_known_while_the_transfer_runs() {
-        let arrival = Arrival::default();
-        let transfer = arrival.begin();
-        assert_eq!(arrival.percent(), None);
-        transfer.note(35, 100);
-        assert_eq!(arrival.percent(), Some(35));
+        let progress = SnapshotProgress::default();
+        let transfer = progress.begin();
+        assert_eq!(progress.percent(), None);
+        transfer.set_progress(35, 100);
+        assert_eq!(progress.percent(), Some(35));
         drop(transfer);
-        assert_eq!(arrival.percent(), None);
+        assert_eq!(progress.percent(), None);
     }
 }

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::{Change, Member};
 use crate::{
-    disk::identity::{ClusterId, Members},
+    disk::identity::{ClusterId, FoundingMembers},
     net::transport::tunnel::parking::TunnelId,
     raft::{NodeId, Peer},
 };
 
 /// Handles requests that other nodes send to the layers above the store. Request and response are opaque bytes.
-pub type Ask = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+pub type CallHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// A request on the `call` lane.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub enum CallRequest {
     /// Requests a node's name, address, cluster and clock. Response: [`CallResponse::Probe`].
     Probe,
     /// Proposes that a node be one of the first voters of a new cluster. Response: [`CallResponse::Form`].
-    Form { cluster: ClusterId, members: Members },
+    Form { cluster: ClusterId, members: FoundingMembers },
     /// Requests that the leader add a node as a learner. Response: [`CallResponse::Join`].
     Join { id: NodeId, peer: Peer },
     /// A request to the layers above, opaque to this crate. Response: [`CallResponse::Ask`].
@@ -45,9 +45,9 @@ pub enum CallRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallResponse {
-    Forwarded(Forwarded),
+    Forwarded(ForwardResult),
     ReadIndex(FromLeader<u64>),
-    Probe(Probed),
+    Probe(ProbeResponse),
     /// The error is the reason of a refusal.
     Form(Result<(), String>),
     Join(FromLeader<Result<(), String>>),
@@ -63,7 +63,7 @@ pub enum CallResponse {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Forwarded {
+pub enum ForwardResult {
     /// The batch was committed by a quorum at this index of the log.
     Accepted { index: u64 },
     /// See [`FromLeader::NotLeader`].
@@ -83,14 +83,14 @@ pub enum FromLeader<T> {
 
 impl<T> FromLeader<T> {
     /// The response of a node that is not the leader.
-    pub fn nobody() -> Self {
+    pub fn not_leader() -> Self {
         Self::NotLeader { leader: None }
     }
 }
 
 /// A node's response to [`CallRequest::Probe`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Probed {
+pub struct ProbeResponse {
     pub node: NodeId,
     /// Name and advertised peer address.
     pub peer: Peer,

@@ -19,7 +19,7 @@ use crate::{
 pub const FRAME_BYTES_MAX: usize = BODY_BYTES_MAX;
 
 /// Id of a frame that needs no response.
-pub const NOT_AWAITED: u64 = 0;
+pub const NO_RESPONSE_ID: u64 = 0;
 
 /// One message of a multiplexed connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_frame_is_an_error_at_every_byte() {
+    async fn a_truncated_frame_is_an_error_at_every_length() {
         let whole = encode(&Frame { id: 1, what: FrameBody::OneWay(Bytes::from_static(b"x")) }).unwrap();
         for n in 1..whole.len() {
             assert!(read::<Frame>(&mut &whole[..n], FRAME_BYTES_MAX).await.is_err(), "{n}");

@@ -18,7 +18,7 @@ pub enum Change {
 
 impl Change {
     /// True if this change removes that node.
-    pub fn takes_out(&self, node: NodeId) -> bool {
+    pub fn removes(&self, node: NodeId) -> bool {
         matches!(self, Self::Remove { node: goes } | Self::Replace { old: goes, .. } if *goes == node)
     }
 }
@@ -38,5 +38,5 @@ pub struct Member {
 }
 
 /// Message that a removed node receives and reports.
-pub(crate) const REMOVED: &str = "this node was removed from its cluster, and its id is never used again: to bring the machine back as a new \
+pub(crate) const REMOVED_MESSAGE: &str = "this node was removed from its cluster, and its id is never used again: to bring the machine back as a new \
      node, move its data folder away and start it again";

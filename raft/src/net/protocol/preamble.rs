@@ -15,14 +15,14 @@ pub const VERSIONS: (u16, u16) = (1, 1);
 
 /// The first bytes of the other side's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::net) enum Prelude {
+pub(in crate::net) enum Preamble {
     /// Not a moim node.
     Foreign,
     /// A moim node, and the range of versions that it speaks.
     Moim { min: u16, max: u16 },
 }
 
-impl Prelude {
+impl Preamble {
     fn parse(bytes: [u8; 12]) -> Self {
         match bytes.strip_prefix(&MAGIC) {
             Some(&[a, b, c, d]) => Self::Moim { min: u16::from_be_bytes([a, b]), max: u16::from_be_bytes([c, d]) },

@@ -30,14 +30,14 @@ pub(crate) struct WireVoteRequest {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum RaftReply {
-    Append(WireAppended),
+pub(crate) enum RaftResponse {
+    Append(WireAppendResponse),
     Vote { vote: WireVote, granted: bool, last: Option<WireLogId> },
-    Transfer(WireTransferred),
+    Transfer(WireTransferResponse),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum WireAppended {
+pub(crate) enum WireAppendResponse {
     Success,
     Partial(Option<WireLogId>),
     Conflict,
@@ -45,7 +45,7 @@ pub(crate) enum WireAppended {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum WireTransferred {
+pub(crate) enum WireTransferResponse {
     Done,
     VoteChanged { expected: WireVote, actual: WireVote },
     LogNotFlushed { expected: Option<WireLogId>, actual: Option<WireLogId> },
@@ -114,61 +114,65 @@ pub(crate) fn transfer_request(
     TransferLeaderRequest::new(from.into(), to, from_wire(last))
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for RaftReply {
-    fn from(reply: AppendEntriesResponse<TypeConfig>) -> Self {
-        Self::Append(match reply {
-            AppendEntriesResponse::Success => WireAppended::Success,
-            AppendEntriesResponse::PartialSuccess(last) => WireAppended::Partial(to_wire(&last)),
-            AppendEntriesResponse::Conflict => WireAppended::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => WireAppended::HigherVote((&vote).into()),
+impl From<AppendEntriesResponse<TypeConfig>> for RaftResponse {
+    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
+        Self::Append(match response {
+            AppendEntriesResponse::Success => WireAppendResponse::Success,
+            AppendEntriesResponse::PartialSuccess(last) => WireAppendResponse::Partial(to_wire(&last)),
+            AppendEntriesResponse::Conflict => WireAppendResponse::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => WireAppendResponse::HigherVote((&vote).into()),
         })
     }
 }
 
-impl From<VoteResponse<TypeConfig>> for RaftReply {
-    fn from(reply: VoteResponse<TypeConfig>) -> Self {
-        Self::Vote { vote: (&reply.vote).into(), granted: reply.vote_granted, last: to_wire(&reply.last_log_id) }
+impl From<VoteResponse<TypeConfig>> for RaftResponse {
+    fn from(response: VoteResponse<TypeConfig>) -> Self {
+        Self::Vote {
+            vote: (&response.vote).into(),
+            granted: response.vote_granted,
+            last: to_wire(&response.last_log_id),
+        }
     }
 }
 
-impl From<TransferLeaderResponse<TypeConfig>> for RaftReply {
-    fn from(reply: TransferLeaderResponse<TypeConfig>) -> Self {
-        Self::Transfer(match reply {
-            Ok(()) => WireTransferred::Done,
+impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
+    fn from(response: TransferLeaderResponse<TypeConfig>) -> Self {
+        Self::Transfer(match response {
+            Ok(()) => WireTransferResponse::Done,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                WireTransferred::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
+                WireTransferResponse::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
             }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                WireTransferred::LogNotFlushed { expected: to_wire(&expected), actual: to_wire(&actual) }
+                WireTransferResponse::LogNotFlushed { expected: to_wire(&expected), actual: to_wire(&actual) }
             }
         })
     }
 }
 
-impl RaftReply {
-    pub(crate) fn append(self) -> Result<AppendEntriesResponse<TypeConfig>> {
-        let Self::Append(wire) = self else { return Err(wrong_answer()) };
+impl RaftResponse {
+    pub(crate) fn into_append(self) -> Result<AppendEntriesResponse<TypeConfig>> {
+        let Self::Append(wire) = self else { return Err(mismatched_response()) };
         Ok(match wire {
-            WireAppended::Success => AppendEntriesResponse::Success,
-            WireAppended::Partial(last) => AppendEntriesResponse::PartialSuccess(from_wire(last)),
-            WireAppended::Conflict => AppendEntriesResponse::Conflict,
-            WireAppended::HigherVote(vote) => AppendEntriesResponse::HigherVote(Vote::from(vote)),
+            WireAppendResponse::Success => AppendEntriesResponse::Success,
+            WireAppendResponse::Partial(last) => AppendEntriesResponse::PartialSuccess(from_wire(last)),
+            WireAppendResponse::Conflict => AppendEntriesResponse::Conflict,
+            WireAppendResponse::HigherVote(vote) => AppendEntriesResponse::HigherVote(Vote::from(vote)),
         })
     }
 
-    pub(crate) fn vote(self) -> Result<VoteResponse<TypeConfig>> {
-        let Self::Vote { vote, granted, last } = self else { return Err(wrong_answer()) };
+    pub(crate) fn into_vote(self) -> Result<VoteResponse<TypeConfig>> {
+        let Self::Vote { vote, granted, last } = self else { return Err(mismatched_response()) };
         Ok(VoteResponse::new(Vote::from(vote), from_wire(last), granted))
     }
 
-    pub(crate) fn transfer(self) -> Result<TransferLeaderResponse<TypeConfig>> {
-        let Self::Transfer(wire) = self else { return Err(wrong_answer()) };
+    pub(crate) fn into_transfer(self) -> Result<TransferLeaderResponse<TypeConfig>> {
+        let Self::Transfer(wire) = self else { return Err(mismatched_response()) };
         Ok(match wire {
-            WireTransferred::Done => Ok(()),
-            WireTransferred::VoteChanged { expected, actual } => {
+            WireTransferResponse::Done => Ok(()),
+            WireTransferResponse::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            WireTransferred::LogNotFlushed { expected, actual } => {
+            WireTransferResponse::LogNotFlushed { expected, actual } => {
                 Err(TransferLeaderError::LogNotFlushed { expected: from_wire(expected), actual: from_wire(actual) })
             }
         })
@@ -176,6 +180,6 @@ impl RaftReply {
 }
 
 /// Error for a response that does not belong to the request.
-pub(crate) fn wrong_answer() -> Error {
+pub(crate) fn mismatched_response() -> Error {
     Error::refused("a response that does not match the request")
 }

@@ -12,7 +12,7 @@ use openraft::{
     storage::{RaftStateMachine, Snapshot},
 };
 
-use super::{leader_contact::Heard, snapshot_file::SnapshotFile};
+use super::{leader_contact::LeaderContact, snapshot_file::SnapshotFile};
 use crate::{
     error::{Error, Result},
     raft::{SnapshotMeta, TypeConfig, Vote},
@@ -38,7 +38,7 @@ pub trait Consensus: Send + Sync + 'static {
 /// openraft as the [`Consensus`] of the network.
 pub struct RaftConsensus<SM: RaftStateMachine<TypeConfig>> {
     raft: Raft<TypeConfig, SM>,
-    heard: Heard,
+    leader_contact: LeaderContact,
     check: SnapshotCheck,
 }
 
@@ -48,24 +48,24 @@ pub type SnapshotCheck = fn(&Path, Option<WireLogId>) -> Result<()>;
 
 impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
     /// `leader_contact` is updated with each request of a leader that this node accepts.
-    pub fn new(raft: Raft<TypeConfig, SM>, heard: Heard, check: SnapshotCheck) -> Self {
-        Self { raft, heard, check }
+    pub fn new(raft: Raft<TypeConfig, SM>, leader_contact: LeaderContact, check: SnapshotCheck) -> Self {
+        Self { raft, leader_contact, check }
     }
 
     /// Checks the file before openraft sees it. An installation that fails would end the state machine, and a file that
     /// was damaged on the sender's disk must not cause that.
-    async fn install_whole(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> Result<Vote>
+    async fn check_and_install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> Result<Vote>
     where
         SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
     {
         let (path, last, check) = (file.path.clone(), meta.last_log_id.as_ref().map(WireLogId::from), self.check);
         tokio::task::spawn_blocking(move || check(&path, last)).await.map_err(Error::fatal)??;
-        let reply = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
-        let reply = reply.map_err(Error::unavailable)?;
-        if reply.vote == vote {
-            self.heard.now();
+        let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
+        let response = response.map_err(Error::unavailable)?;
+        if response.vote == vote {
+            self.leader_contact.record();
         }
-        Ok(reply.vote)
+        Ok(response.vote)
     }
 }
 
@@ -78,13 +78,13 @@ where
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> BoxFuture<'_, Result<AppendEntriesResponse<TypeConfig>>> {
         Box::pin(async move {
-            let reply = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
+            let response = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
             // A conflict also counts as contact with the current leader. Only a higher vote means that the sender does
             // not lead any more.
-            if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-                self.heard.now();
+            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                self.leader_contact.record();
             }
-            Ok(reply)
+            Ok(response)
         })
     }
 
@@ -106,7 +106,7 @@ where
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>> {
         Box::pin(async move {
             let path = file.path.clone();
-            let installed = self.install_whole(vote, meta, file).await;
+            let installed = self.check_and_install(vote, meta, file).await;
             // An installed file has another name by now. This deletes one that openraft did not need.
             _ = fs::remove_file(path);
             installed

@@ -14,20 +14,20 @@ use crate::raft::{NodeId, Vote};
 
 /// Acknowledgements by follower id. Bounded by the ids that this process ever replicated to.
 #[derive(Default)]
-pub struct Acked(Mutex<HashMap<NodeId, Follower>>);
+pub struct FollowerAcks(Mutex<HashMap<NodeId, FollowerAck>>);
 
-struct Follower {
+struct FollowerAck {
     /// Vote of the leader that the follower responded to.
     vote: Vote,
     index: u64,
     /// Entry that the follower had acknowledged and now reports as missing.
-    denies: Option<u64>,
+    lost_index: Option<u64>,
 }
 
-impl Acked {
+impl FollowerAcks {
     /// Last entry that this follower has acknowledged to the leader with that vote. Entries that it acknowledged to
     /// other leaders do not count, because they may have been replaced.
-    pub fn upto(&self, node: NodeId, vote: &Vote) -> Option<u64> {
+    pub fn acked_index(&self, node: NodeId, vote: &Vote) -> Option<u64> {
         let mut followers = self.0.lock();
         let known = followers.get(&node)?;
         if known.vote != *vote {
@@ -37,21 +37,21 @@ impl Acked {
         Some(known.index)
     }
 
-    pub fn acknowledged(&self, node: NodeId, vote: &Vote, index: u64) {
+    pub fn record_ack(&self, node: NodeId, vote: &Vote, index: u64) {
         let mut followers = self.0.lock();
         let known = followers.get(&node).filter(|follower| follower.vote == *vote).map_or(0, |known| known.index);
-        followers.insert(node, Follower { vote: *vote, index: index.max(known), denies: None });
+        followers.insert(node, FollowerAck { vote: *vote, index: index.max(known), lost_index: None });
     }
 
-    pub fn denied(&self, node: NodeId, index: u64) {
+    pub fn record_loss(&self, node: NodeId, index: u64) {
         if let Some(follower) = self.0.lock().get_mut(&node) {
-            follower.denies = Some(index);
+            follower.lost_index = Some(index);
         }
     }
 
     /// Entry that this follower had acknowledged and does not have any more, if there is one.
-    pub fn denies(&self, node: NodeId) -> Option<u64> {
-        self.0.lock().get(&node)?.denies
+    pub fn lost_index(&self, node: NodeId) -> Option<u64> {
+        self.0.lock().get(&node)?.lost_index
     }
 }
 
@@ -60,17 +60,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_counts_is_what_was_acknowledged_in_this_term() {
-        let (acked, old, new) = (Acked::default(), Vote::new(1, 7), Vote::new(2, 7));
-        assert_eq!(acked.upto(3, &old), None);
-        acked.acknowledged(3, &old, 10);
-        acked.acknowledged(3, &old, 9);
-        assert_eq!((acked.upto(3, &old), acked.upto(4, &old)), (Some(10), None));
-        acked.denied(3, 8);
-        assert_eq!((acked.denies(3), acked.upto(3, &new), acked.denies(3)), (Some(8), None, None));
-        acked.acknowledged(3, &new, 5);
-        acked.denied(3, 5);
-        acked.acknowledged(3, &new, 6);
-        assert_eq!((acked.upto(3, &new), acked.denies(3)), (Some(6), None), "it has it again");
+    fn only_acks_of_the_current_term_count() {
+        let (acked, old, new) = (FollowerAcks::default(), Vote::new(1, 7), Vote::new(2, 7));
+        assert_eq!(acked.acked_index(3, &old), None);
+        acked.record_ack(3, &old, 10);
+        acked.record_ack(3, &old, 9);
+        assert_eq!((acked.acked_index(3, &old), acked.acked_index(4, &old)), (Some(10), None));
+        acked.record_loss(3, 8);
+        assert_eq!((acked.lost_index(3), acked.acked_index(3, &new), acked.lost_index(3)), (Some(8), None, None));
+        acked.record_ack(3, &new, 5);
+        acked.record_loss(3, 5);
+        acked.record_ack(3, &new, 6);
+        assert_eq!((acked.acked_index(3, &new), acked.lost_index(3)), (Some(6), None), "it has it again");
     }
 }

@@ -7,15 +7,15 @@ use tokio::{sync::watch, time::Instant};
 /// Time of the last contact with a leader, which shows whether this node is isolated. openraft's `current_leader` does
 /// not: it stays set on a follower that was cut off, because with pre-votes the term never changes.
 #[derive(Clone, Debug)]
-pub struct Heard(Arc<watch::Sender<Option<Instant>>>);
+pub struct LeaderContact(Arc<watch::Sender<Option<Instant>>>);
 
-impl Default for Heard {
+impl Default for LeaderContact {
     fn default() -> Self {
         Self(Arc::new(watch::Sender::new(None)))
     }
 }
 
-impl Heard {
+impl LeaderContact {
     /// Time of the last contact with a leader; `None` if there was none since the start.
     pub fn last(&self) -> Option<Instant> {
         *self.0.borrow()
@@ -25,7 +25,7 @@ impl Heard {
         self.0.subscribe()
     }
 
-    pub(super) fn now(&self) {
+    pub(super) fn record(&self) {
         self.0.send_replace(Some(Instant::now()));
     }
 }

@@ -19,23 +19,23 @@ use crate::raft::NodeId;
 /// Rate limit for all snapshots of this node together. It leaves spare bandwidth on a gigabit link and on a disk.
 pub const BYTES_PER_SECOND: u64 = 50 << 20;
 /// Time for which a transfer still counts after its end.
-const LINGER: Duration = Duration::from_secs(10);
+const LINGER_TIME: Duration = Duration::from_secs(10);
 
 /// All transfers that this node sends.
 #[derive(Default)]
-pub struct Transfers(Mutex<TransfersInner>);
+pub struct OutgoingSnapshots(Mutex<OutgoingState>);
 
 #[derive(Default)]
-struct TransfersInner {
-    all: Vec<Transfer>,
+struct OutgoingState {
+    attempts: Vec<TransferAttempt>,
     count: u64,
     /// End of the time that the bytes sent so far take at the allowed bandwidth.
-    busy: Option<Instant>,
+    busy_until: Option<Instant>,
     /// Last index covered by a snapshot whose file may be damaged.
-    doubted: Option<u64>,
+    suspect_index: Option<u64>,
 }
 
-struct Transfer {
+struct TransferAttempt {
     number: u64,
     target: NodeId,
     /// Last index covered by the snapshot.
@@ -48,11 +48,11 @@ struct Transfer {
 
 /// A running transfer. Its end is recorded when this is dropped, however it ended.
 pub struct RunningTransfer {
-    transfers: Arc<Transfers>,
+    transfers: Arc<OutgoingSnapshots>,
     number: u64,
 }
 
-impl Transfers {
+impl OutgoingSnapshots {
     pub fn begin(self: &Arc<Self>, target: NodeId, index: u64) -> RunningTransfer {
         let number = self.0.lock().begin(target, index, Instant::now());
         RunningTransfer { transfers: Arc::clone(self), number }
@@ -60,76 +60,76 @@ impl Transfers {
 
     /// Lowest last index of all snapshots that are being sent, or were a moment ago. Transfers that take longer than
     /// `timeout` do not count.
-    pub fn oldest(&self, patience: Duration) -> Option<u64> {
-        self.0.lock().oldest(patience, Instant::now())
+    pub fn oldest_index(&self, timeout: Duration) -> Option<u64> {
+        self.0.lock().oldest_index(timeout, Instant::now())
     }
 
     /// Last index of a snapshot that another node did not accept although all of it had arrived. Returned once, to
     /// whoever checks the file.
-    pub fn take_doubted(&self) -> Option<u64> {
-        self.0.lock().doubted.take()
+    pub fn take_suspect(&self) -> Option<u64> {
+        self.0.lock().suspect_index.take()
     }
 
     /// Waits until the rate limit allows that many more bytes.
-    pub async fn pace(&self, bytes: u64) {
-        let at = self.0.lock().slot(bytes, Instant::now());
+    pub async fn throttle(&self, bytes: u64) {
+        let at = self.0.lock().reserve_bandwidth(bytes, Instant::now());
         sleep_until(at).await;
     }
 }
 
-impl TransfersInner {
+impl OutgoingState {
     /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
     fn begin(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
-        self.forget(now);
-        let tries = self.all.extract_if(.., |transfer| transfer.target == target && !transfer.arrived);
-        let began = tries.map(|transfer| transfer.began).min().unwrap_or(now);
+        self.prune(now);
+        let attempts = self.attempts.extract_if(.., |transfer| transfer.target == target && !transfer.arrived);
+        let began = attempts.map(|transfer| transfer.began).min().unwrap_or(now);
         self.count += 1;
-        self.all.push(Transfer { number: self.count, target, index, began, ended: None, arrived: false });
+        self.attempts.push(TransferAttempt { number: self.count, target, index, began, ended: None, arrived: false });
         self.count
     }
 
     fn end(&mut self, number: u64, now: Instant) {
-        if let Some(transfer) = self.numbered(number) {
+        if let Some(transfer) = self.attempt_mut(number) {
             transfer.ended = Some(now);
         }
     }
 
     /// The attempt with this number; `None` once another one has replaced it.
-    fn numbered(&mut self, number: u64) -> Option<&mut Transfer> {
-        self.all.iter_mut().find(|transfer| transfer.number == number)
+    fn attempt_mut(&mut self, number: u64) -> Option<&mut TransferAttempt> {
+        self.attempts.iter_mut().find(|transfer| transfer.number == number)
     }
 
-    fn forget(&mut self, now: Instant) {
-        self.all.retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < LINGER));
+    fn prune(&mut self, now: Instant) {
+        self.attempts.retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < LINGER_TIME));
     }
 
-    fn oldest(&mut self, patience: Duration, now: Instant) -> Option<u64> {
-        self.forget(now);
-        let counts = |transfer: &&Transfer| now.duration_since(transfer.began) < patience;
-        self.all.iter().filter(counts).map(|transfer| transfer.index).min()
+    fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
+        self.prune(now);
+        let counts = |transfer: &&TransferAttempt| now.duration_since(transfer.began) < timeout;
+        self.attempts.iter().filter(counts).map(|transfer| transfer.index).min()
     }
 
     /// Reserves bandwidth for that many bytes, and returns the time at which they may be sent.
-    fn slot(&mut self, bytes: u64, now: Instant) -> Instant {
-        let at = self.busy.map_or(now, |busy| busy.max(now));
-        self.busy = Some(at + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64));
+    fn reserve_bandwidth(&mut self, bytes: u64, now: Instant) -> Instant {
+        let at = self.busy_until.map_or(now, |busy| busy.max(now));
+        self.busy_until = Some(at + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64));
         at
     }
 }
 
 impl RunningTransfer {
     /// Records that the snapshot has arrived. The next one to this node is another transfer.
-    pub fn arrived(self) {
-        if let Some(transfer) = self.transfers.0.lock().numbered(self.number) {
+    pub fn mark_arrived(self) {
+        if let Some(transfer) = self.transfers.0.lock().attempt_mut(self.number) {
             transfer.arrived = true;
         }
     }
 
     /// Records that the file of the snapshot may be damaged.
-    pub fn doubted(self) {
+    pub fn mark_suspect(self) {
         let mut all = self.transfers.0.lock();
-        if let Some(index) = all.numbered(self.number).map(|transfer| transfer.index) {
-            all.doubted = Some(index);
+        if let Some(index) = all.attempt_mut(self.number).map(|transfer| transfer.index) {
+            all.suspect_index = Some(index);
         }
     }
 }
@@ -147,64 +147,64 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn what_was_sent_a_moment_ago_still_counts() {
-        let transfers = Arc::new(Transfers::default());
+    fn an_ended_transfer_counts_for_the_linger_time() {
+        let transfers = Arc::new(OutgoingSnapshots::default());
         let (old, _new) = (transfers.begin(1, 7), transfers.begin(2, 9));
-        assert_eq!(transfers.oldest(HOUR), Some(7));
+        assert_eq!(transfers.oldest_index(HOUR), Some(7));
         drop(old);
         let now = Instant::now();
-        let at = |patience, now| transfers.0.lock().oldest(patience, now);
-        assert_eq!(at(HOUR, now + LINGER / 2), Some(7));
-        assert_eq!(at(HOUR, now + LINGER * 3 / 2), Some(9));
-        assert_eq!(at(LINGER, now + LINGER * 3 / 2), None, "it takes too long");
+        let at = |timeout, now| transfers.0.lock().oldest_index(timeout, now);
+        assert_eq!(at(HOUR, now + LINGER_TIME / 2), Some(7));
+        assert_eq!(at(HOUR, now + LINGER_TIME * 3 / 2), Some(9));
+        assert_eq!(at(LINGER_TIME, now + LINGER_TIME * 3 / 2), None, "it takes too long");
     }
 
     #[test]
-    fn tries_that_follow_each_other_are_one_transfer_until_one_arrives() {
-        let (mut inner, began) = (TransfersInner::default(), Instant::now());
+    fn consecutive_retries_are_one_transfer_until_one_arrives() {
+        let (mut inner, began) = (OutgoingState::default(), Instant::now());
         let mut now = began;
-        let patience = LINGER * 10;
-        while now.duration_since(began) < patience {
+        let timeout = LINGER_TIME * 10;
+        while now.duration_since(began) < timeout {
             let number = inner.begin(1, 7, now);
-            assert_eq!(inner.oldest(patience, now), Some(7));
-            now += LINGER / 3;
+            assert_eq!(inner.oldest_index(timeout, now), Some(7));
+            now += LINGER_TIME / 3;
             inner.end(number, now);
-            now += LINGER / 3;
+            now += LINGER_TIME / 3;
         }
         let number = inner.begin(1, 7, now);
-        assert_eq!(inner.oldest(patience, now), None, "it was tried for long enough");
+        assert_eq!(inner.oldest_index(timeout, now), None, "it was tried for long enough");
         let other = inner.begin(2, 8, now);
-        assert_eq!(inner.oldest(patience, now), Some(8), "a transfer to another node counts by itself");
+        assert_eq!(inner.oldest_index(timeout, now), Some(8), "a transfer to another node counts by itself");
         inner.end(other, now);
 
-        inner.numbered(number).unwrap().arrived = true;
+        inner.attempt_mut(number).unwrap().arrived = true;
         inner.end(number, now);
-        let number = inner.begin(1, 9, now + LINGER / 2);
-        assert_eq!(inner.oldest(patience, now + LINGER * 2), Some(9), "the one before has arrived");
-        inner.end(number, now + LINGER * 2);
-        let later = now + LINGER * 4;
+        let number = inner.begin(1, 9, now + LINGER_TIME / 2);
+        assert_eq!(inner.oldest_index(timeout, now + LINGER_TIME * 2), Some(9), "the one before has arrived");
+        inner.end(number, now + LINGER_TIME * 2);
+        let later = now + LINGER_TIME * 4;
         inner.begin(1, 10, later);
-        assert_eq!(inner.oldest(patience, later + patience - LINGER), Some(10), "the one before is long over");
+        assert_eq!(inner.oldest_index(timeout, later + timeout - LINGER_TIME), Some(10), "the one before is long over");
     }
 
     #[test]
-    fn a_doubt_is_told_once() {
-        let transfers = Arc::new(Transfers::default());
-        transfers.begin(1, 7).arrived();
-        assert_eq!(transfers.take_doubted(), None);
-        transfers.begin(1, 8).doubted();
+    fn a_suspect_snapshot_is_reported_once() {
+        let transfers = Arc::new(OutgoingSnapshots::default());
+        transfers.begin(1, 7).mark_arrived();
+        assert_eq!(transfers.take_suspect(), None);
+        transfers.begin(1, 8).mark_suspect();
         drop(transfers.begin(1, 9));
-        assert_eq!((transfers.take_doubted(), transfers.take_doubted()), (Some(8), None));
+        assert_eq!((transfers.take_suspect(), transfers.take_suspect()), (Some(8), None));
     }
 
     #[test]
-    fn all_together_keep_to_the_bandwidth() {
-        let mut inner = TransfersInner::default();
+    fn all_transfers_share_one_rate_limit() {
+        let mut inner = OutgoingState::default();
         let began = Instant::now();
-        let last = (0..200).map(|_| inner.slot(1 << 20, began)).last().unwrap();
+        let last = (0..200).map(|_| inner.reserve_bandwidth(1 << 20, began)).last().unwrap();
         let seconds = (last - began).as_secs_f64();
         assert!((3.9..4.0).contains(&seconds), "200 MiB took {seconds} s");
         let later = last + HOUR;
-        assert_eq!(inner.slot(1, later), later, "unused bandwidth is not saved up");
+        assert_eq!(inner.reserve_bandwidth(1, later), later, "unused bandwidth is not saved up");
     }
 }

@@ -29,7 +29,9 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{follower_acks::Acked, outgoing_snapshots::Transfers, snapshot_file::SnapshotFile, snapshot_transfer};
+use super::{
+    follower_acks::FollowerAcks, outgoing_snapshots::OutgoingSnapshots, snapshot_file::SnapshotFile, snapshot_transfer,
+};
 use crate::{
     codec,
     error::{Error, Result},
@@ -38,9 +40,9 @@ use crate::{
         local::Local,
         protocol::{
             hello::Lane,
-            raft_rpc::{RaftReply, RaftRequest},
+            raft_rpc::{RaftRequest, RaftResponse},
         },
-        rpc::link_slot::Slot,
+        rpc::link_slot::LinkSlot,
     },
     raft::{Entry, NodeId, Payload, Peer, TypeConfig, Vote},
 };
@@ -50,44 +52,44 @@ use crate::{
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
 /// Minimum interval between two log lines of one client about a wrong node at its peer's address.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections by node and address.
-type Slots = Arc<Mutex<HashMap<(NodeId, String), Arc<Slot>>>>;
+type LinkSlots = Arc<Mutex<HashMap<(NodeId, String), Arc<LinkSlot>>>>;
 
 /// Present address of each peer. openraft keeps a client for as long as it leads, even when the peer's address changes.
-type Addrs = Arc<Mutex<HashMap<NodeId, String>>>;
+type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
 
 /// Makes clients for openraft.
 #[derive(Clone)]
 pub struct Network {
     local: Arc<Local>,
-    addrs: Addrs,
-    acked: Arc<Acked>,
+    addrs: PeerAddrs,
+    follower_acks: Arc<FollowerAcks>,
     /// Connection for urgent requests to each peer. Bounded by the addresses that peers had during the life of this
     /// process.
-    beats: Slots,
-    transfers: Arc<Transfers>,
+    beat_links: LinkSlots,
+    transfers: Arc<OutgoingSnapshots>,
 }
 
 impl Network {
     pub fn new(local: Arc<Local>) -> Self {
         Self {
             local,
-            addrs: Addrs::default(),
-            acked: Arc::default(),
-            beats: Slots::default(),
+            addrs: PeerAddrs::default(),
+            follower_acks: Arc::default(),
+            beat_links: LinkSlots::default(),
             transfers: Arc::default(),
         }
     }
 
     /// The entries that followers have acknowledged.
-    pub(crate) fn acked(&self) -> Arc<Acked> {
-        Arc::clone(&self.acked)
+    pub(crate) fn follower_acks(&self) -> Arc<FollowerAcks> {
+        Arc::clone(&self.follower_acks)
     }
 
     /// Sets the present addresses of all peers. Existing connections are kept.
@@ -97,19 +99,31 @@ impl Network {
     }
 
     /// The snapshots that this node sends.
-    pub fn transfers(&self) -> Arc<Transfers> {
+    pub fn transfers(&self) -> Arc<OutgoingSnapshots> {
         Arc::clone(&self.transfers)
     }
 
     fn client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
-        let beat = {
-            let mut beats = self.beats.lock();
+        let beat_link = {
+            let mut beats = self.beat_links.lock();
             Arc::clone(beats.entry((target, node.addr.clone())).or_default())
         };
-        let own = Arc::default();
+        let append_link = Arc::default();
         let (local, transfers) = (Arc::clone(&self.local), Arc::clone(&self.transfers));
-        let (addr, addrs, acked) = (node.addr.clone(), Arc::clone(&self.addrs), Arc::clone(&self.acked));
-        PeerClient { local, target, addr, addrs, acked, lane, own, beat, transfers, complained: None }
+        let (addr, addrs, follower_acks) =
+            (node.addr.clone(), Arc::clone(&self.addrs), Arc::clone(&self.follower_acks));
+        PeerClient {
+            local,
+            target,
+            addr,
+            addrs,
+            follower_acks,
+            lane,
+            append_link,
+            beat_link,
+            transfers,
+            logged_at: None,
+        }
     }
 }
 
@@ -135,17 +149,17 @@ pub struct PeerClient {
     target: NodeId,
     /// Address of the target: first the one with which openraft made this client, later the one in `addrs`.
     addr: String,
-    addrs: Addrs,
-    acked: Arc<Acked>,
+    addrs: PeerAddrs,
+    follower_acks: Arc<FollowerAcks>,
     /// The lane for which openraft made this client. Votes and leadership transfers are urgent even on an ordinary
     /// client.
     lane: Lane,
     /// Connection for entries.
-    own: Arc<Slot>,
+    append_link: Arc<LinkSlot>,
     /// Connection for urgent requests, shared by all clients of this peer.
-    beat: Arc<Slot>,
-    transfers: Arc<Transfers>,
-    complained: Option<Instant>,
+    beat_link: Arc<LinkSlot>,
+    transfers: Arc<OutgoingSnapshots>,
+    logged_at: Option<Instant>,
 }
 
 impl PeerClient {
@@ -155,48 +169,54 @@ impl PeerClient {
         }
     }
 
-    async fn ask(&mut self, request: &RaftRequest, option: &RPCOption) -> Result<RaftReply, RPCError<TypeConfig>> {
+    async fn request(
+        &mut self,
+        request: &RaftRequest,
+        option: &RPCOption,
+    ) -> Result<RaftResponse, RPCError<TypeConfig>> {
         let (lane, slot, within) = match (self.lane, request) {
-            (Lane::Raft, RaftRequest::Append { .. }) => (Lane::Raft, &self.own, APPEND_TIMEOUT.max(option.hard_ttl())),
-            _ => (Lane::Beat, &self.beat, option.hard_ttl()),
+            (Lane::Raft, RaftRequest::Append { .. }) => {
+                (Lane::Raft, &self.append_link, APPEND_TIMEOUT.max(option.hard_ttl()))
+            }
+            _ => (Lane::Beat, &self.beat_link, option.hard_ttl()),
         };
         let (slot, deadline) = (Arc::clone(slot), Instant::now() + within);
         self.update_addr();
-        let link = slot.link(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
-            self.complain(&e);
+        let link = slot.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
+            self.log_refusal(&e);
             RPCError::Unreachable(unreachable(&e))
         })?;
         let body = codec::body(request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         let left = deadline.saturating_duration_since(Instant::now());
-        let answer = link.request(Bytes::from(body), left).await;
-        let reply = answer.and_then(|body| codec::from_body(&body));
+        let response = link.request(Bytes::from(body), left).await;
+        let reply = response.and_then(|body| codec::from_body(&body));
         reply.map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 
     /// Logs that the wrong node responds at the peer's address, so that an operator learns of it. A peer that does not
     /// respond is routine.
-    fn complain(&mut self, error: &Error) {
+    fn log_refusal(&mut self, error: &Error) {
         if let Error::Refused(why) = error
-            && self.is_time_to_complain()
+            && self.should_log()
         {
             tracing::warn!(node = format!("{:016x}", self.target), "a peer is not the expected node: {why}");
         }
     }
 
-    fn is_time_to_complain(&mut self) -> bool {
-        let due = self.complained.is_none_or(|at| at.elapsed() > COMPLAIN_EVERY);
+    fn should_log(&mut self) -> bool {
+        let due = self.logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL);
         if due {
-            self.complained = Some(Instant::now());
+            self.logged_at = Some(Instant::now());
         }
         due
     }
 
     /// Records and logs that the follower has lost an entry which it had acknowledged, and returns the error. The
     /// follower gets no more entries, because openraft counts the missing ones as replicated on it.
-    fn went_back(&mut self, index: u64) -> RPCError<TypeConfig> {
-        self.acked.denied(self.target, index);
+    fn report_lost_entry(&mut self, index: u64) -> RPCError<TypeConfig> {
+        self.follower_acks.record_loss(self.target, index);
         let why = format!("it does not have entry {index} any more, which it had acknowledged: its log went back");
-        if self.is_time_to_complain() {
+        if self.should_log() {
             tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
         }
         RPCError::Unreachable(unreachable(&Error::unavailable(why)))
@@ -206,32 +226,39 @@ impl PeerClient {
         &mut self,
         vote: &Vote,
         snapshot: &Snapshot<CommittedLeaderId, NodeId, Peer, SnapshotFile>,
-        step: Duration,
+        step_timeout: Duration,
     ) -> Result<Vote, StreamingError<TypeConfig>> {
         self.update_addr();
         // Registered before the connection is made, or the log could be purged beyond this snapshot meanwhile.
         let running = self.transfers.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         let dialed = dial(&self.local, &self.addr, Lane::Bulk, Some(self.target)).await;
-        let (mut stream, _) = dialed.inspect_err(|e| self.complain(e)).map_err(|e| unreachable(&e))?;
-        let sent =
-            snapshot_transfer::send(&mut stream, vote, &snapshot.meta, &snapshot.snapshot, &self.transfers, step).await;
+        let (mut stream, _) = dialed.inspect_err(|e| self.log_refusal(e)).map_err(|e| unreachable(&e))?;
+        let sent = snapshot_transfer::send(
+            &mut stream,
+            vote,
+            &snapshot.meta,
+            &snapshot.snapshot,
+            &self.transfers,
+            step_timeout,
+        )
+        .await;
         match &sent {
-            Ok(_) => running.arrived(),
+            Ok(_) => running.mark_arrived(),
             Err(Error::Unavailable(_)) => {}
-            Err(_) => running.doubted(),
+            Err(_) => running.mark_suspect(),
         }
         sent.map_err(|e| StreamingError::Network(NetworkError::new(&e)))
     }
 }
 
 /// Sends a request without waiting for a response; false when that is not possible now.
-fn tell(slot: &Slot, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
-    let (Some(link), Ok(body)) = (slot.live(), codec::body(&RaftRequest::from(rpc))) else { return false };
-    link.tell(body.into()).unwrap_or(false)
+fn try_send_append(slot: &LinkSlot, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let (Some(link), Ok(body)) = (slot.open_link(), codec::body(&RaftRequest::from(rpc))) else { return false };
+    link.try_notify(body.into()).unwrap_or(false)
 }
 
 /// The responses to a stream of appends.
-type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 
@@ -244,22 +271,22 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let all = rpc.entries.len();
-        rpc.entries.truncate(fitting(&rpc.entries));
+        rpc.entries.truncate(entries_that_fit(&rpc.entries));
         let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id));
         // Read before the request is sent. The follower may acknowledge more entries on the other lane meanwhile, which
         // it did not necessarily have when it responded here.
-        let promised = self.acked.upto(self.target, &rpc.vote);
-        let reply = self.ask(&RaftRequest::from(&rpc), &option).await?;
-        let reply = reply.append().map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
+        let promised = self.follower_acks.acked_index(self.target, &rpc.vote);
+        let reply = self.request(&RaftRequest::from(&rpc), &option).await?;
+        let reply = reply.into_append().map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         match (&reply, prev) {
             (AppendEntriesResponse::Conflict, Some(prev)) if Some(prev.index) <= promised => {
-                return Err(self.went_back(prev.index));
+                return Err(self.report_lost_entry(prev.index));
             }
             (AppendEntriesResponse::Success, _) if last.is_some() => {
-                self.acked.acknowledged(self.target, &rpc.vote, last.map_or(0, |id| id.index));
+                self.follower_acks.record_ack(self.target, &rpc.vote, last.map_or(0, |id| id.index));
             }
             (AppendEntriesResponse::PartialSuccess(Some(upto)), _) => {
-                self.acked.acknowledged(self.target, &rpc.vote, upto.index);
+                self.follower_acks.record_ack(self.target, &rpc.vote, upto.index);
             }
             _ => {}
         }
@@ -278,17 +305,17 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Replies<'s>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (slot, mut met) = (Arc::clone(&self.own), false);
-        let asked = input.filter_map(move |rpc| {
-            let told = met && rpc.entries.is_empty() && tell(&slot, &rpc);
-            met = true;
-            future::ready((!told).then_some(rpc))
+        let (slot, mut has_begun) = (Arc::clone(&self.append_link), false);
+        let awaited = input.filter_map(move |rpc| {
+            let is_sent = has_begun && rpc.entries.is_empty() && try_send_append(&slot, &rpc);
+            has_begun = true;
+            future::ready((!is_sent).then_some(rpc))
         });
-        stream_append_sequential(self, asked, option)
+        stream_append_sequential(self, awaited, option)
     }
 
     async fn vote(
@@ -296,8 +323,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.ask(&RaftRequest::Vote((&rpc).into()), &option).await?;
-        reply.vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        let reply = self.request(&RaftRequest::Vote((&rpc).into()), &option).await?;
+        reply.into_vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 
     async fn pre_vote(
@@ -305,8 +332,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.ask(&RaftRequest::PreVote((&rpc).into()), &option).await?;
-        reply.vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        let reply = self.request(&RaftRequest::PreVote((&rpc).into()), &option).await?;
+        reply.into_vote().map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 
     async fn full_snapshot(
@@ -328,13 +355,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.ask(&RaftRequest::from(&rpc), &option).await?;
-        reply.transfer().map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        let reply = self.request(&RaftRequest::from(&rpc), &option).await?;
+        reply.into_transfer().map_err(|e| RPCError::Network(NetworkError::new(&e)))
     }
 }
 
 /// Number of entries that go into one append: at least one.
-fn fitting(entries: &[Entry]) -> usize {
+fn entries_that_fit(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let mut fits = |entry: &Entry| {
         if let openraft::EntryPayload::Normal(Payload(payload)) = &entry.payload {

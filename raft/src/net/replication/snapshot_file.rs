@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Prefix of the names of incomplete files.
-const PARTIAL: &str = "incoming-partial-";
+const PARTIAL_PREFIX: &str = "incoming-partial-";
 
 /// Path of a snapshot file, as openraft passes it around. A received file belongs to the code that gets its path, which
 /// renames or deletes it. A file that still has the name under which it arrived is deleted at the next start.
@@ -39,10 +39,10 @@ impl IncomingSnapshot {
     /// of other snapshots.
     pub fn open(dir: &Path, meta: &WireSnapshotMeta, len: u64) -> Result<Self> {
         let (index, term) = meta.last.map_or((0, 0), |id| (id.index, id.term));
-        let name = format!("{PARTIAL}{index}-{term}-{len}.tmp");
+        let name = format!("{PARTIAL_PREFIX}{index}-{term}-{len}.tmp");
         let path = dir.join(&name);
         let io = |e: io::Error| Error::fatal(format!("cannot create {}: {e}", path.display()));
-        remove_files(dir, |other| other.starts_with(PARTIAL) && other != name).map_err(io)?;
+        remove_files(dir, |other| other.starts_with(PARTIAL_PREFIX) && other != name).map_err(io)?;
         let mut options = fs::OpenOptions::new();
         let file = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(&path).map_err(io)?;
         if file.metadata().map_err(io)?.len() > len {
@@ -52,16 +52,17 @@ impl IncomingSnapshot {
     }
 
     /// Renames the complete file to a unique name, and returns its path.
-    pub fn whole(self) -> Result<SnapshotFile> {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let path = self.path.with_file_name(format!("incoming-{}.tmp", COUNT.fetch_add(1, Ordering::Relaxed)));
+    pub fn finish(self) -> Result<SnapshotFile> {
+        static NEXT_FILE_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let path =
+            self.path.with_file_name(format!("incoming-{}.tmp", NEXT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed)));
         fs::rename(&self.path, &path)
             .map_err(|e| Error::fatal(format!("cannot rename {}: {e}", self.path.display())))?;
         Ok(SnapshotFile { path })
     }
 
     /// Deletes the file, because no transfer may resume from it, and returns the reason as an error.
-    pub fn worthless(&self, why: impl std::fmt::Display) -> Error {
+    pub fn discard(&self, why: impl std::fmt::Display) -> Error {
         _ = fs::remove_file(&self.path);
         Error::refused(why)
     }
@@ -69,14 +70,14 @@ impl IncomingSnapshot {
 
 /// Deletes files that transfers left behind when the process was killed. An incomplete snapshot beyond `applied` is
 /// kept: it may be offered again, and its checksum tells whether the bytes are good.
-pub(crate) fn clean(dir: &Path, applied: u64) -> io::Result<()> {
-    let useful = |name: &str| index_of(name).is_some_and(|index| index > applied);
+pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()> {
+    let useful = |name: &str| partial_file_index(name).is_some_and(|index| index > applied);
     remove_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
 /// Last index of the snapshot that an incomplete file belongs to.
-fn index_of(name: &str) -> Option<u64> {
-    name.strip_prefix(PARTIAL)?.split('-').next()?.parse().ok()
+fn partial_file_index(name: &str) -> Option<u64> {
+    name.strip_prefix(PARTIAL_PREFIX)?.split('-').next()?.parse().ok()
 }
 
 fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
@@ -103,7 +104,7 @@ mod tests {
         }
     }
     #[test]
-    fn what_arrived_of_a_snapshot_stays_and_what_is_of_another_goes() {
+    fn a_partial_file_is_kept_only_for_the_same_snapshot() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join("incoming-3.tmp"), b"somebody has it").unwrap();
         let open = |index, len| IncomingSnapshot::open(temp.path(), &meta(index), len).unwrap();
@@ -114,7 +115,7 @@ mod tests {
         open(7, 10).file.write_all_at(b"more than it has", 0).unwrap();
         assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0, "it cannot be of this one");
         open(7, 10).file.write_all_at(b"state", 0).unwrap();
-        open(7, 10).worthless("");
+        open(7, 10).discard("");
         assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0);
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 2);
     }
@@ -122,11 +123,11 @@ mod tests {
     #[test]
     fn leftovers_are_deleted_and_nothing_else() {
         let temp = tempfile::tempdir().unwrap();
-        let part = |index| format!("{PARTIAL}{index}-1-10.tmp");
+        let part = |index| format!("{PARTIAL_PREFIX}{index}-1-10.tmp");
         for name in ["incoming-3.tmp", "identity", "incoming-3", "other.tmp", &part(7), &part(8)] {
             fs::write(temp.path().join(name), name).unwrap();
         }
-        clean(temp.path(), 7).unwrap();
+        remove_stale_snapshots(temp.path(), 7).unwrap();
         let mut left: Vec<_> = fs::read_dir(temp.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, ["identity", "incoming-3", &part(8), "other.tmp"]);

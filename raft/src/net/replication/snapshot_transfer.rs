@@ -27,14 +27,14 @@ use tokio::{
 
 use super::{
     consensus::Consensus,
-    outgoing_snapshots::Transfers,
+    outgoing_snapshots::OutgoingSnapshots,
     snapshot_file::{IncomingSnapshot, SnapshotFile},
 };
 use crate::{
-    disk::check_room,
+    disk::check_free_space,
     error::{Error, Result},
     net::{
-        local::snapshot_progress::{Arrival, Arriving},
+        local::snapshot_progress::{ProgressGuard, SnapshotProgress},
         protocol::frame,
         transport::stream::Stream,
     },
@@ -45,15 +45,15 @@ use crate::{
 /// Bytes of the file in one frame.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame on this lane: a chunk and its envelope.
-const FRAME_MAX: usize = CHUNK_BYTES + 4096;
+const BULK_FRAME_BYTES_MAX: usize = CHUNK_BYTES + 4096;
 /// Timeout of the receiver for each read and write.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of the `Installing` messages of a receiver.
-const INSTALLING_EVERY: Duration = Duration::from_secs(2);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A message of the transfer. It is sent, so variants may only be added at the end.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum TransferPart {
+pub(crate) enum SnapshotMessage {
     Offer {
         vote: WireVote,
         meta: WireSnapshotMeta,
@@ -91,58 +91,60 @@ pub(crate) async fn send(
     vote: &Vote,
     meta: &SnapshotMeta,
     file: &SnapshotFile,
-    transfers: &Transfers,
-    step: Duration,
+    transfers: &OutgoingSnapshots,
+    step_timeout: Duration,
 ) -> Result<Vote> {
-    let mut from = File::open(&file.path).map_err(|e| failed("open", &file.path, &e))?;
-    let len = from.metadata().map_err(|e| failed("read", &file.path, &e))?.len();
-    write(stream, &TransferPart::Offer { vote: vote.into(), meta: meta.into(), len }, step).await?;
-    let (mut offset, mut crc) = match read(stream, step).await? {
-        TransferPart::Have { bytes, crc } => {
-            agreed(&mut from, len, bytes, crc).await.map_err(|e| failed("read", &file.path, &e))?
+    let mut from = File::open(&file.path).map_err(|e| file_error("open", &file.path, &e))?;
+    let len = from.metadata().map_err(|e| file_error("read", &file.path, &e))?.len();
+    write_message(stream, &SnapshotMessage::Offer { vote: vote.into(), meta: meta.into(), len }, step_timeout).await?;
+    let (mut offset, mut crc) = match read_message(stream, step_timeout).await? {
+        SnapshotMessage::Have { bytes, crc } => {
+            resume_offset(&mut from, len, bytes, crc).await.map_err(|e| file_error("read", &file.path, &e))?
         }
-        TransferPart::Failed(why) => return Err(Error::unavailable(why)),
-        _ => return Err(unexpected()),
+        SnapshotMessage::Failed(why) => return Err(Error::unavailable(why)),
+        _ => return Err(unexpected_message()),
     };
-    write(stream, &TransferPart::From { offset }, step).await?;
+    write_message(stream, &SnapshotMessage::From { offset }, step_timeout).await?;
     while offset < len {
         let want = (len - offset).min(CHUNK_BYTES as u64) as usize;
         let chunk;
-        (from, chunk) = blocking(move || {
+        (from, chunk) = run_blocking(move || {
             let mut chunk = vec![0; want];
             from.read_exact_at(&mut chunk, offset).map(|()| (from, chunk))
         })
         .await
-        .map_err(|e| failed("read", &file.path, &e))?;
+        .map_err(|e| file_error("read", &file.path, &e))?;
         crc.update(&chunk);
         offset += chunk.len() as u64;
-        transfers.pace(chunk.len() as u64).await;
-        write(stream, &TransferPart::Chunk(chunk.into()), step).await?;
+        transfers.throttle(chunk.len() as u64).await;
+        write_message(stream, &SnapshotMessage::Chunk(chunk.into()), step_timeout).await?;
     }
-    write(stream, &TransferPart::End { crc: crc.finalize() }, step).await?;
+    write_message(stream, &SnapshotMessage::End { crc: crc.finalize() }, step_timeout).await?;
     loop {
-        match read(stream, step).await? {
-            TransferPart::Installing => {}
-            TransferPart::Installed { vote } => return Ok(vote.into()),
-            TransferPart::Failed(why) => return Err(Error::refused(format!("the snapshot was not installed: {why}"))),
-            _ => return Err(unexpected()),
+        match read_message(stream, step_timeout).await? {
+            SnapshotMessage::Installing => {}
+            SnapshotMessage::Installed { vote } => return Ok(vote.into()),
+            SnapshotMessage::Failed(why) => {
+                return Err(Error::refused(format!("the snapshot was not installed: {why}")));
+            }
+            _ => return Err(unexpected_message()),
         }
     }
 }
 
 /// Offset at which the transfer resumes, and the checksum of the file up to there. The other side has `bytes` bytes
 /// with the checksum `crc`: the transfer resumes after them if the file begins with them, else at 0.
-async fn agreed(file: &mut File, len: u64, bytes: u64, crc: u32) -> io::Result<(u64, crc32fast::Hasher)> {
+async fn resume_offset(file: &mut File, len: u64, bytes: u64, crc: u32) -> io::Result<(u64, crc32fast::Hasher)> {
     if bytes == 0 || bytes > len {
         return Ok((0, crc32fast::Hasher::new()));
     }
     let file = file.try_clone()?;
-    let ours = blocking(move || checksum(&file, bytes)).await?;
+    let ours = run_blocking(move || prefix_checksum(&file, bytes)).await?;
     Ok(if ours.clone().finalize() == crc { (bytes, ours) } else { (0, crc32fast::Hasher::new()) })
 }
 
 /// Checksum of the first bytes of a file.
-fn checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
+fn prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
     let mut crc = crc32fast::Hasher::new();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut offset = 0;
@@ -157,24 +159,26 @@ fn checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
 
 /// Receives snapshots, one at a time.
 #[derive(Default)]
-pub(crate) struct Receiver {
-    arrival: Arc<Arrival>,
+pub(crate) struct SnapshotReceiver {
+    progress: Arc<SnapshotProgress>,
     /// Held by the transfer that is running.
-    turn: Mutex<()>,
+    transfer_lock: Mutex<()>,
     /// Term and number of the newest offer, which preempts an older transfer.
-    newest: watch::Sender<(u64, u64)>,
+    newest_offer: watch::Sender<(u64, u64)>,
 }
 
-impl Receiver {
-    pub fn new(arrival: Arc<Arrival>) -> Self {
-        Self { arrival, ..Self::default() }
+impl SnapshotReceiver {
+    pub fn new(progress: Arc<SnapshotProgress>) -> Self {
+        Self { progress, ..Self::default() }
     }
 
     /// Receives one snapshot into `dir`, installs it through `consensus`, and responds to the sender.
     pub async fn receive(&self, stream: &mut Stream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
-        let TransferPart::Offer { vote, meta, len } = read(stream, IDLE_MAX).await? else { return Err(unexpected()) };
+        let SnapshotMessage::Offer { vote, meta, len } = read_message(stream, IDLE_TIMEOUT).await? else {
+            return Err(unexpected_message());
+        };
         let mut mine = None;
-        self.newest.send_if_modified(|(term, number)| {
+        self.newest_offer.send_if_modified(|(term, number)| {
             if vote.term >= *term {
                 (*term, *number) = (vote.term, *number + 1);
                 mine = Some(*number);
@@ -183,19 +187,19 @@ impl Receiver {
         });
         let outcome = match mine {
             None => Err(Error::refused("a newer leader sends a snapshot")),
-            Some(mine) => self.take(stream, dir, consensus, mine, (vote, meta, len)).await,
+            Some(mine) => self.receive_and_install(stream, dir, consensus, mine, (vote, meta, len)).await,
         };
         let (part, result) = match outcome {
-            Ok(vote) => (TransferPart::Installed { vote: (&vote).into() }, Ok(())),
+            Ok(vote) => (SnapshotMessage::Installed { vote: (&vote).into() }, Ok(())),
             // The connection is gone, so the sender cannot be notified.
             Err(gone @ Error::Unavailable(_)) => return Err(gone),
-            Err(e) => (TransferPart::Failed(e.to_string()), Err(e)),
+            Err(e) => (SnapshotMessage::Failed(e.to_string()), Err(e)),
         };
-        write(stream, &part, IDLE_MAX).await?;
+        write_message(stream, &part, IDLE_TIMEOUT).await?;
         result
     }
 
-    async fn take(
+    async fn receive_and_install(
         &self,
         stream: &mut Stream,
         dir: &Path,
@@ -203,26 +207,26 @@ impl Receiver {
         mine: u64,
         (vote, meta, len): (WireVote, WireSnapshotMeta, u64),
     ) -> Result<Vote> {
-        let mut newest = self.newest.subscribe();
-        let _turn = self.turn.lock().await;
-        let arriving = self.arrival.begin();
+        let mut newest = self.newest_offer.subscribe();
+        let _lock = self.transfer_lock.lock().await;
+        let progress = self.progress.begin();
         // The disk needs free space for twice the size: the file, and the checkpoint that is built from it beside the
         // present one. An installation that fails would end the node.
-        check_room(dir, len.saturating_mul(2))
+        check_free_space(dir, len.saturating_mul(2))
             .map_err(|e| Error::refused(format!("a snapshot is not accepted: {}", e.why())))?;
         let incoming = IncomingSnapshot::open(dir, &meta, len)?;
         let meta = meta.try_into()?;
         tokio::select! {
-            received = receive_file(stream, &incoming, len, &arriving) => received?,
+            received = receive_file(stream, &incoming, len, &progress) => received?,
             _ = newest.wait_for(|(_, number)| *number != mine) => return Err(Error::unavailable("a newer transfer has begun")),
         }
-        let install = consensus.install(vote.into(), meta, incoming.whole()?);
+        let install = consensus.install(vote.into(), meta, incoming.finish()?);
         let mut install = std::pin::pin!(install);
         loop {
-            match timeout(INSTALLING_EVERY, &mut install).await {
+            match timeout(KEEPALIVE_INTERVAL, &mut install).await {
                 Ok(installed) => return installed,
                 // An installation that has begun is finished even when the sender is gone.
-                Err(_) => _ = write(stream, &TransferPart::Installing, IDLE_MAX).await,
+                Err(_) => _ = write_message(stream, &SnapshotMessage::Installing, IDLE_TIMEOUT).await,
             }
         }
     }
@@ -232,73 +236,73 @@ async fn receive_file(
     stream: &mut Stream,
     incoming: &IncomingSnapshot,
     len: u64,
-    arriving: &Arriving<'_>,
+    progress: &ProgressGuard<'_>,
 ) -> Result<()> {
     let io = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
     let mut to = incoming.file.try_clone().map_err(io)?;
     let have = to.metadata().map_err(io)?.len();
     let mut crc;
-    (to, crc) = blocking(move || checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
-    write(stream, &TransferPart::Have { bytes: have, crc: crc.clone().finalize() }, IDLE_MAX).await?;
-    let mut got = match read(stream, IDLE_MAX).await? {
-        TransferPart::From { offset } if offset == have => have,
-        TransferPart::From { offset: 0 } => {
+    (to, crc) = run_blocking(move || prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
+    write_message(stream, &SnapshotMessage::Have { bytes: have, crc: crc.clone().finalize() }, IDLE_TIMEOUT).await?;
+    let mut got = match read_message(stream, IDLE_TIMEOUT).await? {
+        SnapshotMessage::From { offset } if offset == have => have,
+        SnapshotMessage::From { offset: 0 } => {
             crc = crc32fast::Hasher::new();
             0
         }
-        _ => return Err(unexpected()),
+        _ => return Err(unexpected_message()),
     };
     to.set_len(got).map_err(io)?;
     loop {
-        arriving.note(got, len);
-        match read(stream, IDLE_MAX).await? {
-            TransferPart::Chunk(chunk) => {
+        progress.set_progress(got, len);
+        match read_message(stream, IDLE_TIMEOUT).await? {
+            SnapshotMessage::Chunk(chunk) => {
                 let at = got;
                 got += chunk.len() as u64;
                 if got > len {
-                    return Err(incoming.worthless(format!("a snapshot longer than its {len} bytes")));
+                    return Err(incoming.discard(format!("a snapshot longer than its {len} bytes")));
                 }
                 crc.update(&chunk);
-                to = blocking(move || to.write_all_at(&chunk, at).map(|()| to)).await.map_err(io)?;
+                to = run_blocking(move || to.write_all_at(&chunk, at).map(|()| to)).await.map_err(io)?;
             }
-            TransferPart::End { crc: right } if got == len && crc.clone().finalize() == right => {
-                return blocking(move || to.sync_all()).await.map_err(io);
+            SnapshotMessage::End { crc: right } if got == len && crc.clone().finalize() == right => {
+                return run_blocking(move || to.sync_all()).await.map_err(io);
             }
-            TransferPart::End { .. } => {
-                return Err(incoming.worthless("the snapshot is damaged: length or checksum differ"));
+            SnapshotMessage::End { .. } => {
+                return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
             }
-            _ => return Err(unexpected()),
+            _ => return Err(unexpected_message()),
         }
     }
 }
 
-async fn write(stream: &mut Stream, part: &TransferPart, within: Duration) -> Result<()> {
+async fn write_message(stream: &mut Stream, part: &SnapshotMessage, within: Duration) -> Result<()> {
     let bytes = frame::encode(part)?;
     let write = async {
         stream.write_all(&bytes).await?;
         stream.flush().await
     };
-    timeout(within, write).await.map_err(|_| stalled(within))?.map_err(Error::unavailable)
+    timeout(within, write).await.map_err(|_| stall_error(within))?.map_err(Error::unavailable)
 }
 
-async fn read(stream: &mut Stream, within: Duration) -> Result<TransferPart> {
-    let part = timeout(within, frame::read(stream, FRAME_MAX)).await.map_err(|_| stalled(within))??;
+async fn read_message(stream: &mut Stream, within: Duration) -> Result<SnapshotMessage> {
+    let part = timeout(within, frame::read(stream, BULK_FRAME_BYTES_MAX)).await.map_err(|_| stall_error(within))??;
     part.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn failed(what: &str, path: &Path, error: &io::Error) -> Error {
+fn file_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} the snapshot {}: {error}", path.display()))
 }
 
-fn stalled(within: Duration) -> Error {
+fn stall_error(within: Duration) -> Error {
     Error::unavailable(format!("the snapshot transfer stood still for {within:?}"))
 }
 
-fn unexpected() -> Error {
+fn unexpected_message() -> Error {
     Error::refused("an unexpected part of a snapshot transfer")
 }
 
@@ -310,18 +314,18 @@ mod tests {
 
     use super::*;
 
-    async fn received(len: u64, parts: Vec<TransferPart>) -> Result<Vec<u8>> {
+    async fn receive_messages(len: u64, parts: Vec<SnapshotMessage>) -> Result<Vec<u8>> {
         let temp = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = Stream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         let mut receiver = Stream::Plain(listener.accept().await.unwrap().0);
-        write(&mut sender, &TransferPart::From { offset: 0 }, IDLE_MAX).await.unwrap();
+        write_message(&mut sender, &SnapshotMessage::From { offset: 0 }, IDLE_TIMEOUT).await.unwrap();
         for part in &parts {
-            write(&mut sender, part, IDLE_MAX).await.unwrap();
+            write_message(&mut sender, part, IDLE_TIMEOUT).await.unwrap();
         }
         sender.shutdown().await.unwrap();
         let incoming = IncomingSnapshot::open(temp.path(), &meta(9), len).unwrap();
-        let got = receive_file(&mut receiver, &incoming, len, &Arrival::default().begin()).await;
+        let got = receive_file(&mut receiver, &incoming, len, &SnapshotProgress::default().begin()).await;
         let stays = matches!(got, Ok(()) | Err(Error::Unavailable(_)));
         let bytes = fs::read(&incoming.path);
         assert!(bytes.is_ok() || !stays);
@@ -336,10 +340,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_the_file_begins_with_is_gone_on_from() {
+    async fn a_transfer_resumes_only_after_a_matching_prefix() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all_at(b"statestate", 0).unwrap();
-        let mut from = async |bytes, crc| agreed(&mut file, 10, bytes, crc).await.unwrap().0;
+        let mut from = async |bytes, crc| resume_offset(&mut file, 10, bytes, crc).await.unwrap().0;
         assert_eq!(from(5, crc32fast::hash(b"state")).await, 5);
         assert_eq!(from(5, crc32fast::hash(b"other")).await, 0);
         assert_eq!(from(11, crc32fast::hash(b"statestate!")).await, 0);
@@ -347,20 +351,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_whole_and_right_file_is_taken() {
-        let chunk = || TransferPart::Chunk(Bytes::from_static(b"state"));
+    async fn only_a_complete_and_intact_file_is_accepted() {
+        let chunk = || SnapshotMessage::Chunk(Bytes::from_static(b"state"));
         let crc = crc32fast::hash(b"statestate");
-        let end = || TransferPart::End { crc };
-        assert_eq!(received(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
+        let end = || SnapshotMessage::End { crc };
+        assert_eq!(receive_messages(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
         let refused = [
-            (10, vec![chunk(), chunk(), TransferPart::End { crc: crc ^ 1 }]),
+            (10, vec![chunk(), chunk(), SnapshotMessage::End { crc: crc ^ 1 }]),
             (10, vec![chunk(), end()]),
             (9, vec![chunk(), chunk(), end()]),
-            (10, vec![chunk(), TransferPart::Failed(String::new())]),
+            (10, vec![chunk(), SnapshotMessage::Failed(String::new())]),
         ];
         for (len, parts) in refused {
-            assert!(matches!(received(len, parts).await, Err(Error::Refused(_))));
+            assert!(matches!(receive_messages(len, parts).await, Err(Error::Refused(_))));
         }
-        assert!(matches!(received(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))), "broken off");
+        assert!(matches!(receive_messages(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))), "broken off");
     }
 }

@@ -38,15 +38,15 @@ pub const VOLATILE_BYTES_MAX: usize = 64 << 10;
 /// Largest frame of a broadcast.
 pub const BROADCAST_BYTES_MAX: usize = 24 << 20;
 /// Size of a peer's queue above which volatile frames are dropped.
-const BUSY_BYTES: usize = 4 << 20;
+const VOLATILE_BACKLOG_MAX: usize = 4 << 20;
 /// Size of a peer's queue above which it accepts no frame.
-const FULL_BYTES: usize = 64 << 20;
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory that a frame takes in a queue, in addition to its bytes.
-const PLACE_BYTES: usize = 64;
+const FRAME_OVERHEAD_BYTES: usize = 64;
 /// Delay before a peer that was not reached is dialed again.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A peer that accepts no frame for this long gets a new connection, because the path may be broken.
-const STUCK_MAX: Duration = Duration::from_secs(5);
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The queues of all peers.
 #[derive(Default)]
@@ -67,7 +67,7 @@ struct BusPeer {
 struct Backlog {
     bytes: AtomicUsize,
     /// True if the last frame could not be sent.
-    is_away: AtomicBool,
+    is_unreachable: AtomicBool,
 }
 
 impl Bus {
@@ -77,27 +77,31 @@ impl Bus {
         let mut before = std::mem::take(&mut *now);
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != local.node()) {
             let kept = before.remove(&node).filter(|old| old.peer == peer);
-            now.insert(node, kept.unwrap_or_else(|| self.open(local.clone(), node, peer)));
+            now.insert(node, kept.unwrap_or_else(|| self.spawn_sender(local.clone(), node, peer)));
         }
     }
 
     pub fn send_volatile(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
-        fits(frame, VOLATILE_BYTES_MAX)?;
-        named(&self.peers.lock(), to).for_each(|peer| self.push(peer, frame, BUSY_BYTES));
+        check_size(frame, VOLATILE_BYTES_MAX)?;
+        recipients(&self.peers.lock(), to).for_each(|peer| self.push(peer, frame, VOLATILE_BACKLOG_MAX));
         Ok(())
     }
 
     pub fn broadcast(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
-        fits(frame, BROADCAST_BYTES_MAX)?;
+        check_size(frame, BROADCAST_BYTES_MAX)?;
         let peers = self.peers.lock();
-        let is_behind =
-            |Backlog { bytes, is_away }: &Backlog| bytes.load(Relaxed) > FULL_BYTES && !is_away.load(Relaxed);
-        if let Some(BusPeer { peer, .. }) = named(&peers, to).find(|peer| is_behind(&peer.backlog)) {
-            let why =
-                format!("{} MiB of earlier events wait for the node {}; send more slowly", FULL_BYTES >> 20, peer.name);
+        let is_behind = |Backlog { bytes, is_unreachable: is_away }: &Backlog| {
+            bytes.load(Relaxed) > BACKLOG_BYTES_MAX && !is_away.load(Relaxed)
+        };
+        if let Some(BusPeer { peer, .. }) = recipients(&peers, to).find(|peer| is_behind(&peer.backlog)) {
+            let why = format!(
+                "{} MiB of earlier events wait for the node {}; send more slowly",
+                BACKLOG_BYTES_MAX >> 20,
+                peer.name
+            );
             return Err(Error::unavailable(why));
         }
-        named(&peers, to).for_each(|peer| self.push(peer, frame, FULL_BYTES));
+        recipients(&peers, to).for_each(|peer| self.push(peer, frame, BACKLOG_BYTES_MAX));
         Ok(())
     }
 
@@ -111,24 +115,25 @@ impl Bus {
             self.dropped.fetch_add(1, Relaxed);
             return;
         }
-        peer.backlog.bytes.fetch_add(PLACE_BYTES + frame.len(), Relaxed);
+        peer.backlog.bytes.fetch_add(FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
         // No error is possible, because the task lives as long as the peer.
         _ = peer.queue.send(frame.clone());
     }
 
-    fn open(&self, local: Arc<Local>, node: NodeId, peer: Peer) -> BusPeer {
+    fn spawn_sender(&self, local: Arc<Local>, node: NodeId, peer: Peer) -> BusPeer {
         let (queue, frames) = mpsc::unbounded_channel();
         let backlog = Arc::<Backlog>::default();
-        let task = tokio::spawn(run(local, node, peer.addr.clone(), frames, backlog.clone(), self.dropped.clone()));
+        let task =
+            tokio::spawn(run_sender(local, node, peer.addr.clone(), frames, backlog.clone(), self.dropped.clone()));
         BusPeer { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-fn named(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeer> {
+fn recipients(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeer> {
     peers.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, peer)| peer)
 }
 
-fn fits(frame: &Bytes, max: usize) -> Result<()> {
+fn check_size(frame: &Bytes, max: usize) -> Result<()> {
     match frame.len() {
         bytes if bytes > max => Err(Error::refused(format!("it has {bytes} bytes, and nodes forward at most {max}"))),
         _ => Ok(()),
@@ -137,7 +142,7 @@ fn fits(frame: &Bytes, max: usize) -> Result<()> {
 
 /// Sends the frames of one peer's queue. If an attempt fails, the frames that were queued when it began are dropped,
 /// because the peer was unreachable at that time.
-async fn run(
+async fn run_sender(
     local: Arc<Local>,
     node: NodeId,
     addr: String,
@@ -145,7 +150,7 @@ async fn run(
     backlog: Arc<Backlog>,
     dropped: Arc<AtomicU64>,
 ) {
-    let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(PLACE_BYTES + frame.len(), Relaxed);
+    let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
     let mut link: Option<Link> = None;
     while let Some(frame) = frames.recv().await {
         taken(&frame);
@@ -155,15 +160,15 @@ async fn run(
             link = dialed.ok().map(|(stream, _)| Link::new(stream));
         }
         let is_sent = match &link {
-            Some(link) => matches!(timeout(STUCK_MAX, link.send(frame)).await, Ok(Ok(()))),
+            Some(link) => matches!(timeout(SEND_TIMEOUT, link.send(frame)).await, Ok(Ok(()))),
             None => false,
         };
-        backlog.is_away.store(!is_sent, Relaxed);
+        backlog.is_unreachable.store(!is_sent, Relaxed);
         if !is_sent {
             link = None;
             let lost = (0..waiting).map_while(|_| frames.try_recv().ok()).inspect(taken).count();
             dropped.fetch_add(1 + lost as u64, Relaxed);
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::{
     error::{Error, Result},
     fail,
     net::{
-        protocol::frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NOT_AWAITED},
+        protocol::frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NO_RESPONSE_ID},
         transport::stream::{BoxReader, BoxWriter, Stream},
     },
 };
@@ -43,60 +43,62 @@ pub const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// Requests of one link that may wait for their responses. One more gets `unavailable`.
 pub const IN_FLIGHT_MAX: usize = 1024;
 /// A request that times out closes its link if nothing has arrived for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The writing end of a connection: a bounded queue that [`run_writer`] drains.
 #[derive(Clone)]
 pub(crate) struct Outbox {
-    queue: mpsc::Sender<LinkPacket>,
-    room: Arc<Semaphore>,
+    queue: mpsc::Sender<QueuedFrame>,
+    capacity: Arc<Semaphore>,
 }
 
-pub(crate) struct LinkPacket {
+pub(crate) struct QueuedFrame {
     bytes: Vec<u8>,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Outbox {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<LinkPacket>) {
-        let (queue, packets) = mpsc::channel(QUEUE_FRAMES_MAX);
-        (Self { queue, room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, packets)
+    pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
+        let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
+        (Self { queue, capacity: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
     }
 
     /// Queues a frame, and waits for capacity if the queue is full (backpressure).
     pub(crate) async fn send(&self, frame: &Frame) -> Result<()> {
         let bytes = frame::encode(frame)?;
-        let room = Arc::clone(&self.room).acquire_many_owned(permits(&bytes)).await;
-        let _room = room.expect("this semaphore is never closed");
-        self.queue.send(LinkPacket { bytes, _room }).await.map_err(|_| closed())
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits_for(&bytes)).await;
+        let _permit = permit.expect("this semaphore is never closed");
+        self.queue.send(QueuedFrame { bytes, _permit }).await.map_err(|_| closed_error())
     }
 
     /// Queues a frame without waiting; false if the queue is full.
-    pub(crate) fn offer(&self, frame: &Frame) -> Result<bool> {
+    pub(crate) fn try_send(&self, frame: &Frame) -> Result<bool> {
         let bytes = frame::encode(frame)?;
-        let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(permits(&bytes)) else { return Ok(false) };
-        Ok(self.queue.try_send(LinkPacket { bytes, _room }).is_ok())
+        let Ok(_permit) = Arc::clone(&self.capacity).try_acquire_many_owned(permits_for(&bytes)) else {
+            return Ok(false);
+        };
+        Ok(self.queue.try_send(QueuedFrame { bytes, _permit }).is_ok())
     }
 }
 
-fn permits(bytes: &[u8]) -> u32 {
+fn permits_for(bytes: &[u8]) -> u32 {
     bytes.len().min(QUEUE_BYTES_MAX) as u32
 }
 
 /// Writes the queued frames until the queue or the connection ends, and then closes this direction, so that the other side
 /// learns of it.
-pub(crate) async fn write_all(packets: mpsc::Receiver<LinkPacket>, mut to: BoxWriter) {
-    write_frames(packets, &mut to).await;
+pub(crate) async fn run_writer(frames: mpsc::Receiver<QueuedFrame>, mut to: BoxWriter) {
+    write_frames(frames, &mut to).await;
     _ = to.shutdown().await;
 }
 
 /// Flushes once for all frames that are queued.
-async fn write_frames(mut packets: mpsc::Receiver<LinkPacket>, to: &mut BoxWriter) {
+async fn write_frames(mut frames: mpsc::Receiver<QueuedFrame>, to: &mut BoxWriter) {
     let mut to = BufWriter::with_capacity(64 << 10, to);
-    let mut some = Vec::new();
-    while packets.recv_many(&mut some, 64).await > 0 {
-        for packet in some.drain(..) {
-            if fail::point("peer-send").is_err() || to.write_all(&packet.bytes).await.is_err() {
+    let mut batch = Vec::new();
+    while frames.recv_many(&mut batch, 64).await > 0 {
+        for queued in batch.drain(..) {
+            if fail::point("peer-send").is_err() || to.write_all(&queued.bytes).await.is_err() {
                 return;
             }
         }
@@ -107,17 +109,17 @@ async fn write_frames(mut packets: mpsc::Receiver<LinkPacket>, to: &mut BoxWrite
 }
 
 #[derive(Default)]
-struct WaitingRequests {
+struct PendingRequests {
     last_id: u64,
-    answers: HashMap<u64, oneshot::Sender<FrameBody>>,
+    responders: HashMap<u64, oneshot::Sender<FrameBody>>,
     /// Time since which a response is awaited and the other side is silent.
-    since: Option<Instant>,
+    silent_since: Option<Instant>,
 }
 
 /// The requesting end of a connection. Its tasks end when it is dropped.
 pub struct Link {
-    out: Outbox,
-    waiting: Arc<Mutex<WaitingRequests>>,
+    outbox: Outbox,
+    pending: Arc<Mutex<PendingRequests>>,
     closed: CancellationToken,
     /// The connection ended without this side closing it.
     ended: Arc<AtomicBool>,
@@ -128,25 +130,26 @@ impl Link {
     /// Takes over a connection after its handshake.
     pub fn new(stream: Stream) -> Self {
         let (read, write) = stream.into_split();
-        let (out, packets) = Outbox::new();
-        let waiting = Arc::new(Mutex::new(WaitingRequests::default()));
+        let (outbox, frames) = Outbox::new();
+        let pending = Arc::new(Mutex::new(PendingRequests::default()));
         let closed = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let guard = closed.clone().drop_guard();
         tasks.spawn(async move {
-            write_all(packets, write).await;
+            run_writer(frames, write).await;
             drop(guard);
         });
         let ended = Arc::new(AtomicBool::new(false));
-        let (guard, answers, note) = (closed.clone().drop_guard(), Arc::clone(&waiting), Arc::clone(&ended));
+        let (guard, reader_pending, ended_flag) =
+            (closed.clone().drop_guard(), Arc::clone(&pending), Arc::clone(&ended));
         tasks.spawn(async move {
-            if let Err(e) = read_answers(read, &answers).await {
+            if let Err(e) = read_responses(read, &reader_pending).await {
                 tracing::debug!("a peer connection ends: {e}");
             }
-            note.store(true, Ordering::Release);
+            ended_flag.store(true, Ordering::Release);
             drop(guard);
         });
-        Self { out, waiting, closed, ended, _tasks: tasks }
+        Self { outbox, pending, closed, ended, _tasks: tasks }
     }
 
     /// True if the other side, or the path to it, ended the connection. False if this side closed it because the other
@@ -165,17 +168,17 @@ impl Link {
     /// `Unavailable` when the link is closed or full, or the request timed out; the outcome is unknown then. Otherwise
     /// the error of the other side.
     pub async fn request(&self, body: Bytes, within: Duration) -> Result<Bytes> {
-        let (id, answer) = self.expect_answer()?;
-        let _forget = Forget { id, waiting: &self.waiting };
+        let (id, response) = self.register_request()?;
+        let _guard = PendingGuard { id, pending: &self.pending };
         let exchange = async {
-            self.out.send(&Frame { id, what: FrameBody::Request(body) }).await?;
-            answer.await.map_err(|_| closed())
+            self.outbox.send(&Frame { id, what: FrameBody::Request(body) }).await?;
+            response.await.map_err(|_| closed_error())
         };
-        let answered = tokio::select! {
-            answered = timeout(within, exchange) => answered,
-            () = self.closed.cancelled() => return Err(closed()),
+        let outcome = tokio::select! {
+            outcome = timeout(within, exchange) => outcome,
+            () = self.closed.cancelled() => return Err(closed_error()),
         };
-        match answered {
+        match outcome {
             Ok(Ok(FrameBody::Reply(body))) => Ok(body),
             Ok(Ok(FrameBody::Failed(true, why))) => Err(Error::Unavailable(why)),
             Ok(Ok(FrameBody::Failed(false, why))) => Err(Error::Refused(why)),
@@ -184,7 +187,7 @@ impl Link {
             }
             Ok(Err(e)) => Err(e),
             Err(_) => {
-                self.give_up_if_silent();
+                self.close_if_silent();
                 Err(Error::unavailable(format!("no response within {within:?}")))
             }
         }
@@ -192,59 +195,59 @@ impl Link {
 
     /// Queues bytes that need no response, and waits for capacity if the queue is full.
     pub async fn send(&self, body: Bytes) -> Result<()> {
-        self.out.send(&Frame { id: NOT_AWAITED, what: FrameBody::OneWay(body) }).await
+        self.outbox.send(&Frame { id: NO_RESPONSE_ID, what: FrameBody::OneWay(body) }).await
     }
 
     /// Queues a request that needs no response; false if the queue is full.
-    pub fn tell(&self, body: Bytes) -> Result<bool> {
-        self.out.offer(&Frame { id: NOT_AWAITED, what: FrameBody::Request(body) })
+    pub fn try_notify(&self, body: Bytes) -> Result<bool> {
+        self.outbox.try_send(&Frame { id: NO_RESPONSE_ID, what: FrameBody::Request(body) })
     }
 
-    fn expect_answer(&self) -> Result<(u64, oneshot::Receiver<FrameBody>)> {
-        let mut waiting = self.waiting.lock();
-        if waiting.answers.len() >= IN_FLIGHT_MAX {
+    fn register_request(&self) -> Result<(u64, oneshot::Receiver<FrameBody>)> {
+        let mut pending = self.pending.lock();
+        if pending.responders.len() >= IN_FLIGHT_MAX {
             return Err(Error::unavailable(format!("{IN_FLIGHT_MAX} requests are in flight already")));
         }
-        let (sender, answer) = oneshot::channel();
-        waiting.last_id += 1;
-        let id = waiting.last_id;
-        waiting.answers.insert(id, sender);
-        waiting.since.get_or_insert_with(Instant::now);
-        Ok((id, answer))
+        let (sender, response) = oneshot::channel();
+        pending.last_id += 1;
+        let id = pending.last_id;
+        pending.responders.insert(id, sender);
+        pending.silent_since.get_or_insert_with(Instant::now);
+        Ok((id, response))
     }
 
-    fn give_up_if_silent(&self) {
-        if self.waiting.lock().since.is_some_and(|since| since.elapsed() >= SILENCE_MAX) {
+    fn close_if_silent(&self) {
+        if self.pending.lock().silent_since.is_some_and(|since| since.elapsed() >= SILENCE_TIMEOUT) {
             self.closed.cancel();
         }
     }
 }
 
 /// Removes a pending request when it ends, also when its future is dropped.
-struct Forget<'a> {
+struct PendingGuard<'a> {
     id: u64,
-    waiting: &'a Mutex<WaitingRequests>,
+    pending: &'a Mutex<PendingRequests>,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.waiting.lock().answers.remove(&self.id);
+        self.pending.lock().responders.remove(&self.id);
     }
 }
 
-async fn read_answers(from: BoxReader, waiting: &Mutex<WaitingRequests>) -> Result<()> {
+async fn read_responses(from: BoxReader, pending: &Mutex<PendingRequests>) -> Result<()> {
     let mut from = BufReader::with_capacity(64 << 10, from);
     while let Some(Frame { id, what }) = frame::read(&mut from, FRAME_BYTES_MAX).await? {
-        let mut waiting = waiting.lock();
-        let answer = waiting.answers.remove(&id);
-        waiting.since = (!waiting.answers.is_empty()).then(Instant::now);
-        if let Some(answer) = answer {
-            let _ = answer.send(what); // The caller may have stopped waiting.
+        let mut pending = pending.lock();
+        let response = pending.responders.remove(&id);
+        pending.silent_since = (!pending.responders.is_empty()).then(Instant::now);
+        if let Some(response) = response {
+            let _ = response.send(what); // The caller may have stopped waiting.
         }
     }
     Ok(())
 }
 
-fn closed() -> Error {
+fn closed_error() -> Error {
     Error::unavailable("the connection was closed; the outcome is unknown")
 }

@@ -17,7 +17,7 @@ use crate::{
 /// One connection to one node on one lane, for all who send requests over it. Dropping it ends the connection and the
 /// dialing.
 #[derive(Default)]
-pub(crate) struct Slot(Mutex<SlotState>);
+pub(crate) struct LinkSlot(Mutex<SlotState>);
 
 #[derive(Default)]
 struct SlotState {
@@ -25,9 +25,9 @@ struct SlotState {
     dialing: JoinSet<Result<Link>>,
 }
 
-impl Slot {
+impl LinkSlot {
     /// The link, if it is open and nobody is making a new one.
-    pub fn live(&self) -> Option<Arc<Link>> {
+    pub fn open_link(&self) -> Option<Arc<Link>> {
         self.0.try_lock().ok()?.link.clone().filter(|link| !link.is_closed())
     }
 
@@ -36,7 +36,7 @@ impl Slot {
     /// # Errors
     /// `Unavailable` when there is none in time (dialing continues) or the other side cannot be reached. `Refused` when
     /// the wrong node responds.
-    pub async fn link(
+    pub async fn get_or_dial(
         &self,
         local: &Arc<Local>,
         addr: &str,
@@ -45,8 +45,8 @@ impl Slot {
         within: Duration,
     ) -> Result<Arc<Link>> {
         let link = async { self.0.lock().await.link(local, addr, lane, target).await };
-        let late = |_| Error::unavailable(format!("{addr} does not answer within {within:?}"));
-        timeout(within, link).await.map_err(late)?
+        let timed_out = |_| Error::unavailable(format!("{addr} does not answer within {within:?}"));
+        timeout(within, link).await.map_err(timed_out)?
     }
 }
 
@@ -63,7 +63,7 @@ impl SlotState {
             // Raft's connections are always in use, so their end is noticed at once. A call connection may have ended
             // long ago, which says nothing about the node's liveness now.
             if let Some(node) = target.filter(|_| lane != Lane::Call && link.was_ended()) {
-                local.gone(node);
+                local.record_disconnect(node);
             }
             self.link = None;
         }

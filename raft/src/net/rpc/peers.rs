@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{bus::Bus, link_slot::Slot};
+use super::{bus::Bus, link_slot::LinkSlot};
 use crate::{
     codec,
     error::{Error, Result},
@@ -34,7 +34,7 @@ use crate::{
             stream::Stream,
             tunnel::{
                 self,
-                parking::{self, Leaving, ParkedTunnel, TunnelEnd, TunnelId},
+                parking::{self, ParkedTunnel, ParkingTunnel, TunnelEnd, TunnelId},
             },
         },
     },
@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// Delay before a node that is upgrading in place is dialed again.
-const DIAL_AGAIN: Duration = Duration::from_millis(20);
+const REDIAL_DELAY: Duration = Duration::from_millis(20);
 /// Connections for `call`. Closed ones are removed when there are more.
 const LINKS_MAX: usize = 256;
 
@@ -56,7 +56,7 @@ struct CallTarget {
 /// The other nodes, for the layers above.
 pub struct Peers {
     local: Arc<Local>,
-    links: Mutex<HashMap<CallTarget, Arc<Slot>>>,
+    links: Mutex<HashMap<CallTarget, Arc<LinkSlot>>>,
     bus: Bus,
     /// Tasks that each run one encrypted tunnel. The layers above limit their number.
     tunnels: Mutex<JoinSet<()>>,
@@ -79,21 +79,21 @@ impl Peers {
         request: &CallRequest,
         within: Duration,
     ) -> Result<CallResponse> {
-        self.ask(CallTarget { addr: addr.to_owned(), node: Some(node) }, request, within).await
+        self.call_target(CallTarget { addr: addr.to_owned(), node: Some(node) }, request, within).await
     }
 
     /// Sends a request to whichever node listens at `addr`.
     pub async fn call_addr(&self, addr: &str, request: &CallRequest, within: Duration) -> Result<CallResponse> {
-        self.ask(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
+        self.call_target(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
     }
 
-    async fn ask(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {
+    async fn call_target(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {
         let body = Bytes::from(codec::body(request)?);
         let deadline = Instant::now() + within;
-        let slot = self.slot(&target);
-        let link = slot.link(&self.local, &target.addr, Lane::Call, target.node, within).await?;
-        let answer = link.request(body, deadline.saturating_duration_since(Instant::now())).await?;
-        codec::from_body(&answer)
+        let slot = self.link_slot(&target);
+        let link = slot.get_or_dial(&self.local, &target.addr, Lane::Call, target.node, within).await?;
+        let response = link.request(body, deadline.saturating_duration_since(Instant::now())).await?;
+        codec::from_body(&response)
     }
 
     /// Opens a connection to a node for the layers above on both sides. Waits for a node that is upgrading in place.
@@ -103,7 +103,7 @@ impl Peers {
     pub async fn tunnel(&self, node: NodeId, addr: &str) -> Result<TcpStream> {
         let dialed = loop {
             match dial(&self.local, addr, Lane::Tunnel, Some(node)).await {
-                Err(Error::Unavailable(_)) if self.local.tunnels.is_replaced(node) => sleep(DIAL_AGAIN).await,
+                Err(Error::Unavailable(_)) if self.local.tunnels.is_upgrading(node) => sleep(REDIAL_DELAY).await,
                 dialed => break dialed?.0,
             }
         };
@@ -111,16 +111,16 @@ impl Peers {
             Stream::Plain(stream) => return Ok(stream),
             encrypted => encrypted,
         };
-        let (here, other_end) = tunnel::pair().await?;
-        self.carry(node, parking::id_of(&encrypted)?, encrypted, other_end)?;
+        let (here, other_end) = tunnel::loopback_pair().await?;
+        self.spawn_tunnel(node, parking::tunnel_id(&encrypted)?, encrypted, other_end)?;
         Ok(here)
     }
 
-    fn carry(&self, node: NodeId, id: TunnelId, there: Stream, here: TcpStream) -> Result<()> {
-        tunnel::notice_death(there.tcp())?;
+    fn spawn_tunnel(&self, node: NodeId, id: TunnelId, there: Stream, here: TcpStream) -> Result<()> {
+        tunnel::enable_keepalive(there.tcp())?;
         let (local, mut tunnels) = (self.local.clone(), self.tunnels.lock());
         while tunnels.try_join_next().is_some() {}
-        tunnels.spawn(async move { tunnel::carry(&local.tunnels, node, id, there, here).await });
+        tunnels.spawn(async move { tunnel::run(&local.tunnels, node, id, there, here).await });
         Ok(())
     }
 
@@ -132,18 +132,18 @@ impl Peers {
         ends: &HashSet<TunnelEnd>,
         within: Duration,
     ) -> (Vec<ParkedTunnel>, bool) {
-        let (leaving, until) = (self.local.tunnels.leave(ends), Instant::now() + within);
-        let told = join_all(nodes.iter().map(|(node, peer)| {
+        let (leaving, deadline) = (self.local.tunnels.begin_parking(ends), Instant::now() + within);
+        let notified = join_all(nodes.iter().map(|(node, peer)| {
             let ids = leaving.iter().filter(|tunnel| tunnel.node == *node).map(|tunnel| tunnel.id).collect();
             async move { self.call(*node, &peer.addr, &CallRequest::ParkTunnels(ids), within).await.is_ok() }
         }));
-        let are_all_told = told.await.into_iter().all(|is_told| is_told);
+        let are_all_notified = notified.await.into_iter().all(|is_notified| is_notified);
         let mut parked = Vec::new();
-        for Leaving { id, node, end } in leaving {
-            let end = timeout_at(until, end).await.ok().and_then(|end| end.ok()?.into_std().ok());
+        for ParkingTunnel { id, node, end } in leaving {
+            let end = timeout_at(deadline, end).await.ok().and_then(|end| end.ok()?.into_std().ok());
             parked.extend(end.map(|end| ParkedTunnel { id, node, end: end.into() }));
         }
-        (parked, are_all_told)
+        (parked, are_all_notified)
     }
 
     /// Reconnects a tunnel that the predecessor of this process has parked.
@@ -158,20 +158,23 @@ impl Peers {
             there.flush().await?;
             there.read_u8().await
         };
-        timeout(parking::RESUMED_WITHIN, resumed).await.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
-        self.carry(node, id, there, here)
+        timeout(parking::TUNNEL_RESUME_TIMEOUT, resumed)
+            .await
+            .map_err(Error::unavailable)?
+            .map_err(Error::unavailable)?;
+        self.spawn_tunnel(node, id, there, here)
     }
 
     /// Records that a member has announced the address `addr` over its own connection. That address is tried first from
     /// now on.
-    pub fn has_moved(&self, node: NodeId, addr: &str) {
-        self.local.moved.is_at(node, addr);
+    pub fn set_address_hint(&self, node: NodeId, addr: &str) {
+        self.local.address_hints.set_address(node, addr);
     }
 
-    fn slot(&self, target: &CallTarget) -> Arc<Slot> {
+    fn link_slot(&self, target: &CallTarget) -> Arc<LinkSlot> {
         let mut links = self.links.lock();
         if links.len() >= LINKS_MAX {
-            links.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.live().is_some());
+            links.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.open_link().is_some());
         }
         Arc::clone(links.entry(target.clone()).or_default())
     }

@@ -23,10 +23,10 @@ use crate::error::{Error, Result};
 
 /// The certificates in use. Clones share a later change, which affects new connections only.
 #[derive(Clone, Debug, Default)]
-pub struct Certificates(Arc<RwLock<Held>>);
+pub struct Certificates(Arc<RwLock<CertificateState>>);
 
 #[derive(Debug, Default)]
-struct Held {
+struct CertificateState {
     own: Option<Arc<CertifiedKey>>,
     authorities: Option<Arc<RootCertStore>>,
     /// Each certificate must have one of these names. If empty, any name is accepted.
@@ -46,32 +46,32 @@ impl Certificates {
     /// `Refused` when nodes with the same authorities would not accept this certificate; the text says why. Nothing is changed
     /// then.
     pub fn set(&self, own: Option<Arc<CertifiedKey>>, authorities: Option<RootCertStore>) -> Result<()> {
-        let mut held = self.0.write();
+        let mut state = self.0.write();
         if let Some(authorities) = &authorities {
             let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
-            check(authorities, &held.names, chain).map_err(Error::refused)?;
+            verify_chain(authorities, &state.names, chain).map_err(Error::refused)?;
         }
-        (held.own, held.authorities) = (own, authorities.map(Arc::new));
+        (state.own, state.authorities) = (own, authorities.map(Arc::new));
         Ok(())
     }
 
-    pub(super) fn own(&self) -> Option<Arc<CertifiedKey>> {
+    pub(super) fn node_certificate(&self) -> Option<Arc<CertifiedKey>> {
         self.0.read().own.clone()
     }
 
     /// True if other nodes must present a certificate.
-    pub(in crate::net) fn are_demanded(&self) -> bool {
+    pub(in crate::net) fn are_required(&self) -> bool {
         self.0.read().authorities.is_some()
     }
 
     /// Checks the certificate that the node named `other` has presented to the node named `own`.
     pub(in crate::net) fn check(&self, own: &str, other: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<()> {
         let (authorities, names) = {
-            let held = self.0.read();
-            let Some(authorities) = held.authorities.clone() else { return Ok(()) };
-            (authorities, held.names.clone())
+            let state = self.0.read();
+            let Some(authorities) = state.authorities.clone() else { return Ok(()) };
+            (authorities, state.names.clone())
         };
-        let shown = match chain.map(|chain| check(&authorities, &names, chain)) {
+        let shown = match chain.map(|chain| verify_chain(&authorities, &names, chain)) {
             Some(Ok(())) => return Ok(()),
             Some(Err(why)) => format!("that of {other} {why}"),
             None => format!("{other} shows none"),
@@ -85,14 +85,14 @@ impl Certificates {
 
 /// Checks that one of the authorities has signed a certificate for servers. Nodes connect to each other in both directions,
 /// and the same certificate serves for both. The certificate has to have one of the names. The error says what it lacks.
-fn check(
+fn verify_chain(
     authorities: &RootCertStore,
     names: &[ServerName<'_>],
     chain: &[CertificateDer<'_>],
 ) -> std::result::Result<(), String> {
     let [own, others @ ..] = chain else { return Err("is missing".to_owned()) };
     let signed = ParsedCertificate::try_from(own).and_then(|parsed| {
-        let algorithms = provider().signature_verification_algorithms.all;
+        let algorithms = crypto_provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, others, UnixTime::now(), algorithms)?;
         Ok(names.is_empty() || names.iter().any(|name| verify_server_name(&parsed, name).is_ok()))
     });
@@ -110,6 +110,6 @@ fn check(
 }
 
 #[expect(deprecated, reason = "aws-lc, which knows post-quantum algorithms, takes minutes to compile")]
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -14,10 +14,10 @@ use std::{
 
 use parking_lot::RwLock;
 
-pub use crate::user_file::shown;
+pub use crate::user_file::redacted_path;
 use crate::{
     error::{Error, Result},
-    user_file::{self, Content, FileWatcher, MARK},
+    user_file::{self, BYTE_ORDER_MARK, Content, FileWatcher},
 };
 
 /// Minimum length of the secret of a new cluster. A dialer sends its proof first, so an attacker who impersonates the
@@ -30,13 +30,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Secret {
     /// All accepted secrets, at least one.
-    all: Arc<RwLock<Vec<Vec<u8>>>>,
+    accepted: Arc<RwLock<Vec<Vec<u8>>>>,
     watcher: Arc<FileWatcher>,
 }
 
 impl Secret {
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
-        Self { all: Arc::new(RwLock::new(vec![bytes.into()])), watcher: Arc::default() }
+        Self { accepted: Arc::new(RwLock::new(vec![bytes.into()])), watcher: Arc::default() }
     }
 
     /// Reads each file as one secret, without the white space around it.
@@ -46,8 +46,8 @@ impl Secret {
     pub fn open(files: Vec<PathBuf>) -> Result<Self> {
         let watcher = FileWatcher::open(files, POLL_INTERVAL).with_sighup("the cluster's secret");
         let all = parse(watcher.files(), watcher.contents())?;
-        warn(watcher.files(), &all);
-        Ok(Self { all: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
+        warn_of_extra_text(watcher.files(), &all);
+        Ok(Self { accepted: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
     }
 
     /// True if a peer address needs a secret: it does when other machines can reach it.
@@ -70,13 +70,13 @@ impl Secret {
 
     /// Refuses a secret that can be guessed, or that everybody knows, for a new cluster.
     pub fn check_strength(&self) -> Result<()> {
-        if self.all().iter().any(|secret| is_public(secret)) {
+        if self.accepted().iter().any(|secret| is_public(secret)) {
             return Err(Error::refused(
                 "the cluster's secret is a certificate or a public key, which everybody may know. \"moim token secret > FILE\" \
                  makes a secret, for --cluster-secret-file of every node",
             ));
         }
-        let shortest = self.all().iter().map(Vec::len).min().unwrap_or_default();
+        let shortest = self.accepted().iter().map(Vec::len).min().unwrap_or_default();
         if self.is_empty() || shortest >= LENGTH_MIN {
             return Ok(());
         }
@@ -88,17 +88,17 @@ impl Secret {
 
     /// True if no secret is configured.
     pub fn is_empty(&self) -> bool {
-        self.all.read().iter().all(Vec::is_empty)
+        self.accepted.read().iter().all(Vec::is_empty)
     }
 
     /// True if both have the same secrets, in the same order.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.all() == other.all()
+        self.accepted() == other.accepted()
     }
 
     /// All accepted secrets. The first one is proved to other nodes.
-    pub(in crate::net) fn all(&self) -> Vec<Vec<u8>> {
-        self.all.read().clone()
+    pub(in crate::net) fn accepted(&self) -> Vec<Vec<u8>> {
+        self.accepted.read().clone()
     }
 
     /// Reloads the secrets when their files change, and at once on SIGHUP. Returns if there are no files.
@@ -111,13 +111,13 @@ impl Secret {
 
     fn reload(&self, contents: &[Content]) -> Result<()> {
         let found = parse(self.watcher.files(), contents)?;
-        if *self.all.read() != found {
+        if *self.accepted.read() != found {
             tracing::info!(
                 "the cluster's secret has changed. This node uses the first of {} secrets, and accepts all of them",
                 found.len()
             );
-            warn(self.watcher.files(), &found);
-            *self.all.write() = found;
+            warn_of_extra_text(self.watcher.files(), &found);
+            *self.accepted.write() = found;
         }
         Ok(())
     }
@@ -144,24 +144,25 @@ fn parse(files: &[PathBuf], contents: &[Content]) -> Result<Vec<Vec<u8>>> {
 
 /// Reads the secret in a file. The secret is used verbatim, because released nodes compare it byte by byte.
 fn parse_one(file: &Path, content: &Content) -> Result<Vec<u8>> {
-    let wrong = |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", shown(file)));
+    let wrong =
+        |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
     let content = content.as_ref().map_err(|e| wrong(e))?;
     let secret = content.trim_ascii();
     match user_file::text(secret) {
-        Ok(text) if user_file::value(&text).is_empty() => Err(wrong(&"it is empty")),
+        Ok(text) if user_file::secret_value(&text).is_empty() => Err(wrong(&"it is empty")),
         _ => Ok(secret.to_vec()),
     }
 }
 
 /// Warns of files that hold more than a secret, because other nodes may not accept it.
-fn warn(files: &[PathBuf], secrets: &[Vec<u8>]) {
+fn warn_of_extra_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
-        if !text.is_empty() && !forms(user_file::value(&text).as_bytes()).contains(secret) {
+        if !text.is_empty() && !accepted_encodings(user_file::secret_value(&text).as_bytes()).contains(secret) {
             tracing::warn!(
                 "--cluster-secret-file {}: it holds more than the secret, such as a name or a comment. All of it counts as the \
                  secret, so the files of all nodes must be the same",
-                shown(file)
+                redacted_path(file)
             );
         }
     }
@@ -174,15 +175,15 @@ fn is_public(secret: &[u8]) -> bool {
 
 /// All encodings of the same secret, the given one first. Another program may have written the file of another node, so
 /// all of them are accepted.
-pub(in crate::net) fn forms(secret: &[u8]) -> Vec<Vec<u8>> {
+pub(in crate::net) fn accepted_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
-    let value = user_file::value(&text);
+    let value = user_file::secret_value(&text);
     // Decoding must not turn a long secret into one that can be guessed.
     if value.is_empty() || value.len() < LENGTH_MIN.min(secret.len() / 2) {
         return vec![secret.to_vec()];
     }
-    let quoted = [value.to_owned(), format!("{MARK}{value}"), format!("\"{value}\""), format!("'{value}'")];
-    let utf16 = [format!("{MARK}{value}"), format!("{MARK}{value}\r\n")];
+    let quoted = [value.to_owned(), format!("{BYTE_ORDER_MARK}{value}"), format!("\"{value}\""), format!("'{value}'")];
+    let utf16 = [format!("{BYTE_ORDER_MARK}{value}"), format!("{BYTE_ORDER_MARK}{value}\r\n")];
     let utf16 = utf16.map(|text| text.encode_utf16().flat_map(u16::to_le_bytes).collect());
     [secret.to_vec()].into_iter().chain(quoted.map(String::into_bytes)).chain(utf16).collect()
 }
@@ -233,34 +234,37 @@ mod tests {
         let secret = Secret::open(vec![one.clone(), two.clone()]).unwrap();
         let reload = || secret.reload(&[user_file::read(&one), user_file::read(&two)]);
         let clone = secret.clone();
-        assert_eq!(clone.all(), [&b"first\nline"[..], b"second"]);
+        assert_eq!(clone.accepted(), [&b"first\nline"[..], b"second"]);
         fs::write(&one, "third").unwrap();
         reload().unwrap();
-        assert_eq!(clone.all(), [b"third".to_vec(), b"second".to_vec()]);
+        assert_eq!(clone.accepted(), [b"third".to_vec(), b"second".to_vec()]);
         fs::write(&one, "\n").unwrap();
         assert!(reload().unwrap_err().why().contains("it is empty"));
-        fs::write(&one, format!("{MARK}\r\n")).unwrap();
+        fs::write(&one, format!("{BYTE_ORDER_MARK}\r\n")).unwrap();
         assert!(reload().unwrap_err().why().contains("it is empty"));
-        assert_eq!(clone.all().len(), 2, "the earlier secrets stay");
+        assert_eq!(clone.accepted().len(), 2, "the earlier secrets stay");
     }
 
     #[test]
-    fn a_secret_is_known_in_the_form_of_another_program() {
+    fn a_secret_is_accepted_with_bom_quotes_or_in_utf16() {
         let secret = "5ec4e7".repeat(6);
         let utf16 = |text: String| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for form in [
             secret.clone().into_bytes(),
-            format!("{MARK}{secret}").into_bytes(),
+            format!("{BYTE_ORDER_MARK}{secret}").into_bytes(),
             format!("\"{secret}\"").into_bytes(),
             format!("'{secret}'").into_bytes(),
-            utf16(format!("{MARK}{secret}\r\n")),
+            utf16(format!("{BYTE_ORDER_MARK}{secret}\r\n")),
         ] {
-            assert!(forms(secret.as_bytes()).contains(&form) && forms(&form).contains(&secret.clone().into_bytes()));
-            assert_eq!(forms(&form)[0], form, "released nodes compare it");
+            assert!(
+                accepted_encodings(secret.as_bytes()).contains(&form)
+                    && accepted_encodings(&form).contains(&secret.clone().into_bytes())
+            );
+            assert_eq!(accepted_encodings(&form)[0], form, "released nodes compare it");
         }
         let long = format!("{}: x", "n".repeat(40));
-        assert_eq!(forms(long.as_bytes()), [long.as_bytes()], "x can be guessed");
-        assert_eq!(forms(b""), [b""]);
+        assert_eq!(accepted_encodings(long.as_bytes()), [long.as_bytes()], "x can be guessed");
+        assert_eq!(accepted_encodings(b""), [b""]);
     }
 
     #[test]

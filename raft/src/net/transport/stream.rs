@@ -30,7 +30,7 @@ pub(crate) type BoxWriter = Box<dyn AsyncWrite + Send + Unpin>;
 impl Stream {
     /// Channel binding: keying material that only the two ends of this connection can derive. A man in the middle has
     /// two connections with different bindings. Empty for a plain connection.
-    pub(in crate::net) fn binding(&self) -> Result<Vec<u8>> {
+    pub(in crate::net) fn channel_binding(&self) -> Result<Vec<u8>> {
         let Self::Tls(stream) = self else { return Ok(Vec::new()) };
         let bytes = vec![0; BINDING_BYTES];
         let exported = match &**stream {

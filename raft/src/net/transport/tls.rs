@@ -29,7 +29,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::{
-    certificates::{Certificates, provider},
+    certificates::{Certificates, crypto_provider},
     stream::Stream,
 };
 use crate::{
@@ -40,10 +40,10 @@ use crate::{
 /// First byte of every TLS connection. A plain connection between nodes begins with an `m`.
 pub(in crate::net) const FIRST_BYTE: u8 = 0x16;
 /// Name in the self-signed certificates. Nothing checks it.
-const NAME: &str = "moim";
+const CERTIFICATE_NAME: &str = "moim";
 
 /// True if programs with these levels support TLS.
-pub(in crate::net) fn is_known_to(levels: Levels) -> bool {
+pub(in crate::net) fn is_supported_by(levels: Levels) -> bool {
     levels.supports(level::PEER_TLS)
 }
 
@@ -57,21 +57,22 @@ impl PeerTlsConfig {
     /// Makes a self-signed certificate, which lives as long as the process and is presented while `certificates` has
     /// none.
     pub fn new(certificates: Certificates) -> Result<Self> {
-        let made = generate_simple_self_signed([NAME.to_owned()]).map_err(Error::fatal)?;
+        let made = generate_simple_self_signed([CERTIFICATE_NAME.to_owned()]).map_err(Error::fatal)?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-        let provider = provider();
+        let provider = crypto_provider();
         let made = CertifiedKey::from_der(vec![made.cert.into()], key, &provider).map_err(Error::fatal)?;
-        let shown = Arc::new(Shown { made: Arc::new(made), certificates: certificates.clone() });
-        let any = Arc::new(AnyCertificate { provider: provider.clone(), certificates });
+        let resolver =
+            Arc::new(CertificateResolver { self_signed: Arc::new(made), certificates: certificates.clone() });
+        let any = Arc::new(AnyCertificateVerifier { provider: provider.clone(), certificates });
 
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(Error::fatal)?.with_client_cert_verifier(any.clone());
-        let mut server = server.with_cert_resolver(shown.clone());
+        let mut server = server.with_cert_resolver(resolver.clone());
         // Every connection makes a full handshake, so session tickets would never be used.
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(any);
-        let mut client = client.with_client_cert_resolver(shown);
+        let mut client = client.with_client_cert_resolver(resolver);
         client.enable_sni = false;
         client.resumption = Resumption::disabled();
         Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
@@ -80,7 +81,7 @@ impl PeerTlsConfig {
     /// # Errors
     /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
     pub async fn connect(&self, stream: TcpStream) -> Result<Stream> {
-        let name = ServerName::try_from(NAME).map_err(Error::fatal)?;
+        let name = ServerName::try_from(CERTIFICATE_NAME).map_err(Error::fatal)?;
         let stream = self.connector.connect(name, stream).await;
         let stream =
             stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may run there")))?;
@@ -96,7 +97,7 @@ impl PeerTlsConfig {
 }
 
 /// Certificate chain that the other side has presented, if any.
-pub(in crate::net) fn shown(stream: &TlsStream<TcpStream>) -> Option<&[CertificateDer<'static>]> {
+pub(in crate::net) fn peer_certificates(stream: &TlsStream<TcpStream>) -> Option<&[CertificateDer<'static>]> {
     match stream {
         TlsStream::Client(stream) => stream.get_ref().1.peer_certificates(),
         TlsStream::Server(stream) => stream.get_ref().1.peer_certificates(),
@@ -105,20 +106,20 @@ pub(in crate::net) fn shown(stream: &TlsStream<TcpStream>) -> Option<&[Certifica
 
 /// Chooses the certificate that this process presents.
 #[derive(Debug)]
-struct Shown {
-    made: Arc<CertifiedKey>,
+struct CertificateResolver {
+    self_signed: Arc<CertifiedKey>,
     certificates: Certificates,
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.certificates.own().unwrap_or_else(|| self.made.clone()))
+        Some(self.certificates.node_certificate().unwrap_or_else(|| self.self_signed.clone()))
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CertificateResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.certificates.own()
+        self.certificates.node_certificate()
     }
 
     fn has_certs(&self) -> bool {
@@ -128,12 +129,12 @@ impl ResolvesClientCert for Shown {
 
 /// Accepts every certificate, if the other side has the key to it.
 #[derive(Debug)]
-struct AnyCertificate {
+struct AnyCertificateVerifier {
     provider: Arc<CryptoProvider>,
     certificates: Certificates,
 }
 
-impl AnyCertificate {
+impl AnyCertificateVerifier {
     fn verify(
         &self,
         message: &[u8],
@@ -148,7 +149,7 @@ impl AnyCertificate {
     }
 }
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AnyCertificateVerifier {
     fn verify_server_cert(
         &self,
         _certificate: &CertificateDer<'_>,
@@ -184,9 +185,9 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
-impl ClientCertVerifier for AnyCertificate {
+impl ClientCertVerifier for AnyCertificateVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.certificates.are_demanded()
+        self.certificates.are_required()
     }
 
     fn client_auth_mandatory(&self) -> bool {

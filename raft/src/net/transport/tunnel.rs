@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::parking::{Order, RESUMED, RESUMED_WITHIN, TunnelId, Tunnels};
+use self::parking::{RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, Tunnels};
 use super::stream::Stream;
 use crate::{
     error::{Error, Result},
@@ -28,15 +28,15 @@ use crate::{
 };
 
 /// Bytes that are copied at once.
-const PUMP_BYTES: usize = 8 << 10;
+const PUMP_BUFFER_BYTES: usize = 8 << 10;
 /// Time that one direction has left once the other one has ended.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(5);
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of TCP keepalive probes, and the number of unacknowledged probes that ends the connection.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
-const PROBES: u32 = 2;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBES: u32 = 2;
 
 /// Returns both ends of a new loopback TCP connection.
-pub(in crate::net) async fn pair() -> Result<(TcpStream, TcpStream)> {
+pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
     let connected = async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let one = TcpStream::connect(listener.local_addr()?).await?;
@@ -55,7 +55,7 @@ pub(in crate::net) async fn pair() -> Result<(TcpStream, TcpStream)> {
 
 /// Reason why [`pump`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pumped {
+pub enum PumpOutcome {
     /// The reader has ended.
     Ended,
     /// The token was cancelled. Everything that was read is written.
@@ -70,15 +70,15 @@ pub async fn pump(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     stop: &CancellationToken,
-) -> io::Result<Pumped> {
-    let (mut buffer, mut stopped) = (Vec::with_capacity(PUMP_BYTES), pin!(stop.cancelled()));
+) -> io::Result<PumpOutcome> {
+    let (mut buffer, mut stopped) = (Vec::with_capacity(PUMP_BUFFER_BYTES), pin!(stop.cancelled()));
     loop {
         buffer.clear();
         tokio::select! {
             biased;
-            () = &mut stopped => return Ok(Pumped::Stopped),
+            () = &mut stopped => return Ok(PumpOutcome::Stopped),
             read = from.read_buf(&mut buffer) => if read? == 0 {
-                return Ok(Pumped::Ended);
+                return Ok(PumpOutcome::Ended);
             },
         }
         to.write_all(&buffer).await?;
@@ -87,24 +87,20 @@ pub async fn pump(
 }
 
 /// Copies bytes between `node` and the layers above until one of them closes.
-pub(in crate::net) async fn carry(
-    tunnels: &Tunnels,
-    node: NodeId,
-    id: TunnelId,
-    mut there: Stream,
-    mut here: TcpStream,
-) {
+pub(in crate::net) async fn run(tunnels: &Tunnels, node: NodeId, id: TunnelId, mut there: Stream, mut here: TcpStream) {
     // An error means that the layers above have closed their end already.
-    let Ok((_listed, mut orders)) = tunnels.list(id, node, &here) else { return };
+    let Ok((_registration, mut commands)) = tunnels.register(id, node, &here) else { return };
     loop {
-        match flow(there, &mut here, &mut orders).await {
-            Some(Order::Wait) => {}
-            Some(Order::Leave(successor)) => return drop(successor.send(here)),
-            Some(Order::Resume(_)) | None => return,
+        match copy_both_ways(there, &mut here, &mut commands).await {
+            Some(TunnelCommand::AwaitSuccessor) => {}
+            Some(TunnelCommand::Detach(successor)) => return drop(successor.send(here)),
+            Some(TunnelCommand::Resume(_)) | None => return,
         }
-        let Ok(Some(Order::Resume(resumed))) = timeout(RESUMED_WITHIN, orders.recv()).await else { return };
+        let Ok(Some(TunnelCommand::Resume(resumed))) = timeout(TUNNEL_RESUME_TIMEOUT, commands.recv()).await else {
+            return;
+        };
         there = resumed;
-        if there.write_u8(RESUMED).await.and(there.flush().await).is_err() {
+        if there.write_u8(RESUME_ACK).await.and(there.flush().await).is_err() {
             return;
         }
     }
@@ -112,7 +108,11 @@ pub(in crate::net) async fn carry(
 
 /// Copies bytes in both directions over one connection. Returns the command that has parked the tunnel, once both
 /// directions are drained, and `None` if the tunnel has ended.
-async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
+async fn copy_both_ways(
+    there: Stream,
+    here: &mut TcpStream,
+    commands: &mut mpsc::Receiver<TunnelCommand>,
+) -> Option<TunnelCommand> {
     let ((mut from_there, mut to_there), (mut from_here, mut to_here)) = (there.into_split(), here.split());
     let (stop, never) = (CancellationToken::new(), CancellationToken::new());
     let mut outward = pin!(async {
@@ -123,16 +123,16 @@ async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<O
         let mut inward = pin!(pump(&mut from_there, &mut to_here, &never));
         tokio::select! {
             biased;
-            Some(order) = orders.recv() => {
+            Some(command) = commands.recv() => {
                 // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
-                if matches!(order, Order::Wait) {
+                if matches!(command, TunnelCommand::AwaitSuccessor) {
                     stop.cancel();
                 }
                 let inward = inward.inspect(|_| stop.cancel());
-                return matches!(join(inward, outward).await, (Ok(_), Ok(Pumped::Stopped))).then_some(order);
+                return matches!(join(inward, outward).await, (Ok(_), Ok(PumpOutcome::Stopped))).then_some(command);
             }
             _ = &mut outward => {
-                _ = timeout(LAST_WORDS_MAX, inward).await;
+                _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;
                 return None;
             }
             _ = &mut inward => {}
@@ -140,17 +140,17 @@ async fn flow(there: Stream, here: &mut TcpStream, orders: &mut mpsc::Receiver<O
     }
     // An error means that the layers above have closed their end too.
     _ = to_here.shutdown().await;
-    _ = timeout(LAST_WORDS_MAX, outward).await;
+    _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
     None
 }
 
 /// Enables TCP keepalive, so that a node that vanished is noticed within a few seconds.
-pub(in crate::net) fn notice_death(stream: &TcpStream) -> Result<()> {
+pub(in crate::net) fn enable_keepalive(stream: &TcpStream) -> Result<()> {
     let set = || {
         sockopt::set_socket_keepalive(stream, true)?;
-        sockopt::set_tcp_keepidle(stream, PROBE_EVERY)?;
-        sockopt::set_tcp_keepintvl(stream, PROBE_EVERY)?;
-        sockopt::set_tcp_keepcnt(stream, PROBES)
+        sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)
     };
     set().map_err(Error::unavailable)
 }

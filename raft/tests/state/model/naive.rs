@@ -2,36 +2,36 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub const HISTORY: usize = 8;
-pub const USERS: u64 = 5;
-pub const ROOMS: u64 = 4;
-pub const NODES: u64 = 3;
+pub const HISTORY_SIZE: usize = 8;
+pub const USER_COUNT: u64 = 5;
+pub const ROOM_COUNT: u64 = 4;
+pub const NODE_COUNT: u64 = 3;
 /// Time for which `mid`s are recognised, and their largest number for one user.
-pub const MID_WINDOW: u64 = 2000;
-pub const MIDS: usize = 3;
+pub const MID_WINDOW_MS: u64 = 2000;
+pub const MIDS_PER_USER: usize = 3;
 /// Largest number of members with which a room is notified of joins, leaves and presence.
-pub const PRESENCE: u64 = 4;
+pub const PRESENCE_LIMIT: u64 = 4;
 /// Milliseconds by which a stamp must lie below the clock to set it back at level 3.
-const CLOCK_AHEAD: u64 = 15_000;
+const CLOCK_AHEAD_MAX_MS: u64 = 15_000;
 /// The table of rooms' histories. Member events are counted with it, because the state moves those of an old room
 /// only when it has to.
-pub const HISTORY_ROWS: u8 = 0x30;
-pub const MEMBER_EVENT_ROWS: u8 = 0x31;
+pub const HISTORY_TABLE: u8 = 0x30;
+pub const MEMBER_EVENT_TABLE: u8 = 0x31;
 /// The table of single values.
-pub const META: u8 = 0x01;
+pub const META_TABLE: u8 = 0x01;
 /// Tables whose rows need a row of another table, each with that table. They hold a session's takeovers and silences,
 /// the end of a dropped span of a user with sessions, and a room's member events.
-pub const EACH_OF: [(u8, u8); 4] = [(0x15, 0x10), (0x16, 0x10), (0x25, 0x12), (0x32, 0x23)];
+pub const DEPENDENT_TABLES: [(u8, u8); 4] = [(0x15, 0x10), (0x16, 0x10), (0x25, 0x12), (0x32, 0x23)];
 /// Largest number of takeovers and their period, at level 1 and from level 2 on.
-const TAKEOVERS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
+const TAKEOVER_LIMITS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
 
 /// The last users are guests.
 pub fn is_guest(n: u64) -> bool {
-    n >= USERS - 2
+    n >= USER_COUNT - 2
 }
 
 #[derive(Clone)]
-pub struct Seat {
+pub struct ModelSession {
     pub user: u64,
     pub generation: u64,
     /// Rooms that the session entered, with the position.
@@ -43,12 +43,12 @@ pub struct Seat {
     pub node: u64,
     pub incarnation: u64,
     pub lost: bool,
-    pub first: u64,
+    pub first_position: u64,
     /// Times at which it was taken over while it was attached.
-    pub taken: Vec<u64>,
+    pub takeover_times: Vec<u64>,
 }
 
-impl Seat {
+impl ModelSession {
     pub fn is_silent(&self, room: u64) -> bool {
         self.silences.iter().any(|silence| silence.0 == room && silence.2 == u64::MAX)
     }
@@ -66,25 +66,25 @@ impl Seat {
 }
 
 /// An entry, and the users that were members when it was written.
-pub struct Entry {
+pub struct ModelEntry {
     pub position: u64,
     pub room: u64,
-    pub what: String,
+    pub summary: String,
     pub is_message: bool,
     pub members: BTreeSet<u64>,
 }
 
 /// Positions of a room's entries that are kept, and the last one that was trimmed.
 #[derive(Clone, Default)]
-struct List {
+struct EntryList {
     kept: VecDeque<u64>,
     floor: u64,
 }
 
-impl List {
+impl EntryList {
     fn push(&mut self, position: u64) {
         self.kept.push_back(position);
-        if self.kept.len() > HISTORY {
+        if self.kept.len() > HISTORY_SIZE {
             self.floor = self.kept.pop_front().unwrap();
         }
     }
@@ -92,13 +92,13 @@ impl List {
 
 /// Lists of a room's entries. All of them are in the first one below level 3.
 #[derive(Clone, Default)]
-struct Lists {
-    history: List,
-    events: List,
+struct RoomLists {
+    history: EntryList,
+    events: EntryList,
 }
 
 /// A message that was sent with a `mid`.
-pub struct Mid {
+pub struct MidRecord {
     pub user: u64,
     pub mid: u64,
     pub room: u64,
@@ -112,38 +112,38 @@ pub struct Model {
     /// Shifts of the time of day, each with the clock at which it was made.
     pub shifts: Vec<(u64, i64)>,
     pub level: u16,
-    pub live: BTreeMap<u64, u64>,
-    pub seats: BTreeMap<u64, Seat>,
+    pub live_incarnations: BTreeMap<u64, u64>,
+    pub sessions: BTreeMap<u64, ModelSession>,
     pub members: BTreeSet<(u64, u64)>,
     /// Users that are present, with the position at which one of their sessions was last attached.
     pub present: BTreeMap<u64, u64>,
-    pub log: Vec<Entry>,
-    lists: BTreeMap<u64, Lists>,
+    pub log: Vec<ModelEntry>,
+    lists: BTreeMap<u64, RoomLists>,
     /// Position at which level 3 was set.
-    pub apart_since: u64,
+    pub split_since: u64,
     /// Leaves, as user, room and position.
     pub leaves: Vec<(u64, u64, u64)>,
     /// Remembered `mid`s, in the order in which they came.
-    pub mids: Vec<Mid>,
+    pub mids: Vec<MidRecord>,
     /// Number of `mid`s that the leader found too old and forgot.
-    pub forgotten: usize,
+    pub forgotten_mids: usize,
 }
 
 impl Model {
-    fn write(&mut self, room: u64, what: String, is_message: bool) {
+    fn append_entry(&mut self, room: u64, what: String, is_message: bool) {
         let members = self.members.iter().filter(|(r, _)| *r == room).map(|(_, user)| *user).collect();
         let (position, lists) = (self.position, self.lists.entry(room).or_default());
         let list = if is_message || self.level < 3 { &mut lists.history } else { &mut lists.events };
         list.push(position);
-        self.log.push(Entry { position, room, what, is_message, members });
+        self.log.push(ModelEntry { position, room, summary: what, is_message, members });
     }
 
     /// Sets the level. Joins and leaves are kept apart from messages since level 3.
     pub fn set_level(&mut self, level: u16) {
         if level >= 3 && self.level < 3 {
-            self.apart_since = self.position;
+            self.split_since = self.position;
             let events: BTreeSet<u64> = self.log.iter().filter(|e| !e.is_message).map(|e| e.position).collect();
-            for Lists { history, events: apart } in self.lists.values_mut() {
+            for RoomLists { history, events: apart } in self.lists.values_mut() {
                 let is_event = |position: &u64| events.contains(position);
                 apart.kept = history.kept.iter().copied().filter(is_event).collect();
                 apart.floor = history.floor;
@@ -154,17 +154,17 @@ impl Model {
     }
 
     /// True if joins and leaves are kept apart from messages.
-    pub fn apart(&self) -> bool {
+    pub fn has_split_lists(&self) -> bool {
         self.level >= 3
     }
 
-    pub fn see(&mut self, stamp: u64) {
-        let was_ahead = self.level == 3 && stamp > 0 && stamp + CLOCK_AHEAD < self.clock;
+    pub fn advance_clock(&mut self, stamp: u64) {
+        let was_ahead = self.level == 3 && stamp > 0 && stamp + CLOCK_AHEAD_MAX_MS < self.clock;
         self.clock = if was_ahead { stamp } else { self.clock.max(stamp) };
     }
 
     /// The time of day.
-    fn time(&self) -> u64 {
+    fn time_of_day(&self) -> u64 {
         self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.1))
     }
 
@@ -172,30 +172,30 @@ impl Model {
         self.members.iter().filter(|(r, _)| *r == room).count() as u64
     }
 
-    pub fn held(&mut self, by: &(u64, u64)) -> Option<&mut Seat> {
-        self.seats.get_mut(&by.0).filter(|seat| seat.generation == by.1)
+    pub fn session_mut(&mut self, by: &(u64, u64)) -> Option<&mut ModelSession> {
+        self.sessions.get_mut(&by.0).filter(|seat| seat.generation == by.1)
     }
 
     /// Returns true if the session was taken over too often. Otherwise records one more takeover.
-    pub fn is_contested(&mut self, by: &(u64, u64)) -> bool {
-        let Some(seat) = self.held(by).cloned().filter(|seat| self.attached(seat)) else { return false };
-        let (now, (max, within)) = (self.clock, TAKEOVERS[usize::from(self.level >= 2)]);
-        let mut taken = seat.taken;
+    pub fn refuse_takeover(&mut self, by: &(u64, u64)) -> bool {
+        let Some(seat) = self.session_mut(by).cloned().filter(|seat| self.is_attached(seat)) else { return false };
+        let (now, (max, within)) = (self.clock, TAKEOVER_LIMITS[usize::from(self.level >= 2)]);
+        let mut taken = seat.takeover_times;
         taken.retain(|at| now.saturating_sub(*at) < within);
         if taken.len() >= max {
             return true;
         }
         taken.push(now);
-        self.held(by).unwrap().taken = taken;
+        self.session_mut(by).unwrap().takeover_times = taken;
         false
     }
 
-    pub fn is_old(&self, mid: &Mid) -> bool {
+    pub fn is_old(&self, mid: &MidRecord) -> bool {
         // The `mid` may have been stored under any shift that was in force within the window.
-        let first = self.shifts.iter().rposition(|(since, _)| since + MID_WINDOW < self.clock);
+        let first = self.shifts.iter().rposition(|(since, _)| since + MID_WINDOW_MS < self.clock);
         let before = if first.is_none() { Some(0) } else { None };
         let held = self.shifts.iter().skip(first.unwrap_or(0)).map(|shift| shift.1).chain(before);
-        mid.at + MID_WINDOW < self.clock.saturating_add_signed(held.min().unwrap_or(0))
+        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(held.min().unwrap_or(0))
     }
 
     /// Forgets a user's `mid`s in order, as long as the oldest is too old or there are too many. (If the clock was
@@ -210,15 +210,15 @@ impl Model {
         }
     }
 
-    pub fn remember(&mut self, mid: Mid) {
-        self.forget_old_mids(mid.user, MIDS - 1);
+    pub fn remember_mid(&mut self, mid: MidRecord) {
+        self.forget_old_mids(mid.user, MIDS_PER_USER - 1);
         self.mids.retain(|known| (known.user, known.mid) != (mid.user, mid.mid));
         self.mids.push(mid);
     }
 
     /// Writes a message, unless it is a retry with the same `mid`.
-    pub fn say(&mut self, by: (u64, u64), room: u64, mid: Option<u64>) -> bool {
-        let Some(seat) = self.held(&by).cloned() else { return false };
+    pub fn publish(&mut self, by: (u64, u64), room: u64, mid: Option<u64>) -> bool {
+        let Some(seat) = self.session_mut(&by).cloned() else { return false };
         let known = self.mids.iter().find(|known| known.user == seat.user && Some(known.mid) == mid);
         if let Some(known) = known.filter(|known| !self.is_old(known)) {
             return known.room == room;
@@ -227,50 +227,51 @@ impl Model {
             return false;
         }
         if let Some(mid) = mid {
-            self.remember(Mid { user: seat.user, mid, room, at: self.time() });
+            self.remember_mid(MidRecord { user: seat.user, mid, room, at: self.time_of_day() });
         }
-        self.write(room, format!("{}: hello", seat.user), true);
+        self.append_entry(room, format!("{}: hello", seat.user), true);
         true
     }
 
     pub fn leave(&mut self, room: u64, user: u64) {
-        if self.level < 3 || self.member_count(room) <= PRESENCE {
-            self.write(room, format!("-{user}"), false);
+        if self.level < 3 || self.member_count(room) <= PRESENCE_LIMIT {
+            self.append_entry(room, format!("-{user}"), false);
         }
         self.members.remove(&(room, user));
         self.leaves.push((user, room, self.position));
     }
 
-    pub fn end(&mut self, sid: u64) {
-        let user = self.seats.remove(&sid).unwrap().user;
-        if self.seats.values().any(|seat| seat.user == user) {
+    pub fn end_session(&mut self, sid: u64) {
+        let user = self.sessions.remove(&sid).unwrap().user;
+        if self.sessions.values().any(|seat| seat.user == user) {
             return;
         }
         self.present.remove(&user);
         if is_guest(user) {
-            for room in (0..ROOMS).filter(|room| self.members.contains(&(*room, user))).collect::<Vec<_>>() {
+            for room in (0..ROOM_COUNT).filter(|room| self.members.contains(&(*room, user))).collect::<Vec<_>>() {
                 self.position += 1;
                 self.leave(room, user);
             }
         }
     }
 
-    pub fn attached(&self, seat: &Seat) -> bool {
-        !seat.lost && self.live.get(&seat.node) == Some(&seat.incarnation)
+    pub fn is_attached(&self, seat: &ModelSession) -> bool {
+        !seat.lost && self.live_incarnations.get(&seat.node) == Some(&seat.incarnation)
     }
 
     pub fn is_away(&self, user: u64) -> bool {
-        self.present.contains_key(&user) && !self.seats.values().any(|seat| seat.user == user && self.attached(seat))
+        self.present.contains_key(&user)
+            && !self.sessions.values().any(|seat| seat.user == user && self.is_attached(seat))
     }
 
-    pub fn rooms(&self, seat: &Seat) -> BTreeSet<u64> {
+    pub fn rooms(&self, seat: &ModelSession) -> BTreeSet<u64> {
         let joined = self.members.iter().filter(|(_, user)| *user == seat.user).map(|(room, _)| *room);
         joined.filter(|room| !seat.is_silent(*room)).chain(seat.entered.keys().copied()).collect()
     }
 
-    pub fn kept(&self, room: u64) -> Vec<(u64, String)> {
-        let is_kept = |e: &&Entry| e.room == room && self.is_kept(room, e.position);
-        self.log.iter().filter(is_kept).map(|e| (e.position, e.what.clone())).collect()
+    pub fn kept_entries(&self, room: u64) -> Vec<(u64, String)> {
+        let is_kept = |e: &&ModelEntry| e.room == room && self.is_kept(room, e.position);
+        self.log.iter().filter(is_kept).map(|e| (e.position, e.summary.clone())).collect()
     }
 
     fn is_kept(&self, room: u64, position: u64) -> bool {
@@ -289,8 +290,8 @@ impl Model {
     }
 
     /// Number of rows in each table, by the table's byte.
-    pub fn rows(&self) -> [(u8, usize); 18] {
-        let seats = || self.seats.values();
+    pub fn row_counts(&self) -> [(u8, usize); 18] {
+        let seats = || self.sessions.values();
         let is_kept = |(_, room, left): &&(u64, u64, u64)| self.is_kept(*room, *left);
         let gone = |(user, room, _): &&(u64, u64, u64)| !self.members.contains(&(*room, *user));
         let left: BTreeSet<_> =
@@ -299,11 +300,11 @@ impl Model {
         let members = self.members.iter().map(|(room, _)| room);
         let rooms: BTreeSet<_> = self.log.iter().map(|entry| &entry.room).chain(entered).chain(members).collect();
         [
-            (0x02, NODES as usize),
-            (0x10, self.seats.len()),
-            (0x11, self.seats.len()),
+            (0x02, NODE_COUNT as usize),
+            (0x10, self.sessions.len()),
+            (0x11, self.sessions.len()),
             (0x12, seats().map(|seat| seat.user).collect::<BTreeSet<_>>().len()),
-            (0x13, self.seats.len()),
+            (0x13, self.sessions.len()),
             (0x14, seats().filter(|seat| seat.lost).count()),
             (0x20, self.members.len()),
             (0x21, left.len()),
@@ -312,7 +313,7 @@ impl Model {
             (0x24, seats().map(|seat| seat.entered.len()).sum()),
             (0x27, seats().flat_map(|seat| &seat.silences).filter(|silence| silence.2 == u64::MAX).count()),
             (0x26, self.members.iter().map(|(_, user)| user).collect::<BTreeSet<_>>().len()),
-            (HISTORY_ROWS, (0..ROOMS).map(|room| self.kept(room).len()).sum()),
+            (HISTORY_TABLE, (0..ROOM_COUNT).map(|room| self.kept_entries(room).len()).sum()),
             (0x40, self.mids.len()),
             (0x41, self.mids.len()),
             (0x42, self.mids.iter().map(|mid| mid.user).collect::<BTreeSet<_>>().len()),
@@ -320,9 +321,9 @@ impl Model {
         ]
     }
 
-    pub fn due(&self, seat: &Seat, offset: u64, seam: u64) -> Vec<&Entry> {
-        let offset = offset.max(seat.first);
-        let heard = |e: &&Entry| {
+    pub fn due_entries(&self, seat: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelEntry> {
+        let offset = offset.max(seat.first_position);
+        let is_due = |e: &&ModelEntry| {
             let was_in =
                 |(room, from, to): &(u64, u64, u64)| *room == e.room && *from < e.position && e.position <= *to;
             let is_silent = seat.silences.iter().any(was_in);
@@ -330,56 +331,67 @@ impl Model {
                 || seat.entered.get(&e.room).is_some_and(|entered| *entered < e.position)
                 || seat.exited.iter().any(was_in)
         };
-        self.log.iter().filter(|e| e.position > offset && e.position <= seam).filter(heard).collect()
+        self.log.iter().filter(|e| e.position > offset && e.position <= seam).filter(is_due).collect()
     }
 
     /// Applies a command to the model. Returns true if it took effect.
-    pub fn carry_out(&mut self, node: u64, incarnation: u64, wish: Wish) -> bool {
+    pub fn apply(&mut self, node: u64, incarnation: u64, command: ModelCommand) -> bool {
         self.position += 1;
         let position = self.position;
-        match wish {
-            Wish::Open(n, user) => {
+        match command {
+            ModelCommand::Open(n, user) => {
                 let (generation, entered) = (1, BTreeMap::new());
                 let (exited, silences) = (Vec::new(), Vec::new());
                 let (lost, first, taken) = (false, position, Vec::new());
-                let seat = Seat { user, generation, entered, exited, silences, node, incarnation, lost, first, taken };
-                self.seats.insert(n, seat);
+                let seat = ModelSession {
+                    user,
+                    generation,
+                    entered,
+                    exited,
+                    silences,
+                    node,
+                    incarnation,
+                    lost,
+                    first_position: first,
+                    takeover_times: taken,
+                };
+                self.sessions.insert(n, seat);
                 self.present.insert(user, position);
             }
-            Wish::Resume(by) => {
-                if self.is_contested(&by) {
+            ModelCommand::Resume(by) => {
+                if self.refuse_takeover(&by) {
                     return false;
                 }
-                let Some(seat) = self.held(&by) else { return false };
-                *seat = Seat { generation: by.1 + 1, node, incarnation, lost: false, ..seat.clone() };
+                let Some(seat) = self.session_mut(&by) else { return false };
+                *seat = ModelSession { generation: by.1 + 1, node, incarnation, lost: false, ..seat.clone() };
                 let user = seat.user;
                 self.present.insert(user, position);
             }
-            Wish::Lost(all) => all.iter().for_each(|by| _ = self.held(by).map(|seat| seat.lost = true)),
-            Wish::Expire(all) => {
+            ModelCommand::Lost(all) => all.iter().for_each(|by| _ = self.session_mut(by).map(|seat| seat.lost = true)),
+            ModelCommand::Expire(all) => {
                 for by in all {
-                    if self.held(&by).cloned().is_some_and(|seat| !self.attached(&seat)) {
-                        self.end(by.0);
+                    if self.session_mut(&by).cloned().is_some_and(|seat| !self.is_attached(&seat)) {
+                        self.end_session(by.0);
                     }
                 }
             }
-            Wish::Close(by) => {
-                if self.held(&by).is_none() {
+            ModelCommand::Close(by) => {
+                if self.session_mut(&by).is_none() {
                     return false;
                 }
-                self.end(by.0);
+                self.end_session(by.0);
             }
-            Wish::Join(by, room) => {
-                let Some(seat) = self.held(&by) else { return false };
+            ModelCommand::Join(by, room) => {
+                let Some(seat) = self.session_mut(&by) else { return false };
                 seat.end_silence(room, position);
                 let user = seat.user;
-                if self.members.insert((room, user)) && (self.level < 3 || self.member_count(room) <= PRESENCE) {
-                    self.write(room, format!("+{user}"), false);
+                if self.members.insert((room, user)) && (self.level < 3 || self.member_count(room) <= PRESENCE_LIMIT) {
+                    self.append_entry(room, format!("+{user}"), false);
                 }
             }
-            Wish::Leave(by, room) => {
+            ModelCommand::Leave(by, room) => {
                 let level = self.level;
-                let Some(seat) = self.held(&by) else { return false };
+                let Some(seat) = self.session_mut(&by) else { return false };
                 let exited = level >= 3 && seat.exit(room, position);
                 let user = seat.user;
                 if !self.members.contains(&(room, user)) {
@@ -387,34 +399,34 @@ impl Model {
                 }
                 self.leave(room, user);
             }
-            Wish::Enter(by, room) => {
-                let Some(seat) = self.held(&by) else { return false };
+            ModelCommand::Enter(by, room) => {
+                let Some(seat) = self.session_mut(&by) else { return false };
                 seat.end_silence(room, position);
                 seat.entered.entry(room).or_insert(position);
             }
-            Wish::Exit(by, room) => {
-                let Some(user) = self.held(&by).map(|seat| seat.user) else { return false };
+            ModelCommand::Exit(by, room) => {
+                let Some(user) = self.session_mut(&by).map(|seat| seat.user) else { return false };
                 let is_member = self.level >= 3 && self.members.contains(&(room, user));
-                let Some(seat) = self.held(&by) else { return false };
+                let Some(seat) = self.session_mut(&by) else { return false };
                 let exited = seat.exit(room, position);
                 let falls_silent = is_member && !seat.is_silent(room);
                 seat.silences.extend(falls_silent.then_some((room, position, u64::MAX)));
                 return exited || falls_silent;
             }
-            Wish::Say(by, room, mid) => return self.say(by, room, mid),
-            Wish::ForgetMids(users) => {
+            ModelCommand::Publish(by, room, mid) => return self.publish(by, room, mid),
+            ModelCommand::ForgetMids(users) => {
                 let before = self.mids.len();
                 users.into_iter().for_each(|user| self.forget_old_mids(user, usize::MAX));
-                self.forgotten += before - self.mids.len();
+                self.forgotten_mids += before - self.mids.len();
             }
-            Wish::Level(level) => self.set_level(level),
-            Wish::Shift(seen, ms) => {
+            ModelCommand::Level(level) => self.set_level(level),
+            ModelCommand::Shift(seen, ms) => {
                 if self.shifts.last().map_or(0, |shift| shift.0) == seen {
                     self.shifts.push((self.clock, ms));
                 }
             }
-            Wish::Down(node) => _ = self.live.remove(&node),
-            Wish::Offline(users) => {
+            ModelCommand::Down(node) => _ = self.live_incarnations.remove(&node),
+            ModelCommand::Offline(users) => {
                 for (user, attached) in users {
                     if self.is_away(user) && self.present[&user] == attached {
                         self.present.remove(&user);
@@ -427,7 +439,7 @@ impl Model {
 }
 
 /// A command in the model's terms. A session epoch is (sid, generation).
-pub enum Wish {
+pub enum ModelCommand {
     Open(u64, u64),
     Resume((u64, u64)),
     Lost(Vec<(u64, u64)>),
@@ -438,7 +450,7 @@ pub enum Wish {
     Enter((u64, u64), u64),
     Exit((u64, u64), u64),
     /// A message, perhaps with a `mid`.
-    Say((u64, u64), u64, Option<u64>),
+    Publish((u64, u64), u64, Option<u64>),
     ForgetMids(Vec<u64>),
     Down(u64),
     Level(u16),

@@ -3,72 +3,76 @@
 use super::*;
 
 #[test]
-fn a_batch_takes_effect_once_and_in_its_turn() {
-    let mut s = Script::new();
+fn a_batch_takes_effect_once_and_in_sequence() {
+    let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
     s.join(&alice, "lobby");
-    let say = |text: &str| {
+    let publish = |text: &str| {
         vec![Command::Publish { by: alice.clone(), room: room("lobby"), text: text.to_owned(), mid: None }]
     };
-    let (first, second) = (s.batch(1, say("1")), s.batch(1, say("2")));
+    let (first, second) = (s.next_batch(1, publish("1")), s.next_batch(1, publish("2")));
     let before = (s.state.position(), s.state.hash());
-    assert_eq!(s.state.apply(&second), Outcome::Skipped(Skipped::TooEarly));
+    assert_eq!(s.state.apply(&second), BatchOutcome::Skipped(SkipReason::TooEarly));
     assert_eq!((s.state.position(), s.state.hash()), before, "a skipped batch changes nothing");
-    assert!(matches!(s.state.apply(&first), Outcome::Applied(_)));
-    assert_eq!(s.state.apply(&first), Outcome::Skipped(Skipped::Repeated));
-    assert!(matches!(s.state.apply(&second), Outcome::Applied(_)));
-    assert_eq!(s.state.apply(&second), Outcome::Skipped(Skipped::Repeated));
-    assert_eq!(s.state.apply(&first), Outcome::Skipped(Skipped::Repeated));
-    assert_eq!(s.texts("lobby"), ["+alice", "1", "2"]);
+    assert!(matches!(s.state.apply(&first), BatchOutcome::Applied(_)));
+    assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(SkipReason::Repeated));
+    assert!(matches!(s.state.apply(&second), BatchOutcome::Applied(_)));
+    assert_eq!(s.state.apply(&second), BatchOutcome::Skipped(SkipReason::Repeated));
+    assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(SkipReason::Repeated));
+    assert_eq!(s.history_texts("lobby"), ["+alice", "1", "2"]);
 }
 
 #[test]
 fn a_batch_of_an_incarnation_that_is_not_live_does_nothing() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
-    let late = s.batch(1, vec![Command::Join { by: alice, room: room("lobby") }]);
+    let late = s.next_batch(1, vec![Command::Join { by: alice, room: room("lobby") }]);
     let unknown = Batch { node: 9, ..late.clone() };
-    assert_eq!(s.state.apply(&unknown), Outcome::Skipped(Skipped::NotLive));
-    s.at = 2;
+    assert_eq!(s.state.apply(&unknown), BatchOutcome::Skipped(SkipReason::NotLive));
+    s.proposer = 2;
     s.run(Command::Down { node: 1, incarnation: 1 });
     let before = s.state.hash();
-    assert_eq!(s.state.apply(&late), Outcome::Skipped(Skipped::NotLive));
-    s.start(1);
-    assert_eq!(s.state.apply(&late), Outcome::Skipped(Skipped::NotLive));
+    assert_eq!(s.state.apply(&late), BatchOutcome::Skipped(SkipReason::NotLive));
+    s.start_node(1);
+    assert_eq!(s.state.apply(&late), BatchOutcome::Skipped(SkipReason::NotLive));
     assert_ne!(s.state.hash(), before, "the start has changed the state");
-    assert!(s.texts("lobby").is_empty());
+    assert!(s.history_texts("lobby").is_empty());
 }
 
 #[test]
-fn a_start_is_once_and_never_goes_back() {
-    let mut s = Script::new();
+fn a_start_takes_effect_once_and_incarnations_never_decrease() {
+    let mut s = StateDriver::new();
     let started = |incarnation| Batch {
         node: 1,
         incarnation,
         sequence: 1,
-        stamp: NOW,
+        stamp: START_TIME,
         commands: vec![Command::Started(NodeInfo::default())],
     };
-    assert_eq!(s.state.apply(&started(1)), Outcome::Skipped(Skipped::Repeated));
-    assert!(matches!(s.state.apply(&started(4)), Outcome::Applied(_)));
-    assert_eq!(s.state.apply(&started(3)), Outcome::Skipped(Skipped::NotLive));
-    s.at = 2;
+    assert_eq!(s.state.apply(&started(1)), BatchOutcome::Skipped(SkipReason::Repeated));
+    assert!(matches!(s.state.apply(&started(4)), BatchOutcome::Applied(_)));
+    assert_eq!(s.state.apply(&started(3)), BatchOutcome::Skipped(SkipReason::NotLive));
+    s.proposer = 2;
     s.run(Command::Removed { node: 1 });
-    assert_eq!(s.state.apply(&started(5)), Outcome::Skipped(Skipped::NotLive), "a removed id does not come back");
+    assert_eq!(
+        s.state.apply(&started(5)),
+        BatchOutcome::Skipped(SkipReason::NotLive),
+        "a removed id does not come back"
+    );
 }
 
 /// A node can be removed before its first start.
 #[test]
 fn an_id_that_was_removed_before_its_first_start_is_never_used() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     s.run(Command::Removed { node: 77 });
     assert!(s.state.is_removed(77) && s.state.removed_nodes().contains(&77));
     assert!(s.state.nodes().iter().all(|node| node.id != 77));
     let commands = vec![Command::Started(NodeInfo::default())];
-    let first = Batch { node: 77, incarnation: 1, sequence: 1, stamp: NOW, commands };
-    assert_eq!(s.state.apply(&first), Outcome::Skipped(Skipped::NotLive));
+    let first = Batch { node: 77, incarnation: 1, sequence: 1, stamp: START_TIME, commands };
+    assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(SkipReason::NotLive));
     let (hash, ended) = (s.state.hash(), s.state.node(77).map(|node| node.ended));
-    s.at += 1;
+    s.proposer += 1;
     s.run(Command::Removed { node: 77 });
     assert_ne!(s.state.hash(), hash, "the command took a position");
     assert_eq!(s.state.node(77).map(|node| node.ended), ended, "a second time changes nothing");
@@ -76,13 +80,13 @@ fn an_id_that_was_removed_before_its_first_start_is_never_used() {
 
 #[test]
 fn every_command_adds_one_position_also_a_refused_one() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
     let p = s.state.position().0;
     let done = s.run_all(vec![
         Command::Leave { by: alice.clone(), room: room("nowhere") },
         Command::Join { by: alice.clone(), room: room("lobby") },
-        Command::Exit { by: at(&alice, 7), room: room("lobby") },
+        Command::Exit { by: at_generation(&alice, 7), room: room("lobby") },
     ]);
     assert_eq!(done.iter().map(|a| a.position.0).collect::<Vec<_>>(), [p + 1, p + 2, p + 3]);
     assert_eq!(done[0].reply, Reply::Refused(Refusal::NotMember));
@@ -96,8 +100,8 @@ fn without_stored_limits_nothing_is_bounded_whatever_a_versions_defaults_are() {
         *State::load(State::default().pairs().map(|(k, v)| (k.to_vec(), v.to_vec()))).limits(),
         Limits::UNBOUNDED
     );
-    let mut s = Script { state: State::default(), stamp: NOW, nodes: [(0, 0); 4], at: 1 };
-    s.start(1);
+    let mut s = StateDriver { state: State::default(), stamp: START_TIME, nodes: [(0, 0); 4], proposer: 1 };
+    s.start_node(1);
     let defaults = Limits::default();
     for n in 0..=defaults.sessions_per_user {
         s.open(&n.to_string(), "u");

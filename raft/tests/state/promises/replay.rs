@@ -3,43 +3,43 @@
 use super::*;
 
 #[test]
-fn replay_is_what_lies_between_join_and_leave_both_included() {
-    let mut s = Script::new();
+fn a_replay_covers_join_to_leave_inclusive() {
+    let mut s = StateDriver::new();
     let (me, other) = (s.open("m", "me"), s.open("o", "other"));
     s.join(&other, "r");
-    let offset = s.say(&other, "r", "before").position;
+    let offset = s.publish(&other, "r", "before").position;
     s.join(&me, "r");
-    s.say(&other, "r", "1");
-    let middle = s.say(&other, "r", "2").position;
+    s.publish(&other, "r", "1");
+    let middle = s.publish(&other, "r", "2").position;
     s.leave(&me, "r");
-    s.say(&other, "r", "away");
+    s.publish(&other, "r", "away");
     s.join(&me, "r");
-    s.say(&other, "r", "3");
+    s.publish(&other, "r", "3");
     assert_eq!(s.replay("m", offset).unwrap(), ["r:+me", "r:1", "r:2", "r:-me", "r:+me", "r:3"]);
     assert_eq!(s.replay("m", middle).unwrap(), ["r:-me", "r:+me", "r:3"]);
     assert_eq!(s.replay("m", Position(0)), s.replay("m", offset), "nothing from before the session");
     let seam = s.state.position();
-    s.say(&other, "r", "above the seam");
-    assert_eq!(s.replay_at("m", middle, seam, ALL).unwrap(), ["r:-me", "r:+me", "r:3"]);
-    assert_eq!(s.replay_at("m", seam, seam, ALL).unwrap(), [""; 0]);
-    assert_eq!(s.replay_at("m", Position(seam.0 + 1), seam, ALL), Err(Incomplete::Future));
+    s.publish(&other, "r", "above the seam");
+    assert_eq!(s.replay_at("m", middle, seam, LARGE_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
+    assert_eq!(s.replay_at("m", seam, seam, LARGE_LIMIT).unwrap(), [""; 0]);
+    assert_eq!(s.replay_at("m", Position(seam.0 + 1), seam, LARGE_LIMIT), Err(ReplayFailure::Future));
 }
 
 #[test]
 fn an_offset_from_before_the_session_counts_as_its_first_position() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let old = s.open("o", "me");
     let offset = s.join(&old, "r").position;
-    s.say(&old, "r", "1");
+    s.publish(&old, "r", "1");
     s.open("m", "me");
-    s.say(&old, "r", "2");
+    s.publish(&old, "r", "2");
     assert_eq!(s.replay("m", offset).unwrap(), ["r:2"]);
     assert_eq!(s.replay("o", offset).unwrap(), ["r:1", "r:2"]);
 }
 
 #[test]
 fn a_third_span_drops_the_first_and_replay_from_within_it_is_refused() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let me = s.open("m", "me");
     let first = s.join(&me, "r").position;
     let left = s.leave(&me, "r").position;
@@ -47,36 +47,36 @@ fn a_third_span_drops_the_first_and_replay_from_within_it_is_refused() {
         s.join(&me, "r");
         s.leave(&me, "r");
     }
-    assert_eq!(s.replay("m", first), Err(Incomplete::Trimmed));
-    assert_eq!(s.replay("m", Position(left.0 - 1)), Err(Incomplete::Trimmed));
+    assert_eq!(s.replay("m", first), Err(ReplayFailure::Trimmed));
+    assert_eq!(s.replay("m", Position(left.0 - 1)), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("m", left).unwrap(), ["r:+me", "r:-me", "r:+me", "r:-me"]);
 }
 
 #[test]
 fn replay_is_refused_when_the_floor_is_above_the_offset() {
-    let mut s = Script::limited(|limits| limits.history_size = 3);
+    let mut s = StateDriver::with_limits(|limits| limits.history_size = 3);
     let me = s.open("m", "me");
     let joined = s.join(&me, "r").position;
-    let said: Vec<Position> = (0..4).map(|i| s.say(&me, "r", &i.to_string()).position).collect();
-    assert_eq!(s.state.room(&ns(), &room("r")).unwrap().floor, said[0]);
-    assert_eq!(s.replay("m", joined), Err(Incomplete::Trimmed));
-    assert_eq!(s.replay("m", said[0]).unwrap(), ["r:1", "r:2", "r:3"]);
+    let published: Vec<Position> = (0..4).map(|i| s.publish(&me, "r", &i.to_string()).position).collect();
+    assert_eq!(s.state.room(&ns(), &room("r")).unwrap().floor, published[0]);
+    assert_eq!(s.replay("m", joined), Err(ReplayFailure::Trimmed));
+    assert_eq!(s.replay("m", published[0]).unwrap(), ["r:1", "r:2", "r:3"]);
 }
 
 #[test]
 fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
-    let mut s = Script::limited(|limits| limits.history_size = 3);
+    let mut s = StateDriver::with_limits(|limits| limits.history_size = 3);
     let (me, other) = (s.open("m", "me"), s.open("o", "other"));
     s.join(&other, "r");
     s.join(&other, "quiet");
     let offset = s.join(&me, "r").position;
-    s.say(&other, "r", "due");
+    s.publish(&other, "r", "due");
     let left = s.leave(&me, "r").position;
     for i in 0..5 {
-        s.say(&other, "r", &i.to_string());
+        s.publish(&other, "r", &i.to_string());
     }
-    assert_eq!(s.state.spans(&ns(), &user("me"), &room("r")), None, "the forgotten stay has no row");
-    assert_eq!(s.replay("m", offset), Err(Incomplete::Trimmed));
+    assert_eq!(s.state.membership_spans(&ns(), &user("me"), &room("r")), None, "the forgotten stay has no row");
+    assert_eq!(s.replay("m", offset), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("m", left).unwrap(), [""; 0], "the client has seen the end of the stay");
     let fresh = s.open("n", "me");
     assert_eq!(s.replay("n", offset).unwrap(), [""; 0], "a later session misses nothing");
@@ -88,47 +88,47 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
 
 #[test]
 fn a_replay_past_its_limit_is_refused() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let me = s.open("m", "me");
     s.join(&me, "r");
-    (0..3).for_each(|_| drop(s.say(&me, "r", "12345")));
+    (0..3).for_each(|_| drop(s.publish(&me, "r", "12345")));
     let seam = s.state.position();
     let with = |entries, bytes| s.replay_at("m", Position(0), seam, ReplayLimit { entries, bytes });
     assert_eq!(with(4, 15).unwrap().len(), 4);
-    assert_eq!(with(3, 15), Err(Incomplete::TooLong));
-    assert_eq!(with(4, 14), Err(Incomplete::TooLong));
+    assert_eq!(with(3, 15), Err(ReplayFailure::TooLong));
+    assert_eq!(with(4, 14), Err(ReplayFailure::TooLong));
 }
 
 #[test]
-fn what_a_session_heard_as_an_entered_one_is_replayed_also_when_its_user_joined_since() {
-    let mut s = Script::new();
+fn entries_of_an_entered_room_are_replayed_also_if_the_user_joined_later() {
+    let mut s = StateDriver::new();
     let (me, tab, other) = (s.open("m", "me"), s.open("t", "me"), s.open("o", "other"));
     s.join(&other, "r");
     let entered = s.enter(&me, "r").position;
-    s.say(&other, "r", "1");
+    s.publish(&other, "r", "1");
     s.join(&tab, "r");
-    s.say(&other, "r", "2");
+    s.publish(&other, "r", "2");
     let seam = s.state.position();
     assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:+me", "r:2"]);
     assert_eq!(s.replay("t", entered).unwrap(), ["r:+me", "r:2"]);
     let exactly = ReplayLimit { entries: 3, bytes: 2 };
     assert_eq!(s.replay_at("m", entered, seam, exactly).unwrap().len(), 3, "an entry is counted once");
     s.leave(&tab, "r");
-    s.say(&other, "r", "3");
+    s.publish(&other, "r", "3");
     assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:+me", "r:2", "r:-me", "r:3"]);
 }
 
 #[test]
-fn what_a_session_missed_before_its_exit_is_still_due_to_it() {
-    let mut s = Script::new();
+fn entries_missed_before_an_exit_are_still_replayed() {
+    let mut s = StateDriver::new();
     let (me, other) = (s.open("m", "me"), s.open("o", "other"));
     s.join(&other, "r");
     let entered = s.enter(&me, "r").position;
-    s.say(&other, "r", "1");
+    s.publish(&other, "r", "1");
     let exited = s.exit(&me, "r").position;
-    s.say(&other, "r", "2");
+    s.publish(&other, "r", "2");
     s.enter(&me, "r");
-    s.say(&other, "r", "3");
+    s.publish(&other, "r", "3");
     assert_eq!(s.replay("m", entered).unwrap(), ["r:1", "r:3"]);
     assert_eq!(s.replay("m", exited).unwrap(), ["r:3"]);
     // Only some exits are kept. The entries that were missed before those can no longer be determined.
@@ -137,6 +137,6 @@ fn what_a_session_missed_before_its_exit_is_still_due_to_it() {
         s.enter(&me, "other");
         s.exit(&me, "other");
     }
-    assert_eq!(s.replay("m", entered), Err(Incomplete::Trimmed));
+    assert_eq!(s.replay("m", entered), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("m", kept).unwrap(), [""; 0]);
 }

@@ -4,38 +4,38 @@ use super::*;
 
 #[test]
 fn expire_needs_the_generation_and_a_session_without_a_transport() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
     assert!(s.run(Command::Expire(vec![alice.clone()])).effects.is_empty(), "it is attached");
     s.run(Command::Lost(vec![alice.clone()]));
-    assert_eq!(s.attached("a"), Some(false));
+    assert_eq!(s.is_attached("a"), Some(false));
     assert_eq!(s.state.lost_sessions(), std::slice::from_ref(&alice));
-    assert!(s.run(Command::Expire(vec![at(&alice, 2)])).effects.is_empty(), "another generation");
+    assert!(s.run(Command::Expire(vec![at_generation(&alice, 2)])).effects.is_empty(), "another generation");
     let gone = s.run(Command::Expire(vec![alice.clone()]));
-    let [Effect::Unseated { holder, why: Unseated::Expired, .. }] = &gone.effects[..] else { panic!("{gone:?}") };
+    let [Effect::Unseated { holder, why: UnseatReason::Expired, .. }] = &gone.effects[..] else { panic!("{gone:?}") };
     assert_eq!(*holder, alice);
-    assert_eq!(s.attached("a"), None);
+    assert_eq!(s.is_attached("a"), None);
     assert!(s.state.lost_sessions().is_empty());
 }
 
 #[test]
-fn a_start_or_a_down_detaches_all_sessions_of_the_node_and_writes_none_of_them() {
+fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
     for by_start in [true, false] {
-        let mut s = Script::new();
+        let mut s = StateDriver::new();
         for i in 0..50 {
             s.open(&format!("s{i}"), &format!("u{i}"));
         }
-        s.at = 2;
+        s.proposer = 2;
         let elsewhere = s.open("b", "bob");
         s.state.kv_mut().freeze();
         match by_start {
-            true => s.start(1),
+            true => s.start_node(1),
             false => drop(s.run(Command::Down { node: 1, incarnation: 1 })),
         }
         let changed = s.state.kv().changed_keys();
         assert!(changed <= 5, "{changed} pairs were written");
-        assert!((0..50).all(|i| s.attached(&format!("s{i}")) == Some(false)));
-        assert_eq!(s.attached("b"), Some(true));
+        assert!((0..50).all(|i| s.is_attached(&format!("s{i}")) == Some(false)));
+        assert_eq!(s.is_attached("b"), Some(true));
         assert_eq!(s.state.lost_sessions().len(), 50);
         assert!(!s.state.lost_sessions().contains(&elsewhere));
     }
@@ -43,30 +43,31 @@ fn a_start_or_a_down_detaches_all_sessions_of_the_node_and_writes_none_of_them()
 
 #[test]
 fn the_gap_of_a_session_begins_with_the_end_of_its_own_incarnation() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let (first, second) = (s.open("a", "alice"), s.open("b", "bob"));
     s.run(Command::Lost(vec![second.clone()]));
-    s.start(1);
+    s.start_node(1);
     let bob = s.resume(&second, "b", "bob");
     assert!(matches!(bob, Reply::Seated { generation: 2, .. }));
     s.stamp += 7000;
-    s.start(1);
+    s.start_node(1);
     s.stamp += 2000;
-    let gap = |applied: Applied| match &applied.effects[..] {
+    let gap = |applied: AppliedCommand| match &applied.effects[..] {
         [_, Effect::Seated(attached)] => attached.gap_ms,
         other => panic!("{other:?}"),
     };
     let resume =
-        |read: Holder, name: &str, who: &str| Command::Resume { read, ns: ns(), user: user(who), pid: pid(name) };
+        |read: SessionEpoch, name: &str, who: &str| Command::Resume { read, ns: ns(), user: user(who), pid: pid(name) };
     assert_eq!(gap(s.run(resume(first, "a", "alice"))), Some(9000), "lost with the first restart");
-    assert_eq!(gap(s.run(resume(at(&second, 2), "b", "bob"))), Some(2000), "lost with the second");
+    assert_eq!(gap(s.run(resume(at_generation(&second, 2), "b", "bob"))), Some(2000), "lost with the second");
 }
 
 #[test]
 fn guests_that_expire_together_leave_one_entry_each() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let watcher = s.open("w", "watcher");
-    let guests: Vec<Holder> = ["g1", "g2", "g3"].iter().map(|name| s.open_as(name, name, true).unwrap()).collect();
+    let guests: Vec<SessionEpoch> =
+        ["g1", "g2", "g3"].iter().map(|name| s.open_as(name, name, true).unwrap()).collect();
     for room in ["x", "y"] {
         s.join(&watcher, room);
         guests.iter().for_each(|guest| drop(s.join(guest, room)));
@@ -79,25 +80,25 @@ fn guests_that_expire_together_leave_one_entry_each() {
     assert_eq!(s.replay("w", offset).unwrap(), left);
     for name in ["x", "y"] {
         let record = s.state.room(&ns(), &room(name)).unwrap();
-        assert_eq!(record.entries, s.texts(name).len() as u64);
+        assert_eq!(record.entries, s.history_texts(name).len() as u64);
         assert_eq!(record.members, 1);
     }
 }
 
 #[test]
 fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     s.run(Command::SetLevel(1));
     let read = s.open("a", "alice");
     for generation in 1..=3 {
-        s.at = 1 + generation % 2;
+        s.proposer = 1 + generation % 2;
         s.stamp += 1000;
         assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }));
     }
     s.stamp += 7999;
     assert_eq!(s.take_over(&read, 4), Reply::Refused(Refusal::Contested), "the fourth takeover within ten seconds");
     assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
-    s.run(Command::Lost(vec![at(&read, 4)]));
+    s.run(Command::Lost(vec![at_generation(&read, 4)]));
     assert!(
         matches!(s.take_over(&read, 4), Reply::Seated { generation: 5, .. }),
         "a lost session can always be resumed"
@@ -109,26 +110,26 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
         "the first takeover does not count any more"
     );
     assert_eq!(s.take_over(&read, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
-    s.run(Command::Close(at(&read, 6)));
+    s.run(Command::Close(at_generation(&read, 6)));
     assert!(s.state.pairs().all(|(key, _)| key[0] != 0x15), "its takeovers are deleted with the session");
 }
 
 /// A stock client reconnects 0.5 to 1.5 s after the server has disconnected it, plus the time that connecting takes.
 #[test]
-fn a_session_that_two_clients_take_from_each_other_stays_with_the_one_that_has_it() {
-    for pace in [500, 1000, 1900] {
-        let mut s = Script::at_level_2();
+fn a_session_contested_by_two_clients_stays_with_its_current_client() {
+    for interval in [500, 1000, 1900] {
+        let mut s = StateDriver::at_level_2();
         let read = s.open("a", "alice");
         for generation in 1..=10 {
-            s.at = 1 + generation % 2;
-            s.stamp += pace;
-            assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }), "{pace}: {generation}");
+            s.proposer = 1 + generation % 2;
+            s.stamp += interval;
+            assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }), "{interval}: {generation}");
         }
-        s.stamp += pace;
-        assert_eq!(s.take_over(&read, 11), Reply::Refused(Refusal::Contested), "{pace}");
+        s.stamp += interval;
+        assert_eq!(s.take_over(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
         assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
-        s.stamp += 20_000 - 10 * pace - 1;
-        assert_eq!(s.take_over(&read, 11), Reply::Refused(Refusal::Contested), "{pace}");
+        s.stamp += 20_000 - 10 * interval - 1;
+        assert_eq!(s.take_over(&read, 11), Reply::Refused(Refusal::Contested), "{interval}");
         s.stamp += 1;
         assert!(matches!(s.take_over(&read, 11), Reply::Seated { .. }), "the first takeover does not count any more");
     }
@@ -137,11 +138,11 @@ fn a_session_that_two_clients_take_from_each_other_stays_with_the_one_that_has_i
 /// Each kill costs a polling client three takeovers: one on its new node, and two by requests that still went through
 /// the dead node, before that is declared down.
 #[test]
-fn who_comes_back_while_three_nodes_are_killed_one_after_another_keeps_its_session() {
-    let mut s = Script::at_level_2();
+fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
+    let mut s = StateDriver::at_level_2();
     let read = s.open("a", "alice");
     for generation in 1..=9 {
-        s.at = 1 + generation % 3;
+        s.proposer = 1 + generation % 3;
         s.stamp += if generation % 3 == 1 { 3000 } else { 600 };
         assert!(matches!(s.take_over(&read, generation), Reply::Seated { .. }), "{generation}");
     }
@@ -149,14 +150,14 @@ fn who_comes_back_while_three_nodes_are_killed_one_after_another_keeps_its_sessi
 
 /// Nodes of both versions apply the same log, so only the level in the log may decide.
 #[test]
-fn what_was_refused_below_level_2_is_not_from_there_on() {
-    let mut s = Script::new();
+fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
+    let mut s = StateDriver::new();
     s.run(Command::SetLevel(1));
     let read = s.open("a", "alice");
     for generation in 1..=3 {
         s.take_over(&read, generation);
     }
-    let again = Command::Resume { read: at(&read, 4), ns: ns(), user: user("alice"), pid: pid("a") };
+    let again = Command::Resume { read: at_generation(&read, 4), ns: ns(), user: user("alice"), pid: pid("a") };
     let done = s.run_all(vec![again.clone(), Command::SetLevel(2), again]);
     assert_eq!(done[0].reply, Reply::Refused(Refusal::Contested));
     assert!(matches!(done[2].reply, Reply::Seated { generation: 5, .. }), "{done:?}");

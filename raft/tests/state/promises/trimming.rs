@@ -3,12 +3,12 @@
 use super::*;
 
 #[test]
-fn a_room_that_nobody_speaks_in_is_swept_when_its_history_is_too_old() {
-    let mut s = Script::limited(|limits| limits.history_ttl_ms = 10_000);
+fn an_idle_room_is_swept_when_its_history_expires() {
+    let mut s = StateDriver::with_limits(|limits| limits.history_ttl_ms = 10_000);
     let (me, tab) = (s.open("m", "me"), s.open("t", "me"));
     s.enter(&tab, "left");
     let missed = s.join(&me, "left").position;
-    s.say(&me, "left", "last words");
+    s.publish(&me, "left", "last words");
     s.exit(&tab, "left");
     s.leave(&me, "left");
     s.join(&me, "quiet");
@@ -19,52 +19,52 @@ fn a_room_that_nobody_speaks_in_is_swept_when_its_history_is_too_old() {
     assert_eq!(s.state.stale_rooms(None, 1).1, Some((ns(), room("left"))), "the next call continues there");
     assert!(matches!(s.reply(Command::Sweep(stale)), Reply::Done));
     assert_eq!(s.state.room(&ns(), &room("left")), None, "an empty room without history is deleted");
-    assert_eq!(s.state.spans(&ns(), &user("me"), &room("left")), None);
+    assert_eq!(s.state.membership_spans(&ns(), &user("me"), &room("left")), None);
     let quiet = s.state.room(&ns(), &room("quiet")).expect("it has a member");
     assert_eq!((quiet.members, quiet.entries, quiet.bytes), (1, 0, 0));
     assert_eq!(s.state.stale_rooms(None, 100), (vec![], None));
     // A room whose only session exits after the last entry was swept is deleted too.
     s.enter(&tab, "entered");
-    let heard = s.say(&tab, "entered", "hello?").position;
+    let received = s.publish(&tab, "entered", "hello?").position;
     s.stamp += 10_001;
     s.enter(&tab, "clock");
     s.run(Command::Sweep(s.state.stale_rooms(None, 100).0));
     s.exit(&tab, "entered");
     assert_eq!(s.state.room(&ns(), &room("entered")), None);
-    assert_eq!(s.replay("t", Position(heard.0 - 1)), Err(Incomplete::Trimmed));
-    assert_eq!(s.replay("t", heard).unwrap(), [""; 0]);
+    assert_eq!(s.replay("t", Position(received.0 - 1)), Err(ReplayFailure::Trimmed));
+    assert_eq!(s.replay("t", received).unwrap(), [""; 0]);
     // The client is notified that something is missing, also when the room exists again.
-    assert_eq!(s.replay("t", missed), Err(Incomplete::Trimmed));
+    assert_eq!(s.replay("t", missed), Err(ReplayFailure::Trimmed));
     let again = s.join(&me, "left").position;
-    assert_eq!(s.replay("t", missed), Err(Incomplete::Trimmed));
-    s.say(&me, "left", "new");
+    assert_eq!(s.replay("t", missed), Err(ReplayFailure::Trimmed));
+    s.publish(&me, "left", "new");
     assert_eq!(s.replay("m", again).unwrap(), ["left:new"]);
-    assert_eq!(s.texts("left"), ["+me", "new"]);
+    assert_eq!(s.history_texts("left"), ["+me", "new"]);
 }
 
 #[test]
 fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
-    let mut s = Script::limited(|limits| {
+    let mut s = StateDriver::with_limits(|limits| {
         limits.history_size = 4;
         limits.history_bytes = 4 * 64 + 100;
         limits.history_ttl_ms = 10_000;
     });
     let me = s.open("m", "me");
     s.join(&me, "r");
-    (1..=5).for_each(|i| drop(s.say(&me, "r", &i.to_string())));
-    assert_eq!(s.texts("r"), ["2", "3", "4", "5"]);
-    s.say(&me, "r", &"x".repeat(90));
-    s.say(&me, "r", &"y".repeat(90));
-    assert_eq!(s.texts("r").len(), 2);
-    s.say(&me, "r", &"z".repeat(1000));
-    assert_eq!(s.texts("r"), ["z".repeat(1000)], "the sender was just notified that it is stored");
-    s.say(&me, "r", "6");
+    (1..=5).for_each(|i| drop(s.publish(&me, "r", &i.to_string())));
+    assert_eq!(s.history_texts("r"), ["2", "3", "4", "5"]);
+    s.publish(&me, "r", &"x".repeat(90));
+    s.publish(&me, "r", &"y".repeat(90));
+    assert_eq!(s.history_texts("r").len(), 2);
+    s.publish(&me, "r", &"z".repeat(1000));
+    assert_eq!(s.history_texts("r"), ["z".repeat(1000)], "the sender was just notified that it is stored");
+    s.publish(&me, "r", "6");
     s.stamp += 10_000;
-    s.say(&me, "r", "7");
-    assert_eq!(s.texts("r"), ["6", "7"]);
+    s.publish(&me, "r", "7");
+    assert_eq!(s.history_texts("r"), ["6", "7"]);
     s.stamp += 1;
-    s.say(&me, "r", "8");
-    assert_eq!(s.texts("r"), ["7", "8"]);
+    s.publish(&me, "r", "8");
+    assert_eq!(s.history_texts("r"), ["7", "8"]);
     let record = s.state.room(&ns(), &room("r")).unwrap();
     assert_eq!((record.entries, record.bytes), (2, 2 * 65));
     let (above, more) = s.state.history(&ns(), &room("r"), Some(record.floor), None, 10, EntryKind::Any);
@@ -73,69 +73,79 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
 
 /// Wall clocks that are wrong for a while, in either direction, and then right again.
 #[test]
-fn a_shift_of_the_time_of_day_deletes_nothing_before_its_time() {
-    const WEEK: u64 = 7 * DAY;
-    for wrong in [30 * DAY as i64, -30 * DAY as i64] {
-        let mut s = Script::new();
+fn a_shift_of_the_time_of_day_deletes_nothing_early() {
+    const WEEK_MS: u64 = 7 * DAY_MS;
+    for wrong in [30 * DAY_MS as i64, -30 * DAY_MS as i64] {
+        let mut s = StateDriver::new();
         s.run(Command::SetLevel(4));
         let alice = s.open("a", "alice");
         s.join(&alice, "lobby");
-        let shift = |s: &mut Script, ms| {
+        let shift = |s: &mut StateDriver, ms| {
             s.run(Command::Shift { seen: s.state.shifts().last().since, ms });
             s.stamp += 1;
         };
-        let said = |s: &mut Script, text: &str| {
-            s.stamp += HOUR;
-            (s.say(&alice, "lobby", text).at as i64 - s.stamp as i64, s.stamp)
+        let published = |s: &mut StateDriver, text: &str| {
+            s.stamp += HOUR_MS;
+            (s.publish(&alice, "lobby", text).at as i64 - s.stamp as i64, s.stamp)
         };
-        let (before, _) = said(&mut s, "before");
+        let (before, _) = published(&mut s, "before");
         shift(&mut s, wrong);
-        let (meanwhile, first) = said(&mut s, "meanwhile");
+        let (meanwhile, first) = published(&mut s, "meanwhile");
         shift(&mut s, 0);
-        let (after, last) = said(&mut s, "after");
+        let (after, last) = published(&mut s, "after");
         assert_eq!([before, meanwhile, after], [0, wrong, 0]);
-        let sweep = |s: &mut Script, stamp| {
+        let sweep = |s: &mut StateDriver, stamp| {
             s.stamp = stamp;
             s.run(Command::Sweep(vec![(ns(), room("lobby"))]));
-            s.texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
+            s.history_texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
         };
-        assert_eq!(sweep(&mut s, first + WEEK - 2 * HOUR), ["before", "meanwhile", "after"], "{wrong}");
+        assert_eq!(sweep(&mut s, first + WEEK_MS - 2 * HOUR_MS), ["before", "meanwhile", "after"], "{wrong}");
         // A message that was stamped with a later time stays longer, and so do those behind it, but not forever.
         let left: &[&str] = if wrong > 0 { &["meanwhile", "after"] } else { &[] };
-        assert_eq!(sweep(&mut s, last + WEEK + HOUR), left, "{wrong}");
-        assert!(sweep(&mut s, last + WEEK + 31 * DAY).is_empty(), "{wrong}");
+        assert_eq!(sweep(&mut s, last + WEEK_MS + HOUR_MS), left, "{wrong}");
+        assert!(sweep(&mut s, last + WEEK_MS + 31 * DAY_MS).is_empty(), "{wrong}");
     }
 }
 
 #[test]
 fn a_late_shift_changes_nothing_and_a_ban_lasts_as_long_as_it_should() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     s.run(Command::SetLevel(4));
-    let for_ms = Some(HOUR);
+    let for_ms = Some(HOUR_MS);
     s.run(Command::Ban { user: user("eve"), for_ms, reason: String::new() });
-    s.run(Command::Shift { seen: 0, ms: DAY as i64 });
+    s.run(Command::Shift { seen: 0, ms: DAY_MS as i64 });
     s.run(Command::Shift { seen: 0, ms: -5 });
-    assert_eq!(s.state.time(), s.stamp + DAY);
+    assert_eq!(s.state.time(), s.stamp + DAY_MS);
     assert_eq!(s.open_as("e", "eve", false), Err(Refusal::Banned));
-    s.stamp += HOUR;
+    s.stamp += HOUR_MS;
     assert!(s.open_as("e", "eve", false).is_ok());
 }
 
 #[test]
 fn a_leaders_clock_may_jump_and_the_states_clock_never_goes_back() {
-    let mut s = Script::new();
+    let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
     let bob = s.open("b", "bob");
     s.join(&alice, "lobby");
     s.run(Command::Lost(vec![bob]));
     let mut clock = s.state.clock();
-    for stamp in [NOW + HOUR, NOW, NOW + DAY, NOW - DAY, 0, NOW + DAY + 1] {
+    for stamp in
+        [START_TIME + HOUR_MS, START_TIME, START_TIME + DAY_MS, START_TIME - DAY_MS, 0, START_TIME + DAY_MS + 1]
+    {
         s.stamp = stamp;
-        let said = s.say(&alice, "lobby", &stamp.to_string());
-        assert!(s.state.clock() >= clock && said.at == s.state.clock());
+        let published = s.publish(&alice, "lobby", &stamp.to_string());
+        assert!(s.state.clock() >= clock && published.at == s.state.clock());
         clock = s.state.clock();
     }
-    assert_eq!(clock, NOW + DAY + 1);
-    assert_eq!((s.attached("a"), s.attached("b")), (Some(true), Some(false)), "sessions do not depend on this clock");
-    assert_eq!(s.texts("lobby").len(), 7, "a clock one day ahead deletes nothing from a room that keeps a week");
+    assert_eq!(clock, START_TIME + DAY_MS + 1);
+    assert_eq!(
+        (s.is_attached("a"), s.is_attached("b")),
+        (Some(true), Some(false)),
+        "sessions do not depend on this clock"
+    );
+    assert_eq!(
+        s.history_texts("lobby").len(),
+        7,
+        "a clock one day ahead deletes nothing from a room that keeps a week"
+    );
 }

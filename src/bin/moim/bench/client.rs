@@ -18,10 +18,10 @@ use tokio_tungstenite::{
 use crate::cli::Failure;
 
 /// Timeout for an expected packet. The server counts as broken if the packet takes longer.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes that are read at once. tungstenite fills its buffer with zeros before each read, and its default of 128 KiB took
 /// a third of the clients' time.
-const READ_BYTES: usize = 16 << 10;
+const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// Address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub fn parse_url(text: &str) -> Result<Url, String> {
 
 /// Server, namespace and user of a connection.
 #[derive(Clone)]
-pub struct Target {
+pub struct ConnectTarget {
     pub url: Url,
     pub ns: String,
     pub user: String,
@@ -60,13 +60,13 @@ pub struct Target {
 
 /// Data that a client needs to resume its session.
 #[derive(Clone)]
-pub struct Recovery {
+pub struct RecoveryState {
     pub pid: String,
     pub offset: Option<String>,
 }
 
 /// Duration of each step of connecting.
-pub struct Timing {
+pub struct ConnectTiming {
     pub tcp: Duration,
     pub upgrade: Duration,
     /// Time from the upgrade to `ready`.
@@ -74,8 +74,8 @@ pub struct Timing {
     pub recovered: bool,
 }
 
-impl Timing {
-    pub fn whole(&self) -> Duration {
+impl ConnectTiming {
+    pub fn total(&self) -> Duration {
         self.tcp + self.upgrade + self.ready
     }
 }
@@ -85,9 +85,9 @@ pub struct BenchClient {
     stream: WebSocketStream<TcpStream>,
     /// Namespace in front of each packet's content: `/ns,`, or empty for `/`.
     prefix: String,
-    pub target: Target,
+    pub target: ConnectTarget,
     pid: Option<String>,
-    acks: u64,
+    last_ack_id: u64,
 }
 
 /// A packet from the server.
@@ -105,14 +105,14 @@ pub enum BenchPacket {
 /// second.
 pub struct PacketBody {
     frame: Utf8Bytes,
-    from: usize,
+    start: usize,
 }
 
 impl std::ops::Deref for PacketBody {
     type Target = str;
 
     fn deref(&self) -> &str {
-        &self.frame.as_str()[self.from..]
+        &self.frame.as_str()[self.start..]
     }
 }
 
@@ -127,7 +127,10 @@ impl BenchClient {
     ///
     /// # Errors
     /// `Failed` if the server cannot be reached, refuses, or does not know the events. The text says what to check.
-    pub async fn connect(target: Target, recovery: Option<Recovery>) -> Result<(Self, Timing), Failure> {
+    pub async fn connect(
+        target: ConnectTarget,
+        recovery: Option<RecoveryState>,
+    ) -> Result<(Self, ConnectTiming), Failure> {
         let wrong = |what: &str, error: &dyn std::fmt::Display| {
             Failure::failed(format!(
                 "{}:{}: {what}: {error}; is the server running, and are there enough open files (`ulimit -n`)?",
@@ -135,28 +138,29 @@ impl BenchClient {
             ))
         };
         let begun = Instant::now();
-        let stream = within(TcpStream::connect((target.url.host.as_str(), target.url.port))).await;
+        let stream = with_timeout(TcpStream::connect((target.url.host.as_str(), target.url.port))).await;
         let stream = stream?.map_err(|e| wrong("cannot connect", &e))?;
         stream.set_nodelay(true).map_err(|e| wrong("cannot connect", &e))?;
         let connected = Instant::now();
         let address = format!("ws://{}:{}/socket.io/?EIO=4&transport=websocket", target.url.host, target.url.port);
-        let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
-        let upgraded = within(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
+        let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
+        let upgraded = with_timeout(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
         let (stream, _) = upgraded.map_err(|e| wrong("no WebSocket", &e))?;
         let prefix = if target.ns == "/" { String::new() } else { format!("{},", target.ns) };
-        let mut client = Self { stream, prefix, target, pid: None, acks: 0 };
+        let mut client = Self { stream, prefix, target, pid: None, last_ack_id: 0 };
         let opened = Instant::now();
-        let recovered = client.enter(recovery).await?;
-        let timing = Timing { tcp: connected - begun, upgrade: opened - connected, ready: opened.elapsed(), recovered };
+        let recovered = client.connect_namespace(recovery).await?;
+        let timing =
+            ConnectTiming { tcp: connected - begun, upgrade: opened - connected, ready: opened.elapsed(), recovered };
         Ok((client, timing))
     }
 
-    async fn enter(&mut self, recovery: Option<Recovery>) -> Result<bool, Failure> {
+    async fn connect_namespace(&mut self, recovery: Option<RecoveryState>) -> Result<bool, Failure> {
         let mut auth = json!({ "user": self.target.user });
         if let Some(token) = &self.target.token {
             auth["token"] = token.as_str().into();
         }
-        if let Some(Recovery { pid, offset }) = recovery {
+        if let Some(RecoveryState { pid, offset }) = recovery {
             auth["pid"] = pid.into();
             // A client that has received no event yet leaves the offset out, as the stock client does.
             if let Some(offset) = offset {
@@ -165,8 +169,8 @@ impl BenchClient {
         }
         self.send(format!("40{}{auth}", self.prefix)).await?;
         loop {
-            if let BenchPacket::Event(body) = within(self.next()).await??
-                && let Some(ready) = argument(&body, "ready")
+            if let BenchPacket::Event(body) = with_timeout(self.next_packet()).await??
+                && let Some(ready) = first_argument(&body, "ready")
             {
                 return Ok(serde_json::from_value::<ReadyEvent>(ready).unwrap_or_default().recovered);
             }
@@ -178,8 +182,8 @@ impl BenchClient {
     /// # Errors
     /// Fails if the connection is gone.
     pub async fn emit(&mut self, event: &str, payload: &str) -> Result<u64, Failure> {
-        self.acks += 1;
-        let id = self.acks;
+        self.last_ack_id += 1;
+        let id = self.last_ack_id;
         self.send(format!("42{}{id}[\"{event}\",{payload}]", self.prefix)).await?;
         Ok(id)
     }
@@ -190,16 +194,16 @@ impl BenchClient {
     /// Fails if the connection is gone, or if the server does not respond or refuses.
     pub async fn request(&mut self, event: &str, payload: &str) -> Result<(), Failure> {
         let wanted = self.emit(event, payload).await?;
-        let answer = async {
+        let response = async {
             loop {
-                if let BenchPacket::Ack { id, body } = self.next().await?
+                if let BenchPacket::Ack { id, body } = self.next_packet().await?
                     && id == wanted
                 {
                     return Ok::<_, Failure>(body);
                 }
             }
         };
-        let body = within(answer).await??;
+        let body = with_timeout(response).await??;
         if body.contains("\"ok\":true") {
             return Ok(());
         }
@@ -210,66 +214,66 @@ impl BenchClient {
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server ends the session.
-    pub async fn next(&mut self) -> Result<BenchPacket, Failure> {
+    pub async fn next_packet(&mut self) -> Result<BenchPacket, Failure> {
         loop {
             let message = match self.stream.next().await {
                 Some(Ok(message)) => message,
-                Some(Err(error)) => return Err(self.gone(&error)),
-                None => return Err(self.gone(&"closed")),
+                Some(Err(error)) => return Err(self.connection_error(&error)),
+                None => return Err(self.connection_error(&"closed")),
             };
             let Message::Text(text) = message else { continue };
             if text.as_str() == "2" {
                 self.send("3".to_owned()).await?;
-            } else if let Some(packet) = self.read(text)? {
+            } else if let Some(packet) = self.parse_packet(text)? {
                 return Ok(packet);
             }
         }
     }
 
-    fn read(&mut self, text: Utf8Bytes) -> Result<Option<BenchPacket>, Failure> {
+    fn parse_packet(&mut self, text: Utf8Bytes) -> Result<Option<BenchPacket>, Failure> {
         let (kind, rest) = text.split_at_checked(2).unwrap_or((&text, ""));
         let body = rest.strip_prefix(self.prefix.as_str()).unwrap_or(rest);
         match kind {
             "42" => {
                 let from = text.len() - body.len();
-                Ok(Some(BenchPacket::Event(PacketBody { frame: text, from })))
+                Ok(Some(BenchPacket::Event(PacketBody { frame: text, start: from })))
             }
-            "43" => Ok(ack(body)),
+            "43" => Ok(parse_ack(body)),
             "40" => {
                 let reply: Value = serde_json::from_str(body).unwrap_or_default();
                 self.pid = reply["pid"].as_str().map(str::to_owned);
                 Ok(None)
             }
-            "41" | "44" => Err(self.gone(&format!("the server sent {text}"))),
+            "41" | "44" => Err(self.connection_error(&format!("the server sent {text}"))),
             _ => Ok(None),
         }
     }
 
     /// Returns the data to resume the session, if the server supports that. `offset` is that of the last event that had
     /// one.
-    pub fn recovery(&self, offset: Option<String>) -> Option<Recovery> {
-        Some(Recovery { pid: self.pid.clone()?, offset })
+    pub fn recovery(&self, offset: Option<String>) -> Option<RecoveryState> {
+        Some(RecoveryState { pid: self.pid.clone()?, offset })
     }
 
     async fn send(&mut self, text: String) -> Result<(), Failure> {
         let sent = self.stream.send(Message::text(text)).await;
-        sent.map_err(|error| self.gone(&error))
+        sent.map_err(|error| self.connection_error(&error))
     }
 
-    fn gone(&self, why: &dyn std::fmt::Display) -> Failure {
+    fn connection_error(&self, why: &dyn std::fmt::Display) -> Failure {
         let Url { host, port } = &self.target.url;
         Failure::failed(format!("{host}:{port}: a connection ended: {why}; see the server's log"))
     }
 }
 
-fn ack(body: &str) -> Option<BenchPacket> {
+fn parse_ack(body: &str) -> Option<BenchPacket> {
     let digits = body.bytes().take_while(u8::is_ascii_digit).count();
     let (id, body) = body.split_at(digits);
     Some(BenchPacket::Ack { id: id.parse().ok()?, body: body.to_owned() })
 }
 
 /// Returns the first argument of an event, if the event has this name.
-pub fn argument(body: &str, name: &str) -> Option<Value> {
+pub fn first_argument(body: &str, name: &str) -> Option<Value> {
     let rest = body.strip_prefix("[\"")?.strip_prefix(name)?;
     if !rest.starts_with('"') {
         return None;
@@ -279,7 +283,7 @@ pub fn argument(body: &str, name: &str) -> Option<Value> {
 }
 
 /// Returns the offset of an event: its last argument, if that is a string and there is another argument before it.
-pub fn offset(body: &str) -> Option<String> {
+pub fn event_offset(body: &str) -> Option<String> {
     let mut args: Vec<Value> = serde_json::from_str(body).ok()?;
     if args.len() < 3 {
         return None;
@@ -287,9 +291,9 @@ pub fn offset(body: &str) -> Option<String> {
     args.pop()?.as_str().map(str::to_owned)
 }
 
-async fn within<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
-    let late = || Failure::failed(format!("a server sent nothing for {} s; see its log", PATIENCE.as_secs()));
-    timeout(PATIENCE, work).await.map_err(|_| late())
+async fn with_timeout<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
+    let late = || Failure::failed(format!("a server sent nothing for {} s; see its log", RESPONSE_TIMEOUT.as_secs()));
+    timeout(RESPONSE_TIMEOUT, work).await.map_err(|_| late())
 }
 
 #[cfg(test)]
@@ -297,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read_as_people_write_them() {
+    fn url_scheme_and_trailing_slash_are_optional() {
         let right = Url { host: "127.0.0.1".into(), port: 3001 };
         for text in ["http://127.0.0.1:3001", "127.0.0.1:3001", "ws://127.0.0.1:3001/"] {
             assert_eq!(parse_url(text).unwrap(), right);
@@ -310,13 +314,13 @@ mod tests {
     #[test]
     fn packets_are_read_from_their_text() {
         assert!(
-            matches!(ack("17[{\"ok\":true}]"), Some(BenchPacket::Ack { id: 17, body }) if body == "[{\"ok\":true}]")
+            matches!(parse_ack("17[{\"ok\":true}]"), Some(BenchPacket::Ack { id: 17, body }) if body == "[{\"ok\":true}]")
         );
-        assert!(ack("[1]").is_none());
+        assert!(parse_ack("[1]").is_none());
         let event = "[\"message\",{\"text\":1},\"m1.abcd.00000000007\"]";
-        assert_eq!(argument(event, "message").unwrap()["text"], 1);
-        assert!(argument(event, "mess").is_none() && argument("[\"ready\"]", "ready").is_none());
-        assert_eq!(offset(event).as_deref(), Some("m1.abcd.00000000007"));
-        assert!(offset("[\"typing\",{},null]").is_none() && offset("[\"x\",\"y\"]").is_none());
+        assert_eq!(first_argument(event, "message").unwrap()["text"], 1);
+        assert!(first_argument(event, "mess").is_none() && first_argument("[\"ready\"]", "ready").is_none());
+        assert_eq!(event_offset(event).as_deref(), Some("m1.abcd.00000000007"));
+        assert!(event_offset("[\"typing\",{},null]").is_none() && event_offset("[\"x\",\"y\"]").is_none());
     }
 }

@@ -10,22 +10,22 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep_until;
 
-use super::figures::{Figures, Latency};
-use super::{BenchClient, Common, PROGRESS_EVERY, at_least_one, progress};
+use super::figures::{Figures, LatencyHistogram};
+use super::{BenchClient, CommonArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
 use crate::cli::Failure;
 
 /// Time for a server's memory to settle, while it frees and refills its own buffers.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub struct ConnectBench {
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonArgs,
     /// Connections, all of them kept open to the end
-    #[arg(long, default_value_t = 1000, value_parser = at_least_one::<usize>)]
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
     sockets: usize,
     /// Connects a second, which do not wait for each other [default: one after another]
-    #[arg(long, value_parser = at_least_one::<u32>)]
+    #[arg(long, value_parser = parse_positive::<u32>)]
     rate: Option<u32>,
 }
 
@@ -34,11 +34,12 @@ impl ConnectBench {
         let servers = self.common.servers();
         // The first connection of a process is not measured, because it also sets up what all later ones share.
         drop(BenchClient::connect(self.common.target(self.sockets), None).await?);
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_DELAY).await;
         let (resident, cpu) = (servers.resident_kib(), servers.cpu_seconds());
-        let (whole, tcp, upgrade, ready) = (Latency::new(), Latency::new(), Latency::new(), Latency::new());
+        let (total, tcp, upgrade, ready) =
+            (LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new());
         let mut held = Vec::with_capacity(self.sockets);
-        let (begun, mut told) = (Instant::now(), Instant::now());
+        let (begun, mut reported) = (Instant::now(), Instant::now());
         let due = stream::iter(0..self.sockets).then(async |number| {
             if let Some(rate) = self.rate {
                 sleep_until((begun + Duration::from_secs(number as u64) / rate).into()).await;
@@ -49,21 +50,21 @@ impl ConnectBench {
         let mut connected = pin!(connects.buffer_unordered(self.rate.map_or(1, |_| self.sockets)));
         while let Some((client, timing)) = connected.try_next().await? {
             held.push(client);
-            whole.record(timing.whole());
+            total.record(timing.total());
             tcp.record(timing.tcp);
             upgrade.record(timing.upgrade);
             ready.record(timing.ready);
-            if told.elapsed() >= PROGRESS_EVERY {
-                progress(&format!("{} of {} connected", held.len(), self.sockets));
-                told = Instant::now();
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                print_progress(&format!("{} of {} connected", held.len(), self.sockets));
+                reported = Instant::now();
             }
         }
         let (took, cpu) = (begun.elapsed(), servers.cpu_seconds() - cpu);
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_DELAY).await;
         let mut report = Figures::new("connect");
         report.add("sockets", self.sockets as f64);
         report.add("connects_per_second", self.sockets as f64 / took.as_secs_f64());
-        report.add_latency("", &whole);
+        report.add_latency("", &total);
         report.add_latency("tcp_", &tcp);
         report.add_latency("upgrade_", &upgrade);
         report.add_latency("ready_", &ready);

@@ -18,28 +18,28 @@ use tokio::{
 };
 
 use super::client::BenchPacket;
-use super::figures::{Figures, Latency, Recorder};
-use super::{BenchClient, Common, PROGRESS_EVERY, at_least_one, progress};
+use super::figures::{Figures, LatencyHistogram, LatencyRecorder};
+use super::{BenchClient, CommonArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
 use crate::cli::Failure;
 
 /// Number of sockets that send. The others only receive.
-const SENDERS: usize = 10;
+const SENDER_COUNT: usize = 10;
 /// Time after the end of the run in which the last messages can still arrive.
-const GRACE: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Character before and after the time in a message's text.
-const MARK: char = '~';
+const STAMP_DELIMITER: char = '~';
 
 #[derive(Args)]
-pub struct Fanout {
+pub struct FanoutBench {
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonArgs,
     /// Members of the room
-    #[arg(long, default_value_t = 300, value_parser = at_least_one::<usize>)]
+    #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
     /// Messages a second
     #[arg(long, default_value_t = 400)]
     rate: u64,
-    #[arg(long, default_value_t = 10, value_parser = at_least_one::<u64>)]
+    #[arg(long, default_value_t = 10, value_parser = parse_positive::<u64>)]
     seconds: u64,
     /// Characters of a message's text
     #[arg(long, default_value_t = 100)]
@@ -51,18 +51,18 @@ struct FanoutRun {
     room: String,
     start: Instant,
     end: Instant,
-    text: usize,
-    latency: Latency,
+    text_length: usize,
+    latency: LatencyHistogram,
     sent: AtomicU64,
     acked: AtomicU64,
     received: AtomicU64,
 }
 
-impl Fanout {
+impl FanoutBench {
     pub async fn run(&self) -> Result<Figures, Failure> {
         let room = format!("bench-{}", std::process::id());
         let begun = Instant::now();
-        let clients = self.common.enter(self.sockets, |_| room.clone()).await?;
+        let clients = self.common.connect_and_join(self.sockets, |_| room.clone()).await?;
         let entered = begun.elapsed();
         let servers = self.common.servers();
         let start = Instant::now();
@@ -70,20 +70,20 @@ impl Fanout {
             room,
             start,
             end: start + Duration::from_secs(self.seconds),
-            text: self.text,
-            latency: Latency::new(),
+            text_length: self.text,
+            latency: LatencyHistogram::new(),
             sent: AtomicU64::new(0),
             acked: AtomicU64::new(0),
             received: AtomicU64::new(0),
         });
         let cpu = servers.cpu_seconds();
         let mut tasks = JoinSet::new();
-        let senders = SENDERS.min(self.sockets);
+        let senders = SENDER_COUNT.min(self.sockets);
         for (number, client) in clients.into_iter().enumerate() {
-            let timer = (number < senders).then(|| self.timer(start, number, senders));
-            tasks.spawn(run.clone().socket(client, timer));
+            let timer = (number < senders).then(|| self.send_timer(start, number, senders));
+            tasks.spawn(run.clone().run_socket(client, timer));
         }
-        run.tell().await;
+        run.report_progress().await;
         let (received, cpu) = (run.received.load(Ordering::Relaxed), servers.cpu_seconds() - cpu);
         let in_time = received as f64 / start.elapsed().as_secs_f64();
         while let Some(done) = tasks.join_next().await {
@@ -107,7 +107,7 @@ impl Fanout {
 
     /// Returns the timer of one sender. Together the senders keep the rate, and their messages are evenly spread over
     /// time.
-    fn timer(&self, start: Instant, number: usize, senders: usize) -> Interval {
+    fn send_timer(&self, start: Instant, number: usize, senders: usize) -> Interval {
         let every = Duration::from_secs_f64(senders as f64 / self.rate.max(1) as f64);
         let first = start + every * number as u32 / senders as u32;
         let mut timer = interval_at(first.into(), every);
@@ -117,14 +117,14 @@ impl Fanout {
 }
 
 impl FanoutRun {
-    async fn socket(self: Arc<Self>, mut client: BenchClient, mut timer: Option<Interval>) -> Result<(), Failure> {
+    async fn run_socket(self: Arc<Self>, mut client: BenchClient, mut timer: Option<Interval>) -> Result<(), Failure> {
         let mut latency = self.latency.recorder();
-        let over = sleep_until((self.end + GRACE).into());
+        let over = sleep_until((self.end + GRACE_PERIOD).into());
         tokio::pin!(over);
         loop {
             tokio::select! {
-                packet = client.next() => self.count(&packet?, &mut latency),
-                due = due(&mut timer) => {
+                packet = client.next_packet() => self.record_packet(&packet?, &mut latency),
+                due = next_tick(&mut timer) => {
                     if due.into_std() >= self.end {
                         timer = None;
                         continue;
@@ -138,18 +138,19 @@ impl FanoutRun {
     }
 
     fn message(&self, due: At) -> String {
-        let stamp = format!("{MARK}{}{MARK}", due.into_std().duration_since(self.start).as_micros());
-        format!("{{\"room\":\"{}\",\"text\":\"{stamp:x<width$}\"}}", self.room, width = self.text)
+        let stamp =
+            format!("{STAMP_DELIMITER}{}{STAMP_DELIMITER}", due.into_std().duration_since(self.start).as_micros());
+        format!("{{\"room\":\"{}\",\"text\":\"{stamp:x<width$}\"}}", self.room, width = self.text_length)
     }
 
-    fn count(&self, packet: &BenchPacket, latency: &mut Recorder) {
+    fn record_packet(&self, packet: &BenchPacket, latency: &mut LatencyRecorder) {
         match packet {
             BenchPacket::Ack { body, .. } if body.contains("\"ok\":true") => {
                 _ = self.acked.fetch_add(1, Ordering::Relaxed)
             }
             BenchPacket::Ack { .. } => {}
             BenchPacket::Event(body) => {
-                let Some(due) = stamp(body) else { return };
+                let Some(due) = parse_due_time(body) else { return };
                 latency.record(self.start.elapsed().saturating_sub(due));
                 self.received.fetch_add(1, Ordering::Relaxed);
             }
@@ -157,18 +158,18 @@ impl FanoutRun {
     }
 
     /// Prints progress until the end.
-    async fn tell(&self) {
+    async fn report_progress(&self) {
         let mut before = 0;
         while Instant::now() < self.end {
-            sleep(PROGRESS_EVERY.min(self.end - Instant::now())).await;
+            sleep(PROGRESS_INTERVAL.min(self.end - Instant::now())).await;
             let now = self.received.load(Ordering::Relaxed);
-            progress(&format!("{} deliveries in the last second", now - before));
+            print_progress(&format!("{} deliveries in the last second", now - before));
             before = now;
         }
     }
 }
 
-async fn due(timer: &mut Option<Interval>) -> At {
+async fn next_tick(timer: &mut Option<Interval>) -> At {
     match timer {
         Some(timer) => timer.tick().await,
         None => std::future::pending().await,
@@ -177,9 +178,9 @@ async fn due(timer: &mut Option<Interval>) -> At {
 
 /// Returns the time at which a message was due, measured from the start of the run. `None` if the event is not a
 /// message of this bench.
-fn stamp(body: &str) -> Option<Duration> {
-    let (_, rest) = body.split_once(MARK)?;
-    Some(Duration::from_micros(rest.split_once(MARK)?.0.parse().ok()?))
+fn parse_due_time(body: &str) -> Option<Duration> {
+    let (_, rest) = body.split_once(STAMP_DELIMITER)?;
+    Some(Duration::from_micros(rest.split_once(STAMP_DELIMITER)?.0.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -187,16 +188,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_bears_the_time_at_which_it_was_due() {
+    fn message_contains_its_due_time() {
         let start = Instant::now();
         let zero = || AtomicU64::new(0);
-        let (latency, room) = (Latency::new(), "r".to_owned());
-        let run =
-            FanoutRun { room, start, end: start, text: 40, latency, sent: zero(), acked: zero(), received: zero() };
+        let (latency, room) = (LatencyHistogram::new(), "r".to_owned());
+        let run = FanoutRun {
+            room,
+            start,
+            end: start,
+            text_length: 40,
+            latency,
+            sent: zero(),
+            acked: zero(),
+            received: zero(),
+        };
         let message = run.message((start + Duration::from_micros(1_234_567)).into());
-        assert_eq!(stamp(&message), Some(Duration::from_micros(1_234_567)));
+        assert_eq!(parse_due_time(&message), Some(Duration::from_micros(1_234_567)));
         let text = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
         assert_eq!(text, 40);
-        assert_eq!(stamp("[\"joined\",{\"user\":\"a\"}]"), None);
+        assert_eq!(parse_due_time("[\"joined\",{\"user\":\"a\"}]"), None);
     }
 }

@@ -11,7 +11,7 @@ use crate::cli::Failure;
 /// Largest latency in the histogram, in microseconds. A longer one is counted as this.
 const LATENCY_MAX_US: u64 = 120_000_000;
 /// Number of latencies that a task collects before it locks the shared histogram.
-const GATHERED: usize = 512;
+const RECORDER_BATCH: usize = 512;
 
 /// Figures, in the order in which they are shown. Each name contains its unit, if there is one.
 pub struct Figures {
@@ -34,7 +34,7 @@ impl Figures {
     }
 
     /// Adds p50, p90, p99 and the maximum of a histogram, in milliseconds. Adds nothing if the histogram is empty.
-    pub fn add_latency(&mut self, prefix: &str, latency: &Latency) {
+    pub fn add_latency(&mut self, prefix: &str, latency: &LatencyHistogram) {
         let histogram = latency.0.lock();
         if histogram.is_empty() {
             return;
@@ -46,29 +46,34 @@ impl Figures {
         self.add(format!("{prefix}max_ms"), ms(histogram.max()));
     }
 
-    pub fn json(&self) -> String {
+    pub fn to_json(&self) -> String {
         let mut object = Map::new();
         object.insert("bench".into(), self.bench.into());
         object.extend(self.figures.iter().map(|(name, value)| (name.clone(), Value::from(*value))));
         format!("{:#}\n", Value::Object(object))
     }
 
-    pub fn table(&self) -> String {
+    pub fn to_table(&self) -> String {
         let width = self.figures.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-        self.figures.iter().map(|(name, value)| format!("{name:width$}  {}\n", number(*value))).collect()
+        self.figures.iter().map(|(name, value)| format!("{name:width$}  {}\n", format_number(*value))).collect()
     }
 
     /// Checks that every limit is kept.
     ///
     /// # Errors
     /// `Usage` for a limit on a figure that this bench does not have. `Failed` with the name of each broken limit.
-    pub fn check(&self, max: &[FigureLimit], min: &[FigureLimit]) -> Result<(), Failure> {
+    pub fn check_limits(&self, max: &[FigureLimit], min: &[FigureLimit]) -> Result<(), Failure> {
         let mut broken = Vec::new();
         for (limits, word) in [(max, "above"), (min, "below")] {
             for limit in limits {
                 let value = self.figure(&limit.figure)?;
                 if (word == "above" && value > limit.value) || (word == "below" && value < limit.value) {
-                    broken.push(format!("{} is {}, {word} {}", limit.figure, number(value), number(limit.value)));
+                    broken.push(format!(
+                        "{} is {}, {word} {}",
+                        limit.figure,
+                        format_number(value),
+                        format_number(limit.value)
+                    ));
                 }
             }
         }
@@ -85,7 +90,7 @@ impl Figures {
 }
 
 /// Formats a number with about three significant digits.
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".into(),
         ..0.01 => format!("{value:.5}"),
@@ -114,9 +119,9 @@ impl FromStr for FigureLimit {
 
 /// Histogram of latencies that many tasks share.
 #[derive(Clone)]
-pub struct Latency(Arc<Mutex<Histogram<u64>>>);
+pub struct LatencyHistogram(Arc<Mutex<Histogram<u64>>>);
 
-impl Latency {
+impl LatencyHistogram {
     pub fn new() -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("these bounds are right");
         Self(Arc::new(Mutex::new(histogram)))
@@ -132,33 +137,33 @@ impl Latency {
     }
 
     /// Makes a recorder for one task.
-    pub fn recorder(&self) -> Recorder {
-        Recorder { shared: self.clone(), gathered: Vec::with_capacity(GATHERED) }
+    pub fn recorder(&self) -> LatencyRecorder {
+        LatencyRecorder { shared: self.clone(), batch: Vec::with_capacity(RECORDER_BATCH) }
     }
 }
 
 /// Recorder of one task. It adds latencies to the shared histogram in batches, so that tasks rarely wait for the lock.
 /// The last batch is added when the recorder is dropped.
-pub struct Recorder {
-    shared: Latency,
-    gathered: Vec<u64>,
+pub struct LatencyRecorder {
+    shared: LatencyHistogram,
+    batch: Vec<u64>,
 }
 
-impl Recorder {
+impl LatencyRecorder {
     pub fn record(&mut self, latency: Duration) {
-        self.gathered.push(micros(latency));
-        if self.gathered.len() == GATHERED {
+        self.batch.push(micros(latency));
+        if self.batch.len() == RECORDER_BATCH {
             self.flush();
         }
     }
 
     fn flush(&mut self) {
         let mut histogram = self.shared.0.lock();
-        self.gathered.drain(..).for_each(|us| histogram.saturating_record(us));
+        self.batch.drain(..).for_each(|us| histogram.saturating_record(us));
     }
 }
 
-impl Drop for Recorder {
+impl Drop for LatencyRecorder {
     fn drop(&mut self) {
         self.flush();
     }
@@ -172,8 +177,8 @@ fn micros(latency: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn report() -> Figures {
-        let latency = Latency::new();
+    fn sample_figures() -> Figures {
+        let latency = LatencyHistogram::new();
         let mut recorder = latency.recorder();
         (1..=1000).for_each(|ms| recorder.record(Duration::from_millis(ms)));
         drop(recorder);
@@ -185,23 +190,25 @@ mod tests {
 
     #[test]
     fn latencies_of_all_recorders_are_in_the_report() {
-        let json: Value = serde_json::from_str(&report().json()).unwrap();
+        let json: Value = serde_json::from_str(&sample_figures().to_json()).unwrap();
         let near = |name: &str, ms: f64| assert!((json[name].as_f64().unwrap() / ms - 1.0).abs() < 0.01, "{json}");
         near("p50_ms", 500.0);
         near("p99_ms", 990.0);
         near("max_ms", 1000.0);
-        assert!(report().table().starts_with("rate    120034\n"), "{}", report().table());
+        assert!(sample_figures().to_table().starts_with("rate    120034\n"), "{}", sample_figures().to_table());
     }
 
     #[test]
     fn a_broken_limit_fails_and_an_unknown_one_is_wrong_usage() {
         let limit = |text: &str| vec![text.parse::<FigureLimit>().unwrap()];
-        assert!(report().check(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
+        assert!(sample_figures().check_limits(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
         assert!(
-            matches!(report().check(&limit("p99_ms=10"), &[]), Err(Failure::Failed(why)) if why.contains("p99_ms"))
+            matches!(sample_figures().check_limits(&limit("p99_ms=10"), &[]), Err(Failure::Failed(why)) if why.contains("p99_ms"))
         );
-        assert!(matches!(report().check(&[], &limit("rate=1e9")), Err(Failure::Failed(_))));
-        assert!(matches!(report().check(&limit("p98_ms=10"), &[]), Err(Failure::Usage(why)) if why.contains("p99_ms")));
+        assert!(matches!(sample_figures().check_limits(&[], &limit("rate=1e9")), Err(Failure::Failed(_))));
+        assert!(
+            matches!(sample_figures().check_limits(&limit("p98_ms=10"), &[]), Err(Failure::Usage(why)) if why.contains("p99_ms"))
+        );
         assert!("p99_ms".parse::<FigureLimit>().is_err() && "p99_ms=fast".parse::<FigureLimit>().is_err());
     }
 }

@@ -9,10 +9,10 @@ mod client;
 mod connect;
 mod fanout;
 mod figures;
+mod reconnect_storm;
 mod rolling_restart;
 mod rooms;
-mod servers;
-mod storm;
+mod server_usage;
 mod tokens;
 
 use std::{num::ParseIntError, str::FromStr, time::Duration};
@@ -20,24 +20,24 @@ use std::{num::ParseIntError, str::FromStr, time::Duration};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::cli::{Failure, print, progress};
-use client::{BenchClient, Target};
+use crate::cli::{Failure, print, print_progress};
+use client::{BenchClient, ConnectTarget};
 use figures::{FigureLimit, Figures};
-use servers::Servers;
+use server_usage::ServerProcesses;
 
 /// Largest number of connections that are opened at the same time during setup.
 const CONNECTING_MAX: usize = 64;
 /// Interval between two lines of progress.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Parses a number of sockets, seconds or the like. Zero is refused, because there would be nothing to measure.
-fn at_least_one<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
+fn parse_positive<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
     let number: T = text.parse().map_err(|error: ParseIntError| error.to_string())?;
     if number >= T::from(1) { Ok(number) } else { Err("it is at least 1".to_owned()) }
 }
 
 #[derive(Args)]
-pub struct Bench {
+pub struct BenchCommand {
     #[command(subcommand)]
     kind: BenchKind,
 }
@@ -47,18 +47,18 @@ enum BenchKind {
     /// Connect one after another, or at a rate: time to `ready`, memory of an idle connection
     Connect(connect::ConnectBench),
     /// One room: messages at a steady rate to all of its members
-    Fanout(fanout::Fanout),
+    Fanout(fanout::FanoutBench),
     /// Join and leave, one request at a time on each socket
     Rooms(rooms::RoomsBench),
     /// Cut all connections at once and come back at once
-    Storm(storm::Storm),
+    Storm(reconnect_storm::StormBench),
     /// Clients that come back again and again while node after node is restarted
     RollingRestart(rolling_restart::RollingRestartBench),
 }
 
 /// Options that every kind of bench has.
 #[derive(Args)]
-struct Common {
+struct CommonArgs {
     /// Servers to connect to; sockets are assigned to them round-robin
     #[arg(long, value_name = "URL,…", value_delimiter = ',', default_value = "http://127.0.0.1:3000", value_parser = client::parse_url)]
     url: Vec<client::Url>,
@@ -66,8 +66,8 @@ struct Common {
     #[arg(long, default_value = "/")]
     ns: String,
     /// The key that tokens are signed with, for servers with --auth jwt: each user gets a token
-    #[arg(long, value_name = "FILE", value_parser = tokens::Signer::open)]
-    token_key: Option<tokens::Signer>,
+    #[arg(long, value_name = "FILE", value_parser = tokens::TokenSigner::open)]
+    token_key: Option<tokens::TokenSigner>,
     /// Audience of the tokens, if nodes have jwt.audience
     #[arg(long, value_name = "NAME", requires = "token_key")]
     token_audience: Option<String>,
@@ -88,34 +88,34 @@ struct Common {
     min: Vec<FigureLimit>,
 }
 
-impl Bench {
+impl BenchCommand {
     pub async fn run(self) -> Result<(), Failure> {
         match self.kind {
-            BenchKind::Connect(kind) => finish(kind.run().await?, &kind.common),
-            BenchKind::Fanout(kind) => finish(kind.run().await?, &kind.common),
-            BenchKind::Rooms(kind) => finish(kind.run().await?, &kind.common),
-            BenchKind::Storm(kind) => finish(kind.run().await?, &kind.common),
-            BenchKind::RollingRestart(kind) => finish(kind.run().await?, &kind.common),
+            BenchKind::Connect(kind) => print_and_check(kind.run().await?, &kind.common),
+            BenchKind::Fanout(kind) => print_and_check(kind.run().await?, &kind.common),
+            BenchKind::Rooms(kind) => print_and_check(kind.run().await?, &kind.common),
+            BenchKind::Storm(kind) => print_and_check(kind.run().await?, &kind.common),
+            BenchKind::RollingRestart(kind) => print_and_check(kind.run().await?, &kind.common),
         }
     }
 }
 
-fn finish(report: Figures, common: &Common) -> Result<(), Failure> {
-    print(&if common.json { report.json() } else { report.table() });
-    report.check(&common.max, &common.min)
+fn print_and_check(report: Figures, common: &CommonArgs) -> Result<(), Failure> {
+    print(&if common.json { report.to_json() } else { report.to_table() });
+    report.check_limits(&common.max, &common.min)
 }
 
-impl Common {
-    fn servers(&self) -> Servers {
-        Servers::find(self.url.iter().filter(|url| url.is_local()).map(|url| url.port), &self.pid)
+impl CommonArgs {
+    fn servers(&self) -> ServerProcesses {
+        ServerProcesses::find(self.url.iter().filter(|url| url.is_local()).map(|url| url.port), &self.pid)
     }
 
     /// Returns the target of the socket with this number. Each socket has a user of its own.
-    fn target(&self, number: usize) -> Target {
+    fn target(&self, number: usize) -> ConnectTarget {
         let user = format!("bench-{}-{number}", std::process::id());
         let token = self.token_key.as_ref();
         let token = token.map(|key| key.token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
-        Target { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
+        ConnectTarget { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
     }
 
     /// Opens `count` sockets and waits until each is `ready`.
@@ -129,7 +129,11 @@ impl Common {
 
     /// Opens `count` sockets and makes each a member of the room that `room` returns for its number. They join
     /// concurrently, as people do, and because a client that waits for the others does not respond to pings.
-    async fn enter(&self, count: usize, room: impl Fn(usize) -> String) -> Result<Vec<BenchClient>, Failure> {
+    async fn connect_and_join(
+        &self,
+        count: usize,
+        room: impl Fn(usize) -> String,
+    ) -> Result<Vec<BenchClient>, Failure> {
         let clients = stream::iter(self.connect(count).await?.into_iter().enumerate());
         let joined = clients.map(|(number, mut client)| {
             let room = serde_json::json!(room(number)).to_string();

@@ -7,7 +7,7 @@
 //! there are several URLs, it tries them round-robin. A message is lost for a member if the server acknowledged it and
 //! the member never got it.
 
-mod life;
+mod reconnecting_client;
 
 use std::{
     collections::HashMap,
@@ -18,21 +18,21 @@ use std::{
 use clap::Args;
 use tokio::{task::JoinSet, time::sleep};
 
-use self::life::{ClientLife, RestartRun};
+use self::reconnecting_client::{ReconnectingClient, RestartRun};
 use super::{
-    Common, Target, at_least_one,
-    figures::{Figures, Latency},
-    progress,
+    CommonArgs, ConnectTarget,
+    figures::{Figures, LatencyHistogram},
+    parse_positive, print_progress,
 };
-use crate::cli::{AdminArgs, Failure, Ways, restart_all};
+use crate::cli::{AdminArgs, Failure, RestartMethods, restart_all};
 
 /// Time with traffic before the restart and after it. The last messages then get the same time to arrive.
-const AROUND: Duration = Duration::from_secs(2);
+const TRAFFIC_MARGIN: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub struct RollingRestartBench {
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonArgs,
     #[command(flatten)]
     admin: AdminArgs,
     /// Shell command that restarts one node; {name} stands for its name [default: you restart them yourself meanwhile]
@@ -42,9 +42,9 @@ pub struct RollingRestartBench {
     #[arg(long)]
     in_place: bool,
     /// Seconds to run if you restart the nodes yourself
-    #[arg(long, default_value_t = 60, value_parser = at_least_one::<u64>)]
+    #[arg(long, default_value_t = 60, value_parser = parse_positive::<u64>)]
     seconds: u64,
-    #[arg(long, default_value_t = 300, value_parser = at_least_one::<usize>)]
+    #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
     /// Messages a second, in all rooms together
     #[arg(long, default_value_t = 100)]
@@ -53,87 +53,96 @@ pub struct RollingRestartBench {
 
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<Figures, Failure> {
-        let command = self.restart.clone().map(|command| Ways { in_place: false, command: Some(command) });
-        let in_place = self.in_place.then_some(Ways { in_place: true, command: None });
+        let command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
+        let in_place = self.in_place.then_some(RestartMethods { in_place: true, command: None });
         let (first, second) = if command.is_some() { (command, in_place) } else { (in_place, None) };
-        let mut report = self.round(first).await?;
+        let mut report = self.run_round(first).await?;
         if second.is_some() {
-            report.append("in_place_", self.round(second).await?);
+            report.append("in_place_", self.run_round(second).await?);
         }
         Ok(report)
     }
 
     /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
-    async fn round(&self, ways: Option<Ways>) -> Result<Figures, Failure> {
-        let (run, gaps) = (Arc::new(RestartRun::default()), Latency::new());
-        let mut lives = JoinSet::new();
+    async fn run_round(&self, methods: Option<RestartMethods>) -> Result<Figures, Failure> {
+        let (run, gaps) = (Arc::new(RestartRun::default()), LatencyHistogram::new());
+        let mut members = JoinSet::new();
         // All clients join before the first message is sent, because each message must reach all members.
         let mut ready = Vec::new();
         for (number, mut client) in self.common.connect(self.sockets).await?.into_iter().enumerate() {
-            let life = self.life(run.clone(), number, gaps.clone());
-            client.request("join", &life.room_json()).await?;
-            ready.push((life, client));
+            let member = self.new_client(run.clone(), number, gaps.clone());
+            client.request("join", &member.room_json()).await?;
+            ready.push((member, client));
         }
-        for (life, client) in ready {
-            lives.spawn(life.go(client));
+        for (member, client) in ready {
+            members.spawn(member.run(client));
         }
-        sleep(AROUND).await;
-        let restarted = match ways {
-            Some(ways) => restart_all(self.admin.clone(), ways, progress).await,
-            None => self.wait(&gaps).await,
+        sleep(TRAFFIC_MARGIN).await;
+        let restarted = match methods {
+            Some(methods) => restart_all(self.admin.clone(), methods, print_progress).await,
+            None => self.wait_for_manual_restart(&gaps).await,
         };
-        sleep(AROUND).await;
-        run.quiet.cancel();
-        sleep(AROUND).await;
-        run.over.cancel();
-        let lives: Vec<ClientLife> = lives.join_all().await;
+        sleep(TRAFFIC_MARGIN).await;
+        run.stop_sending.cancel();
+        sleep(TRAFFIC_MARGIN).await;
+        run.finished.cancel();
+        let members: Vec<ReconnectingClient> = members.join_all().await;
         restarted?;
-        Ok(self.report(&run, &gaps, &lives))
+        Ok(self.report(&run, &gaps, &members))
     }
 
-    fn life(&self, run: Arc<RestartRun>, number: usize, gaps: Latency) -> ClientLife {
-        let targets = (0..self.common.url.len()).map(|turn| {
-            let url = self.common.url[(number + turn) % self.common.url.len()].clone();
-            Target { url, ..self.common.target(number) }
+    fn new_client(&self, run: Arc<RestartRun>, number: usize, gaps: LatencyHistogram) -> ReconnectingClient {
+        let targets = (0..self.common.url.len()).map(|shift| {
+            let url = self.common.url[(number + shift) % self.common.url.len()].clone();
+            ConnectTarget { url, ..self.common.target(number) }
         });
-        let every = Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64);
-        let (targets, heard) = (targets.collect(), Vec::new());
-        ClientLife { run, number, targets, gaps, every, recovery: None, away: None, heard }
+        let send_interval = Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64);
+        let (targets, received) = (targets.collect(), Vec::new());
+        ReconnectingClient {
+            run,
+            number,
+            targets,
+            gaps,
+            send_interval,
+            recovery: None,
+            disconnected_at: None,
+            received,
+        }
     }
 
     /// Prints progress while somebody else restarts the nodes.
-    async fn wait(&self, gaps: &Latency) -> Result<(), Failure> {
+    async fn wait_for_manual_restart(&self, gaps: &LatencyHistogram) -> Result<(), Failure> {
         for second in 1..=self.seconds {
             sleep(Duration::from_secs(1)).await;
             if second % 5 == 0 {
-                progress(&format!("{} came back in {second} s", gaps.count()));
+                print_progress(&format!("{} came back in {second} s", gaps.count()));
             }
         }
         Ok(())
     }
 
-    fn report(&self, run: &RestartRun, gaps: &Latency, lives: &[ClientLife]) -> Figures {
+    fn report(&self, run: &RestartRun, gaps: &LatencyHistogram, members: &[ReconnectingClient]) -> Figures {
         let acked = run.acked.lock();
         let (mut due, mut lost, mut doubled) = (0_u64, 0_u64, 0_u64);
-        for life in lives {
+        for member in members {
             let mut times: HashMap<u32, u64> = HashMap::new();
-            life.heard.iter().for_each(|message| *times.entry(*message).or_default() += 1);
-            for message in acked.iter().filter(|(_, room)| **room == life.room()).map(|(message, _)| message) {
+            member.received.iter().for_each(|message| *times.entry(*message).or_default() += 1);
+            for message in acked.iter().filter(|(_, room)| **room == member.room()).map(|(message, _)| message) {
                 due += 1;
                 lost += u64::from(!times.contains_key(message));
             }
             doubled += times.values().map(|times| times - 1).sum::<u64>();
         }
-        let (back, fresh) = (gaps.count() as f64, run.fresh.load(Ordering::Relaxed) as f64);
+        let (back, fresh) = (gaps.count() as f64, run.new_sessions.load(Ordering::Relaxed) as f64);
         let mut report = Figures::new("rolling-restart");
-        let away = lives.iter().filter(|life| life.away.is_some()).count() as f64;
+        let away = members.iter().filter(|member| member.disconnected_at.is_some()).count() as f64;
         report.add("sockets", self.sockets as f64);
         report.add("disconnects", back + away);
         report.add("silence_max_ms", run.silence_ms.load(Ordering::Relaxed) as f64);
         report.add("gaps", back);
         report.add_latency("gap_", gaps);
         report.add("recovered", if back > 0.0 { 1.0 - fresh / back } else { 1.0 });
-        report.add("refused_connects", run.refused.load(Ordering::Relaxed) as f64);
+        report.add("refused_connects", run.refused_connects.load(Ordering::Relaxed) as f64);
         report.add("still_away", away);
         report.add("acked", acked.len() as f64);
         report.add("deliveries_due", due as f64);
@@ -147,7 +156,7 @@ impl RollingRestartBench {
 mod tests {
     use std::time::Instant;
 
-    use super::{life::ROOM, *};
+    use super::{reconnecting_client::ROOM_SIZE, *};
 
     #[derive(clap::Parser)]
     struct Cli {
@@ -156,17 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_missed_and_what_came_twice_is_counted() {
+    fn lost_and_duplicate_messages_are_counted() {
         let bench = <Cli as clap::Parser>::parse_from(["bench"]).bench;
-        let (run, gaps) = (Arc::new(RestartRun::default()), Latency::new());
+        let (run, gaps) = (Arc::new(RestartRun::default()), LatencyHistogram::new());
         run.acked.lock().extend([(1, 0), (2, 0), (3, 1)]);
-        run.fresh.store(1, Ordering::Relaxed);
-        (0..4).for_each(|_| gaps.record(AROUND));
-        let lives = [(0, vec![1, 2, 2]), (1, vec![1]), (ROOM, vec![3, 4])].map(|(number, heard)| {
-            let life = bench.life(run.clone(), number, gaps.clone());
-            ClientLife { heard, away: (number == 1).then(Instant::now), ..life }
+        run.new_sessions.store(1, Ordering::Relaxed);
+        (0..4).for_each(|_| gaps.record(TRAFFIC_MARGIN));
+        let members = [(0, vec![1, 2, 2]), (1, vec![1]), (ROOM_SIZE, vec![3, 4])].map(|(number, received)| {
+            let member = bench.new_client(run.clone(), number, gaps.clone());
+            ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
         });
-        let report: serde_json::Value = serde_json::from_str(&bench.report(&run, &gaps, &lives).json()).unwrap();
+        let report: serde_json::Value = serde_json::from_str(&bench.report(&run, &gaps, &members).to_json()).unwrap();
         let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];
         // Message 2 did not reach the second member of the first room. Message 4 was never acknowledged, so it is due
         // to nobody.

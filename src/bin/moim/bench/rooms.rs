@@ -8,20 +8,20 @@ use std::{
 use clap::Args;
 use futures_util::future::{join, try_join_all};
 
-use super::figures::{Figures, Latency};
-use super::{BenchClient, Common, PROGRESS_EVERY, at_least_one, progress};
+use super::figures::{Figures, LatencyHistogram};
+use super::{BenchClient, CommonArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
 use crate::cli::Failure;
 
 /// Number of rooms that each socket joins and leaves, one after another.
-const ROOMS: usize = 16;
+const ROOMS_PER_SOCKET: usize = 16;
 
 #[derive(Args)]
 pub struct RoomsBench {
     #[command(flatten)]
-    pub common: Common,
-    #[arg(long, default_value_t = 32, value_parser = at_least_one::<usize>)]
+    pub common: CommonArgs,
+    #[arg(long, default_value_t = 32, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    #[arg(long, default_value_t = 10, value_parser = at_least_one::<u64>)]
+    #[arg(long, default_value_t = 10, value_parser = parse_positive::<u64>)]
     seconds: u64,
 }
 
@@ -29,11 +29,11 @@ impl RoomsBench {
     pub async fn run(&self) -> Result<Figures, Failure> {
         let clients = self.common.connect(self.sockets).await?;
         let servers = self.common.servers();
-        let (latency, done) = (Latency::new(), AtomicU64::new(0));
+        let (latency, done) = (LatencyHistogram::new(), AtomicU64::new(0));
         let (begun, cpu) = (Instant::now(), servers.cpu_seconds());
         let end = begun + Duration::from_secs(self.seconds);
-        let work = try_join_all(clients.into_iter().map(|client| ask(client, end, &latency, &done)));
-        let (worked, ()) = join(work, tell(end, &done)).await;
+        let work = try_join_all(clients.into_iter().map(|client| join_and_leave(client, end, &latency, &done)));
+        let (worked, ()) = join(work, report_progress(end, &done)).await;
         worked?;
         let (took, cpu) = (begun.elapsed().as_secs_f64(), servers.cpu_seconds() - cpu);
         let requests = done.into_inner() as f64;
@@ -49,9 +49,14 @@ impl RoomsBench {
 }
 
 /// Joins and leaves rooms until the end.
-async fn ask(mut client: BenchClient, end: Instant, latency: &Latency, done: &AtomicU64) -> Result<(), Failure> {
+async fn join_and_leave(
+    mut client: BenchClient,
+    end: Instant,
+    latency: &LatencyHistogram,
+    done: &AtomicU64,
+) -> Result<(), Failure> {
     let mut latency = latency.recorder();
-    for room in (0..ROOMS).cycle() {
+    for room in (0..ROOMS_PER_SOCKET).cycle() {
         // Each user has rooms of its own, so that the bench measures the requests and not the events that other members
         // get.
         let room = format!("\"{}-{room}\"", client.target.user);
@@ -68,12 +73,12 @@ async fn ask(mut client: BenchClient, end: Instant, latency: &Latency, done: &At
     Ok(())
 }
 
-async fn tell(end: Instant, done: &AtomicU64) {
+async fn report_progress(end: Instant, done: &AtomicU64) {
     let mut before = 0;
-    while Instant::now() + PROGRESS_EVERY < end {
-        tokio::time::sleep(PROGRESS_EVERY).await;
+    while Instant::now() + PROGRESS_INTERVAL < end {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
         let now = done.load(Ordering::Relaxed);
-        progress(&format!("{} requests in the last second", now - before));
+        print_progress(&format!("{} requests in the last second", now - before));
         before = now;
     }
 }

@@ -7,13 +7,13 @@ use moim_raft::user_file;
 use serde_json::json;
 
 /// Validity of a token. Longer than any run.
-const VALID: Duration = Duration::from_secs(24 * 3600);
+const TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// A signing key. It has already signed a first token, so it is known to work.
 #[derive(Clone)]
-pub struct Signer(Arc<TokenKey>);
+pub struct TokenSigner(Arc<TokenKey>);
 
-impl Signer {
+impl TokenSigner {
     /// # Errors
     /// Fails if the file contains no key that can sign.
     pub fn open(path: &str) -> Result<Self, String> {
@@ -25,7 +25,7 @@ impl Signer {
 
     pub fn token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {
         let now = auth::now().as_secs();
-        let mut claims = json!({ "sub": user, "iat": now, "exp": now + VALID.as_secs() });
+        let mut claims = json!({ "sub": user, "iat": now, "exp": now + TOKEN_TTL.as_secs() });
         for (name, value) in [("aud", audience), ("iss", issuer)] {
             if let Some(value) = value {
                 claims[name] = value.into();

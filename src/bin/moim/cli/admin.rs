@@ -2,7 +2,7 @@
 //! used.
 
 mod args;
-mod cluster;
+mod cluster_status;
 
 use std::{fmt, time::Duration};
 
@@ -14,45 +14,48 @@ use serde_json::Value;
 
 pub use self::{
     args::AdminArgs,
-    cluster::{ClusterStatus, NO_LEADER, NodeStatus, Outcome, effect, is_one_nodes, no_quorum, readiness},
+    cluster_status::{
+        ClusterStatus, NO_LEADER_TEXT, NodeStatus, Outcome, describe_upgrade, is_unique_address, no_quorum_reason,
+        readiness,
+    },
 };
 use super::Failure;
 use crate::fetch::{
-    Extra, Pauses, download,
+    DownloadTimeouts, RequestOptions, download,
     events::{self, ServerSentEvent},
     request, send,
 };
 
 /// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
-const CHANGED_WITHIN: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Error code of a node that permanently refuses an upgrade in place.
-const NEEDS_RESTART: &str = "needs_restart";
+const NEEDS_RESTART_CODE: &str = "needs_restart";
 
 /// Client of a cluster's admin ports: the addresses of its nodes, and the token.
-pub struct Admin {
+pub struct AdminClient {
     addresses: Vec<String>,
     /// Value of the `Authorization` header.
     authorization: Option<HeaderValue>,
 }
 
 /// Formats the addresses as another command takes them after `--admin`.
-impl fmt::Display for Admin {
+impl fmt::Display for AdminClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.addresses.join(","))
     }
 }
 
-impl Admin {
+impl AdminClient {
     /// Returns a client for one node that requires no token.
-    pub fn at(address: String) -> Self {
+    pub fn for_address(address: String) -> Self {
         Self { addresses: vec![address], authorization: None }
     }
 
     /// Returns a client for the same cluster that also tries a node's new address.
-    pub fn moved_to(&self, address: &str) -> Self {
+    pub fn with_address(&self, address: &str) -> Self {
         let address = format!("{}{address}", self.scheme());
         let addresses = self.addresses.iter().cloned().chain([address]).collect();
         Self { addresses, authorization: self.authorization.clone() }
@@ -65,19 +68,22 @@ impl Admin {
     }
 
     /// True if the client has only one address, so a response can only come from there.
-    pub fn is_one_address(&self) -> bool {
+    pub fn has_one_address(&self) -> bool {
         self.addresses.len() == 1
     }
 
-    pub async fn cluster(&self) -> Result<ClusterStatus, Failure> {
-        self.read("/v1/cluster").await
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, Failure> {
+        self.get_json("/v1/cluster").await
     }
 
     /// Reads JSON from the first node that responds.
-    pub async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let (status, body, address) = self.ask(Method::GET, path).await?;
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        let (status, body, address) = self.request(Method::GET, path).await?;
         if !status.is_success() {
-            return Err(Failure::failed(format!("{address} responds to GET {path} with {}", reason(status, &body))));
+            return Err(Failure::failed(format!(
+                "{address} responds to GET {path} with {}",
+                describe_error(status, &body)
+            )));
         }
         serde_json::from_slice(&body).map_err(|error| {
             Failure::failed(format!(
@@ -87,27 +93,28 @@ impl Admin {
     }
 
     /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
-    pub async fn act(&self, path: &str) -> Result<(), Failure> {
-        let (status, body, address) = self.ask(Method::POST, path).await?;
-        done(status, &body, || format!("{address} responds to POST {path}"))
+    pub async fn post(&self, path: &str) -> Result<(), Failure> {
+        let (status, body, address) = self.request(Method::POST, path).await?;
+        check_status(status, &body, || format!("{address} responds to POST {path}"))
     }
 
     /// Sends a change with the longer timeout and an optional body, and returns the response. Status 404 means that
     /// there is no node of that name.
-    pub async fn change<T: DeserializeOwned>(
+    pub async fn send_change<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
     ) -> Result<T, Failure> {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
-        let (status, body, address) = self.exchange(method.clone(), path, sent.into(), CHANGED_WITHIN).await?;
+        let (status, body, address) =
+            self.send_with_failover(method.clone(), path, sent.into(), CHANGE_TIMEOUT).await?;
         if status == StatusCode::NOT_FOUND {
             return Err(Failure::Usage(
-                word(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),
+                error_field(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),
             ));
         }
-        done(status, &body, || format!("{address} responds to {method} {path}"))?;
+        check_status(status, &body, || format!("{address} responds to {method} {path}"))?;
         serde_json::from_slice(&body).map_err(|error| {
             Failure::failed(format!("{address} responds to {method} {path} with an unexpected body: {error}"))
         })
@@ -115,47 +122,47 @@ impl Admin {
 
     /// Returns the first response. The next node is tried only if the previous one did not respond, never after a
     /// refusal.
-    async fn ask(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), Failure> {
-        self.exchange(method, path, Bytes::new(), ANSWER_WITHIN).await
+    async fn request(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), Failure> {
+        self.send_with_failover(method, path, Bytes::new(), REQUEST_TIMEOUT).await
     }
 
-    async fn exchange(
+    async fn send_with_failover(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<(StatusCode, Bytes, &str), Failure> {
         let mut tried = Vec::new();
-        let extra = Extra { body, authorization: self.authorization.clone() };
+        let extra = RequestOptions { body, authorization: self.authorization.clone() };
         for address in &self.addresses {
-            match send(method.clone(), address, path, extra.clone(), within).await {
+            match send(method.clone(), address, path, extra.clone(), timeout).await {
                 Ok((status, body)) => return Ok((status, body, address)),
                 Err(why) => tried.push(why),
             }
         }
-        Err(no_answer(&tried))
+        Err(no_response_error(&tried))
     }
 
-    /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
+    /// Passes the events of one node to `boxed_handler` until its response ends, and returns the index of that node. The
     /// node at index `first` is tried first, then those after it.
-    pub async fn events(
+    pub async fn stream_events(
         &self,
         first: usize,
         path: &str,
-        mut each: impl FnMut(&ServerSentEvent),
+        mut on_event: impl FnMut(&ServerSentEvent),
     ) -> Result<usize, Failure> {
         let mut tried = Vec::new();
         for number in (first..).take(self.addresses.len()) {
             let address = &self.addresses[number % self.addresses.len()];
-            let extra = Extra { authorization: self.authorization.clone(), ..Extra::default() };
+            let extra = RequestOptions { authorization: self.authorization.clone(), ..RequestOptions::default() };
             let read = async {
                 let response = request(Method::GET, address, path, extra).await?;
                 match response.status() {
-                    StatusCode::OK => events::read(response, &mut each).await.map(|()| None),
+                    StatusCode::OK => events::read(response, &mut on_event).await.map(|()| None),
                     status => {
                         let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
-                        Ok(Some((status, reason(status, &body))))
+                        Ok(Some((status, describe_error(status, &body))))
                     }
                 }
             };
@@ -166,12 +173,12 @@ impl Admin {
                 Err(why) => tried.push(format!("{address}: {why}")),
             }
         }
-        Err(no_answer(&tried))
+        Err(no_response_error(&tried))
     }
 
     /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
-    pub fn everywhere(&self, cluster: &ClusterStatus) -> Self {
-        let Self { addresses: known, authorization } = self.others(cluster, "");
+    pub fn with_all_nodes(&self, cluster: &ClusterStatus) -> Self {
+        let Self { addresses: known, authorization } = self.without_node(cluster, "");
         let others = known.into_iter().filter(|address| !self.addresses.contains(address));
         Self { addresses: self.addresses.iter().cloned().chain(others).collect(), authorization }
     }
@@ -180,20 +187,20 @@ impl Admin {
     pub async fn download(
         &self,
         path: &str,
-        pauses: Pauses,
-        mut take: impl FnMut(&[u8]) -> Result<(), String>,
+        timeouts: DownloadTimeouts,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<&str, Failure> {
         let (mut begun, mut tried) = (false, Vec::new());
         for address in &self.addresses {
-            let taking = |bytes: &[u8]| {
+            let write_chunk = |bytes: &[u8]| {
                 begun = true;
-                take(bytes)
+                on_chunk(bytes)
             };
-            match download(address, path, self.authorization.clone(), pauses, taking).await {
+            match download(address, path, self.authorization.clone(), timeouts, write_chunk).await {
                 Ok((StatusCode::OK, _)) => return Ok(address),
                 // Another node may have a quorum, or more capacity.
                 Ok((status, body)) => {
-                    tried.push(format!("{address} responds to GET {path} with {}", reason(status, &body)))
+                    tried.push(format!("{address} responds to GET {path} with {}", describe_error(status, &body)))
                 }
                 Err(why) if begun => return Err(Failure::Failed(why)),
                 Err(why) => tried.push(why),
@@ -204,12 +211,12 @@ impl Admin {
 
     /// Returns a client for the same cluster that prefers the addresses reported by its nodes to those that were given.
     /// The node `avoid` is left out if its address is known, unless there is no other.
-    pub fn others(&self, cluster: &ClusterStatus, avoid: &str) -> Self {
+    pub fn without_node(&self, cluster: &ClusterStatus, avoid: &str) -> Self {
         let of = |wanted: bool| cluster.nodes.iter().filter(move |node| (node.name == avoid) != wanted);
         let scheme = self.scheme();
         let known = |wanted: bool| {
             let named = of(wanted).filter_map(|node| node.admin.as_deref());
-            named.filter(|address| is_one_nodes(cluster, address)).map(|address| format!("{scheme}{address}"))
+            named.filter(|address| is_unique_address(cluster, address)).map(|address| format!("{scheme}{address}"))
         };
         let avoided: Vec<String> = known(false).collect();
         let mut addresses: Vec<String> = known(true).collect();
@@ -225,7 +232,7 @@ impl Admin {
     }
 }
 
-fn no_answer(tried: &[String]) -> Failure {
+fn no_response_error(tried: &[String]) -> Failure {
     Failure::failed(format!(
         "no node responds ({}). Give a node's address with --admin HOST:PORT; a cluster of \"moim dev\" has 127.0.0.1:3101",
         tried.join("; ")
@@ -233,21 +240,21 @@ fn no_answer(tried: &[String]) -> Failure {
 }
 
 /// Turns the status of a response into a result. Status 409 means that the cluster refuses.
-fn done(status: StatusCode, body: &[u8], said: impl Fn() -> String) -> Result<(), Failure> {
-    let why = || word(body, "message").unwrap_or("the cluster gives no reason".into());
+fn check_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), Failure> {
+    let why = || error_field(body, "message").unwrap_or("the cluster gives no reason".into());
     match status {
         status if status.is_success() => Ok(()),
-        StatusCode::CONFLICT if word(body, "code").is_some_and(|code| code == NEEDS_RESTART) => {
+        StatusCode::CONFLICT if error_field(body, "code").is_some_and(|code| code == NEEDS_RESTART_CODE) => {
             Err(Failure::NeedsRestart(why()))
         }
         StatusCode::CONFLICT => Err(Failure::Unsafe(why())),
         StatusCode::BAD_REQUEST => Err(Failure::Usage(why())),
-        status => Err(Failure::failed(format!("{} with {}", said(), reason(status, body)))),
+        status => Err(Failure::failed(format!("{} with {}", context(), describe_error(status, body)))),
     }
 }
 
-fn reason(status: StatusCode, body: &[u8]) -> String {
-    match word(body, "message") {
+fn describe_error(status: StatusCode, body: &[u8]) -> String {
+    match error_field(body, "message") {
         Some(message) => format!("{}: {message}", status.as_u16()),
         None if status == StatusCode::NOT_FOUND => format!("{status}: is that the admin port of a node?"),
         None => status.to_string(),
@@ -255,7 +262,7 @@ fn reason(status: StatusCode, body: &[u8]) -> String {
 }
 
 /// Extracts the `code` or the `message` of `{ error: { code, message } }`.
-fn word(body: &[u8], which: &str) -> Option<String> {
+fn error_field(body: &[u8], which: &str) -> Option<String> {
     let value: Value = serde_json::from_slice(body).ok()?;
     Some(value.get("error")?.get(which)?.as_str()?.to_string())
 }
@@ -267,31 +274,31 @@ mod tests {
     #[test]
     fn a_wrong_request_is_wrong_usage_and_a_wrong_port_is_named() {
         let body = br#"{ "error": { "code": "bad_request", "message": "for must be longer than 0s" } }"#;
-        let refused = done(StatusCode::BAD_REQUEST, body, String::new);
+        let refused = check_status(StatusCode::BAD_REQUEST, body, String::new);
         assert!(matches!(refused, Err(Failure::Usage(why)) if why == "for must be longer than 0s"));
-        assert!(reason(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
+        assert!(describe_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
     }
 
     #[test]
-    fn the_others_are_asked_first_and_the_avoided_one_never() {
+    fn reported_addresses_come_first_and_the_avoided_node_is_left_out() {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_string).to_vec();
-        let admin = Admin { addresses, authorization: None };
+        let admin = AdminClient { addresses, authorization: None };
         let nodes = |a: &str, b: &str| {
             let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
             serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
         };
         let named = nodes("127.0.0.1:1", "127.0.0.1:3");
-        assert_eq!(admin.others(&named, "a").addresses, ["127.0.0.1:3", "127.0.0.1:2"]);
-        assert_eq!(admin.others(&named, "b").addresses, ["127.0.0.1:1", "127.0.0.1:2"]);
+        assert_eq!(admin.without_node(&named, "a").addresses, ["127.0.0.1:3", "127.0.0.1:2"]);
+        assert_eq!(admin.without_node(&named, "b").addresses, ["127.0.0.1:1", "127.0.0.1:2"]);
         let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3100");
-        assert_eq!(admin.others(&unnamed, "a").addresses, admin.addresses, "what was given is all there is");
-        let alone = Admin { addresses: vec!["127.0.0.1:1".to_owned()], authorization: None };
+        assert_eq!(admin.without_node(&unnamed, "a").addresses, admin.addresses, "what was given is all there is");
+        let alone = AdminClient { addresses: vec!["127.0.0.1:1".to_owned()], authorization: None };
         let one = serde_json::json!({ "nodes": [{ "name": "a", "admin": "127.0.0.1:1" }] });
         let one = serde_json::from_value(one).expect("a response");
-        assert_eq!(alone.others(&one, "a").addresses, ["127.0.0.1:1"], "there is no other");
-        let secure = Admin { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
-        assert_eq!(secure.others(&named, "a").addresses, ["https://127.0.0.1:3", "https://node1:3100"]);
+        assert_eq!(alone.without_node(&one, "a").addresses, ["127.0.0.1:1"], "there is no other");
+        let secure = AdminClient { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
+        assert_eq!(secure.without_node(&named, "a").addresses, ["https://127.0.0.1:3", "https://node1:3100"]);
         let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
-        assert_eq!(admin.others(&loopback, "a").addresses, admin.addresses, "each on its own machine");
+        assert_eq!(admin.without_node(&loopback, "a").addresses, admin.addresses, "each on its own machine");
     }
 }

@@ -9,19 +9,20 @@ use std::{
 };
 
 use clap::Args;
-use moim_raft::backup::{self, About, Counts};
+use moim_raft::backup::{self, BackupCounts, BackupHeader};
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs},
-    count, print,
+    admin::{AdminArgs, AdminClient},
+    pluralize, print,
 };
-use crate::fetch::Pauses;
+use crate::fetch::DownloadTimeouts;
 
 /// Timeouts of the download. The first one is long, because a node writes a snapshot before it responds.
-const PAUSES: Pauses = Pauses { first: Duration::from_secs(600), next: Duration::from_secs(60) };
+const DOWNLOAD_TIMEOUTS: DownloadTimeouts =
+    DownloadTimeouts { head: Duration::from_secs(600), chunk: Duration::from_secs(60) };
 /// Interval between two updates of the progress line.
-const TOLD_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -43,54 +44,54 @@ pub struct BackupCommand {
 impl BackupCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let (admin, file) = (self.admin.open()?, self.file);
-        may_be_written(&file)?;
-        let unfinished = Unfinished::create(&file)?;
-        let from = take(&admin, self.stale, &unfinished).await?;
-        let about = unfinished.check()?;
-        unfinished.name(&file)?;
+        check_overwrite(&file)?;
+        let unfinished = PartialFile::create(&file)?;
+        let from = download_backup(&admin, self.stale, &unfinished).await?;
+        let about = unfinished.verify()?;
+        unfinished.persist(&file)?;
         let size = fs::metadata(&file).map_or(0, |file| file.len());
         print(&format!(
             "{} has {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
             file.display(),
-            contents(&about.counts),
+            describe_contents(&about.counts),
             about.position,
             about.cluster,
-            bytes(size),
-            left_out(&about.counts),
-            stale(&about),
+            format_size(size),
+            omitted_sessions_text(&about.counts),
+            stale_warning(&about),
         ));
         Ok(())
     }
 }
 
 /// Refuses to replace a file that is no backup.
-fn may_be_written(file: &Path) -> Result<(), Failure> {
+fn check_overwrite(file: &Path) -> Result<(), Failure> {
     match file.exists() && backup::Backup::open(file).is_err() {
         true => Err(Failure::Usage(format!("{} exists and is no backup: name another file", file.display()))),
         false => Ok(()),
     }
 }
 
-async fn take(admin: &Admin, stale: bool, to: &Unfinished) -> Result<String, Failure> {
+async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialFile) -> Result<String, Failure> {
     let (mut progress, mut out) = (ProgressLine::begin(), &to.file);
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
-    let from = admin.download(path, PAUSES, |piece| {
-        progress.add(piece.len());
-        out.write_all(piece).map_err(|error| format!("cannot write {}: {error}", to.path.display()))
+    let from = admin.download(path, DOWNLOAD_TIMEOUTS, |chunk| {
+        progress.add(chunk.len());
+        out.write_all(chunk).map_err(|error| format!("cannot write {}: {error}", to.path.display()))
     });
     let from = from.await.map(str::to_owned);
-    progress.end();
+    progress.clear();
     from
 }
 
 /// A file under a temporary name, which only this user can read. It is deleted on drop unless it was persisted.
-struct Unfinished {
+struct PartialFile {
     path: PathBuf,
     file: File,
 }
 
-impl Unfinished {
+impl PartialFile {
     fn create(named: &Path) -> Result<Self, Failure> {
         let mut path = named.as_os_str().to_owned();
         path.push(".unfinished");
@@ -101,7 +102,7 @@ impl Unfinished {
     }
 
     /// Reads the whole file as a restore would.
-    fn check(&self) -> Result<About, Failure> {
+    fn verify(&self) -> Result<BackupHeader, Failure> {
         self.file
             .sync_all()
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", self.path.display())))?;
@@ -111,14 +112,14 @@ impl Unfinished {
         })
     }
 
-    fn name(&self, named: &Path) -> Result<(), Failure> {
+    fn persist(&self, named: &Path) -> Result<(), Failure> {
         let folder = named.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let renamed = fs::rename(&self.path, named).and_then(|()| File::open(folder)?.sync_all());
         renamed.map_err(|error| Failure::failed(format!("cannot write {}: {error}", named.display())))
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // Renamed by now, if everything went well.
         _ = fs::remove_file(&self.path);
@@ -127,53 +128,53 @@ impl Drop for Unfinished {
 
 /// A line on standard error with the number of bytes received so far, if that is a terminal.
 struct ProgressLine {
-    shown: bool,
+    is_visible: bool,
     bytes: u64,
-    told: Instant,
+    last_update: Instant,
 }
 
 impl ProgressLine {
     fn begin() -> Self {
-        let progress = Self { shown: std::io::stderr().is_terminal(), bytes: 0, told: Instant::now() };
-        progress.tell("the node writes a snapshot …");
+        let progress = Self { is_visible: std::io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
+        progress.show("the node writes a snapshot …");
         progress
     }
 
     fn add(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
-        if self.told.elapsed() >= TOLD_EVERY {
-            self.told = Instant::now();
-            self.tell(&self::bytes(self.bytes));
+        if self.last_update.elapsed() >= PROGRESS_INTERVAL {
+            self.last_update = Instant::now();
+            self.show(&self::format_size(self.bytes));
         }
     }
 
-    fn end(&self) {
-        self.tell("");
+    fn clear(&self) {
+        self.show("");
     }
 
-    fn tell(&self, what: &str) {
-        if self.shown {
+    fn show(&self, what: &str) {
+        if self.is_visible {
             _ = write!(std::io::stderr(), "\r\x1b[K{what}");
         }
     }
 }
 
 /// Describes the contents of a backup.
-pub fn contents(counts: &Counts) -> String {
-    let Counts { rooms, members, messages, bans, .. } = *counts;
+pub fn describe_contents(counts: &BackupCounts) -> String {
+    let BackupCounts { rooms, members, messages, bans, .. } = *counts;
     let all = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
-    all.map(|(number, noun)| count(number, noun)).join(", ")
+    all.map(|(number, noun)| pluralize(number, noun)).join(", ")
 }
 
 /// Warning for a backup that lacks the newest data; empty for any other.
-pub fn stale(about: &About) -> &'static str {
+pub fn stale_warning(about: &BackupHeader) -> &'static str {
     match about.is_stale() {
         true => "It was taken without a quorum: messages that only the other nodes have are missing.\n",
         false => "",
     }
 }
 
-fn left_out(counts: &Counts) -> String {
+fn omitted_sessions_text(counts: &BackupCounts) -> String {
     match counts.sessions {
         0 => String::new(),
         1 => "1 session is not in it: after a restore its client gets a new one.\n".to_owned(),
@@ -181,7 +182,7 @@ fn left_out(counts: &Counts) -> String {
     }
 }
 
-fn bytes(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     match bytes {
         0..1_048_576 => format!("{} KiB", bytes.div_ceil(1024)),
         _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
@@ -193,10 +194,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_is_not_many() {
-        let counts = Counts { rooms: 1, members: 2, messages: 0, bans: 1, sessions: 1 };
-        assert_eq!(contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
-        assert!(left_out(&counts).starts_with("1 session is"));
-        assert_eq!((bytes(1), bytes(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
+    fn counts_and_sizes_are_formatted() {
+        let counts = BackupCounts { rooms: 1, members: 2, messages: 0, bans: 1, sessions: 1 };
+        assert_eq!(describe_contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
+        assert!(omitted_sessions_text(&counts).starts_with("1 session is"));
+        assert_eq!((format_size(1), format_size(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
     }
 }

@@ -8,7 +8,7 @@ use moim::config::{
 };
 use moim_raft::user_file;
 
-use super::{Failure, print, settings::SettingsArgs, tell};
+use super::{Failure, print, print_wrapped, settings::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  moim config init > moim.toml\n  moim config check --config moim.toml")]
@@ -31,33 +31,39 @@ impl ConfigCommand {
     pub fn run(self) -> Result<(), Failure> {
         match self.what {
             ConfigAction::Check(settings) => {
-                settings.for_a_node()?.warnings().iter().for_each(|warning| tell(&format!("warning: {warning}\n")));
-                tell("The configuration is valid.\n");
+                settings
+                    .node_config()?
+                    .warnings()
+                    .iter()
+                    .for_each(|warning| print_wrapped(&format!("warning: {warning}\n")));
+                print_wrapped("The configuration is valid.\n");
             }
             ConfigAction::Show(settings) => {
                 let (config, origins) = settings.read()?.explain()?;
-                let line =
-                    |(key, origin): &(&Key, Origin)| format!("{:26} {:28} {origin}\n", key.name, shown(key, &config));
+                let line = |(key, origin): &(&Key, Origin)| {
+                    format!("{:26} {:28} {origin}\n", key.name, display_value(key, &config))
+                };
                 print(&origins.iter().map(line).collect::<String>());
             }
-            ConfigAction::Init => print(&init()),
+            ConfigAction::Init => print(&default_config_file()),
         }
         Ok(())
     }
 }
 
 /// Formats the value of a setting. A secret that was given instead of its file's name is not shown.
-fn shown(key: &Key, config: &Config) -> String {
+fn display_value(key: &Key, config: &Config) -> String {
     let value = (key.show)(config);
     let is_file = |name: &str| key.kind.starts_with("FILE") && !name.is_empty() && !name.contains("://");
-    let names =
-        value.split(',').map(|name| if is_file(name) { user_file::shown(name.as_ref()) } else { name.to_owned() });
+    let names = value
+        .split(',')
+        .map(|name| if is_file(name) { user_file::redacted_path(name.as_ref()) } else { name.to_owned() });
     names.collect::<Vec<_>>().join(",")
 }
 
 /// Writes every default, commented out, under its section. The table of keys begins with those that have no section,
 /// because TOML needs them first.
-fn init() -> String {
+fn default_config_file() -> String {
     let mut text =
         String::from("# moim's settings with their defaults. Flags and MOIM_ variables win over this file.\n");
     let mut section = "";
@@ -67,12 +73,12 @@ fn init() -> String {
             section = of;
             text += &format!("\n[{section}]\n");
         }
-        text += &format!("# {}\n# {name} = {}\n", key.help, value(key));
+        text += &format!("# {}\n# {name} = {}\n", key.help, toml_default(key));
     }
     text
 }
 
-fn value(key: &Key) -> String {
+fn toml_default(key: &Key) -> String {
     if key.many {
         let items = key.default.split(',').filter(|item| !item.is_empty());
         format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
@@ -91,12 +97,13 @@ mod tests {
 
     #[test]
     fn the_written_file_holds_every_default() {
-        let file: String = init().lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line)).fold(
-            String::new(),
-            |text, line| {
-                if line.starts_with('[') || line.contains(" = ") { text + line + "\n" } else { text }
-            },
-        );
+        let file: String =
+            default_config_file().lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line)).fold(
+                String::new(),
+                |text, line| {
+                    if line.starts_with('[') || line.contains(" = ") { text + line + "\n" } else { text }
+                },
+            );
         let (config, _) = Settings::default().file("moim.toml", &file).expect("valid").explain().expect("checked");
         let default = Config::default();
         for key in KEYS.iter().filter(|key| !key.default.is_empty()) {

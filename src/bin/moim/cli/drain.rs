@@ -4,16 +4,16 @@ use clap::Args;
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs, ClusterStatus},
-    node::node_name,
-    tell,
+    admin::{AdminArgs, AdminClient, ClusterStatus},
+    node::parse_node_name,
+    print_wrapped,
 };
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  moim drain node2 --admin 127.0.0.1:3101")]
 pub struct DrainCommand {
     /// The node's name
-    #[arg(value_parser = node_name)]
+    #[arg(value_parser = parse_node_name)]
     node: String,
     #[command(flatten)]
     admin: AdminArgs,
@@ -21,9 +21,9 @@ pub struct DrainCommand {
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  moim undrain node2 --admin 127.0.0.1:3101")]
-pub struct Undrain {
+pub struct UndrainCommand {
     /// The node's name
-    #[arg(value_parser = node_name)]
+    #[arg(value_parser = parse_node_name)]
     node: String,
     #[command(flatten)]
     admin: AdminArgs,
@@ -31,10 +31,10 @@ pub struct Undrain {
 
 impl DrainCommand {
     pub async fn run(self) -> Result<(), Failure> {
-        let admin = self.admin.open_to_change()?;
-        must_exist(&admin.cluster().await?, &self.node)?;
+        let admin = self.admin.open_for_change()?;
+        check_node_exists(&admin.cluster_status().await?, &self.node)?;
         drain(&admin, &self.node).await?;
-        tell(&format!(
+        print_wrapped(&format!(
             "{0} is draining: its clients move to the others. \"moim undrain {0}\" takes it back.\n",
             self.node
         ));
@@ -42,23 +42,23 @@ impl DrainCommand {
     }
 }
 
-impl Undrain {
+impl UndrainCommand {
     pub async fn run(self) -> Result<(), Failure> {
-        let admin = self.admin.open_to_change()?;
-        must_exist(&admin.cluster().await?, &self.node)?;
+        let admin = self.admin.open_for_change()?;
+        check_node_exists(&admin.cluster_status().await?, &self.node)?;
         // Only the node itself can accept clients again. Any other node forwards the request to it.
-        admin.act(&format!("/v1/nodes/{}/undrain", self.node)).await?;
-        tell(&format!("{} is in service again.\n", self.node));
+        admin.post(&format!("/v1/nodes/{}/undrain", self.node)).await?;
+        print_wrapped(&format!("{} is in service again.\n", self.node));
         Ok(())
     }
 }
 
 /// Requests a drain of `node`. The cluster refuses if another node is draining or the quorum would be lost.
-pub async fn drain(admin: &Admin, node: &str) -> Result<(), Failure> {
-    admin.act(&format!("/v1/nodes/{node}/drain")).await
+pub async fn drain(admin: &AdminClient, node: &str) -> Result<(), Failure> {
+    admin.post(&format!("/v1/nodes/{node}/drain")).await
 }
 
-fn must_exist(cluster: &ClusterStatus, name: &str) -> Result<(), Failure> {
+fn check_node_exists(cluster: &ClusterStatus, name: &str) -> Result<(), Failure> {
     if cluster.nodes.iter().any(|node| node.name == name) {
         return Ok(());
     }

@@ -9,14 +9,14 @@ use tokio::time::sleep;
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs},
-    complain,
-    text::{plain, stream},
+    admin::{AdminArgs, AdminClient},
+    output::{print_or_exit, sanitize},
+    print_error,
 };
 use crate::fetch::events::ServerSentEvent;
 
 /// Delay before the next node is tried when a node is gone.
-const PAUSE: Duration = Duration::from_millis(200);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -42,76 +42,76 @@ impl EventsCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let admin = self.admin.open()?;
         let show = match self.json {
-            true => whole as fn(&ServerSentEvent) -> String,
-            false => line,
+            true => format_json as fn(&ServerSentEvent) -> String,
+            false => format_line,
         };
         let types = self.types.join(",");
         let mut last = String::new();
         let path = |last: &str, follow: bool| format!("/v1/events?type={types}&follow={follow}&after={last}");
         // The first request has no id, so its response has all retained events.
-        read(&admin, 0, &path("", false), &mut last, show).await?;
+        print_events(&admin, 0, &path("", false), &mut last, show).await?;
         // A node that restarts ends its response. The others have the same events.
-        let everywhere = match self.follow {
-            true => admin.everywhere(&admin.cluster().await?),
+        let all_nodes = match self.follow {
+            true => admin.with_all_nodes(&admin.cluster_status().await?),
             false => return Ok(()),
         };
         let (mut is_silent, mut first) = (false, 0);
         loop {
-            match read(&everywhere, first, &path(&last, true), &mut last, show).await {
+            match print_events(&all_nodes, first, &path(&last, true), &mut last, show).await {
                 // The others have been up for longer than a restarted node, so they have more events.
                 Ok(ended) => (is_silent, first) = (false, ended + 1),
                 Err(Failure::Failed(why)) if !is_silent => {
                     is_silent = true;
                     if std::io::stderr().is_terminal() {
-                        complain(&format!("{why}; retrying"));
+                        print_error(&format!("{why}; retrying"));
                     }
                 }
                 Err(Failure::Failed(_)) => {}
                 Err(other) => return Err(other),
             }
-            sleep(PAUSE).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 }
 
 /// Prints the events of one response, until it ends.
-async fn read(
-    admin: &Admin,
+async fn print_events(
+    admin: &AdminClient,
     first: usize,
     path: &str,
     last: &mut String,
     show: fn(&ServerSentEvent) -> String,
 ) -> Result<usize, Failure> {
     admin
-        .events(first, path, |event| {
+        .stream_events(first, path, |event| {
             if !event.id.is_empty() {
                 event.id.clone_into(last);
             }
             if !event.data.is_empty() {
-                stream(&show(event));
+                print_or_exit(&show(event));
             }
         })
         .await
 }
 
-fn whole(event: &ServerSentEvent) -> String {
-    let mut data = data(event);
+fn format_json(event: &ServerSentEvent) -> String {
+    let mut data = parse_data(event);
     data["type"] = Value::from(&*event.name);
     format!("{data}\n")
 }
 
-fn data(event: &ServerSentEvent) -> Value {
-    serde_json::from_str(&json::readable(&event.data)).unwrap_or_default()
+fn parse_data(event: &ServerSentEvent) -> Value {
+    serde_json::from_str(&json::replace_lone_surrogates(&event.data)).unwrap_or_default()
 }
 
 /// Formats an event as one line: time, type and subject.
-fn line(event: &ServerSentEvent) -> String {
-    let data = data(event);
-    let text = |name: &str| data[name].as_str().map(plain).unwrap_or_default();
+fn format_line(event: &ServerSentEvent) -> String {
+    let data = parse_data(event);
+    let text = |name: &str| data[name].as_str().map(sanitize).unwrap_or_default();
     let what = match &*event.name {
         "message" | "edited" => {
             let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
-            format!("{user} in {}: {}", text("room"), plain(said(&data["text"])))
+            format!("{user} in {}: {}", text("room"), sanitize(message_text(&data["text"])))
         }
         "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" => format!("{} {} {}", text("user"), event.name, text("room")),
@@ -125,16 +125,16 @@ fn line(event: &ServerSentEvent) -> String {
         "gap" => text("why"),
         _ => text("node"),
     };
-    format!("{}  {:<9}  {what}\n", time(data["moim"]["edited"].as_u64().or(data["at"].as_u64())), event.name)
+    format!("{}  {:<9}  {what}\n", format_time(data["moim"]["edited"].as_u64().or(data["at"].as_u64())), event.name)
 }
 
 /// A message's text, or its JSON if it is not a string.
-fn said(text: &Value) -> String {
+fn message_text(text: &Value) -> String {
     text.as_str().map_or_else(|| text.to_string(), str::to_owned)
 }
 
 /// Time of the day in UTC.
-fn time(at: Option<u64>) -> String {
+fn format_time(at: Option<u64>) -> String {
     let Some(seconds) = at.map(|ms| ms / 1000 % 86_400) else { return " ".repeat(9) };
     format!("{:02}:{:02}:{:02}Z", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
@@ -149,9 +149,13 @@ mod tests {
 
     #[test]
     fn each_event_is_one_line_that_cannot_move_the_cursor() {
-        let said = event("message", r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#);
-        assert_eq!(line(&said), "22:13:20Z  message    a [2J in lobby: two lines\n");
-        assert_eq!(line(&event("draining", r#"{"at":0,"node":"n2"}"#)), "00:00:00Z  draining   n2\n");
-        assert_eq!(whole(&event("up", r#"{"at":0,"node":"n2"}"#)), "{\"at\":0,\"node\":\"n2\",\"type\":\"up\"}\n");
+        let message =
+            event("message", r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#);
+        assert_eq!(format_line(&message), "22:13:20Z  message    a [2J in lobby: two lines\n");
+        assert_eq!(format_line(&event("draining", r#"{"at":0,"node":"n2"}"#)), "00:00:00Z  draining   n2\n");
+        assert_eq!(
+            format_json(&event("up", r#"{"at":0,"node":"n2"}"#)),
+            "{\"at\":0,\"node\":\"n2\",\"type\":\"up\"}\n"
+        );
     }
 }

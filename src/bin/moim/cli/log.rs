@@ -19,14 +19,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 use super::Failure;
 
 /// Largest number of buffered lines. Further ones are dropped.
-const WAITING_MAX: usize = 16_384;
+const BUFFERED_LINES_MAX: usize = 16_384;
 
 /// Starts the log. When the guard is dropped, buffered lines are flushed, for at most a second.
 pub fn start(config: &Log) -> Result<WorkerGuard, Failure> {
     let (writer, guard) = NonBlockingBuilder::default()
-        .buffered_lines_limit(WAITING_MAX)
+        .buffered_lines_limit(BUFFERED_LINES_MAX)
         .thread_name("log writer")
-        .finish(Careless(io::stderr()));
+        .finish(InfallibleWriter(io::stderr()));
     let started = subscriber(config, writer).map_err(Failure::Usage)?.try_init();
     // An error means that the log was started before.
     if started.is_ok() && config.format == LogFormat::Json {
@@ -42,19 +42,19 @@ fn report_panics() {
 
 /// Writes the reason why a node ended as the last line of its log, if the format is JSON. The log may not have been
 /// started yet.
-pub fn last_words(failure: Failure, format: LogFormat) -> Failure {
+pub fn log_final_error(failure: Failure, format: LogFormat) -> Failure {
     if format == LogFormat::Text {
         return failure;
     }
     let _log = start(&Log { filter: "error".to_owned(), format });
     tracing::error!("{failure}");
-    Failure::Told(failure.code())
+    Failure::Reported(failure.exit_code())
 }
 
 /// A writer that ignores all errors.
-struct Careless<W>(W);
+struct InfallibleWriter<W>(W);
 
-impl<W: Write> Write for Careless<W> {
+impl<W: Write> Write for InfallibleWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         _ = self.0.write_all(bytes);
         Ok(bytes.len())
@@ -75,9 +75,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Memory(Arc<Mutex<Vec<u8>>>);
+    struct MemoryWriter(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Memory {
+    impl Write for MemoryWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().write(bytes)
         }
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_panic_is_one_line_of_json() {
-        let memory = Memory::default();
+        let memory = MemoryWriter::default();
         let writer = memory.clone();
         let log = tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
         report_panics();

@@ -9,24 +9,24 @@ mod backup;
 mod config;
 mod drain;
 mod events;
+mod folder_owner;
 mod log;
 mod node;
-mod owner;
+mod output;
 mod recover;
 mod restore;
 mod rolling_restart;
-mod screen;
 mod serve;
 mod settings;
 mod status;
-mod text;
+mod terminal_screen;
 mod token;
 mod upgrade;
 mod user;
 
 pub use admin::AdminArgs;
-pub use rolling_restart::{Ways, restart_all};
-pub use text::{print, progress};
+pub use output::{print, print_progress};
+pub use rolling_restart::{RestartMethods, restart_all};
 pub use upgrade::upgrade_at;
 
 use std::{fmt, process::ExitCode};
@@ -34,7 +34,7 @@ use std::{fmt, process::ExitCode};
 use clap::{CommandFactory, Parser, Subcommand};
 use moim::config::Problem;
 
-use text::{all_written, complain, count, print_bytes, table, tell};
+use output::{check_stdout, format_table, pluralize, print_bytes, print_error, print_wrapped};
 
 #[derive(Parser)]
 #[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server that is deployed without downtime", after_help = EXAMPLES, max_term_width = 100)]
@@ -53,33 +53,33 @@ Exit codes: 0 done, 1 failed, 2 wrong usage or settings, 3 refused as unsafe";
 #[derive(Subcommand)]
 enum MoimCommand {
     /// Run a whole cluster on this machine, with a chat page
-    Dev(crate::dev::Dev),
+    Dev(crate::dev::DevCommand),
     /// Run one node
-    Serve(serve::Serve),
+    Serve(serve::ServeCommand),
     /// Show the nodes of a cluster
-    Status(status::Status),
+    Status(status::StatusCommand),
     /// Show what happens in a cluster
     Events(events::EventsCommand),
     /// Take a node out of service without stopping it
     Drain(drain::DrainCommand),
     /// Put a drained node back into service
-    Undrain(drain::Undrain),
+    Undrain(drain::UndrainCommand),
     /// Replace a node's program while its clients stay connected
-    Upgrade(upgrade::Upgrade),
+    Upgrade(upgrade::UpgradeCommand),
     /// Show, add, promote, replace or remove nodes
     Node(node::NodeCommand),
     /// Disconnect and ban users, or put them into rooms
     User(user::UserCommand),
     /// Restart node after node and measure what clients saw
-    RollingRestart(rolling_restart::RollingRestart),
+    RollingRestart(rolling_restart::RollingRestartCommand),
     /// Save rooms, members and messages to a file
     Backup(backup::BackupCommand),
     /// Begin a new cluster with a backup
-    Restore(restore::Restore),
+    Restore(restore::RestoreCommand),
     /// Make and check the tokens of clients
     Token(token::TokenCommand),
     /// Measure a running cluster with real connections
-    Bench(crate::bench::Bench),
+    Bench(crate::bench::BenchCommand),
     /// Check, show or write a configuration
     Config(config::ConfigCommand),
     /// Write shell completions to standard output
@@ -100,7 +100,7 @@ pub enum Failure {
     /// A node permanently refuses an upgrade in place.
     NeedsRestart(String),
     /// The reason was already reported to the user. Holds the exit code.
-    Told(u8),
+    Reported(u8),
 }
 
 impl Failure {
@@ -109,19 +109,19 @@ impl Failure {
     }
 
     /// Writes the reason to standard error, unless it was already reported, and returns the exit code.
-    fn tell(&self) -> u8 {
-        if !matches!(self, Self::Told(_)) {
-            complain(&self.to_string());
+    fn report(&self) -> u8 {
+        if !matches!(self, Self::Reported(_)) {
+            print_error(&self.to_string());
         }
-        self.code()
+        self.exit_code()
     }
 
-    fn code(&self) -> u8 {
+    fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
             Self::Usage(_) | Self::FileMissing(_) => 2,
             Self::Unsafe(_) | Self::NeedsRestart(_) => 3,
-            Self::Told(code) => *code,
+            Self::Reported(code) => *code,
         }
     }
 }
@@ -132,7 +132,7 @@ impl fmt::Display for Failure {
             Self::Failed(why) | Self::Usage(why) | Self::FileMissing(why) => f.write_str(why),
             Self::Unsafe(why) => write!(f, "refused: {why}"),
             Self::NeedsRestart(why) => write!(f, "refused: {why}; restart it instead"),
-            Self::Told(_) => f.write_str("see above"),
+            Self::Reported(_) => f.write_str("see above"),
         }
     }
 }
@@ -158,13 +158,13 @@ pub fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            complain(&format!("cannot start: {error}; see the limits on threads and open files of this user"));
+            print_error(&format!("cannot start: {error}; see the limits on threads and open files of this user"));
             return ExitCode::from(1);
         }
     };
-    match runtime.block_on(run(cli.command)).and_then(|()| all_written()) {
+    match runtime.block_on(run(cli.command)).and_then(|()| check_stdout()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => ExitCode::from(failure.tell()),
+        Err(failure) => ExitCode::from(failure.report()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use http::Method;
 use moim::{
-    admin::description::{ListedNode, NodeList},
+    admin::status_types::{ListedNode, NodeList},
     config::value,
 };
 use moim_raft::cluster::majority;
@@ -19,19 +19,18 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs, NO_LEADER},
+    admin::{AdminArgs, AdminClient, NO_LEADER_TEXT},
     drain::drain,
-    print,
-    recover::Recover,
-    table, tell,
+    format_table, print, print_wrapped,
+    recover::RecoverCommand,
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two lines that report the reason for the wait.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for the drain of a node that is to be removed. The node's own deadline is shorter, unless it was changed.
-const DRAINED_WITHIN: Duration = Duration::from_secs(60);
-const VOTER: &str = "voter";
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const VOTER_ROLE: &str = "voter";
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -59,7 +58,7 @@ enum NodeAction {
     /// Show how to start a new node, and wait until it has joined
     Add {
         /// The name that it will have
-        #[arg(value_parser = node_name)]
+        #[arg(value_parser = parse_node_name)]
         name: String,
         #[command(flatten)]
         admin: AdminArgs,
@@ -73,7 +72,7 @@ enum NodeAction {
     /// Give a learner a vote
     Promote {
         /// The node's name, or its id
-        #[arg(value_parser = node_name)]
+        #[arg(value_parser = parse_node_name)]
         name: String,
         #[command(flatten)]
         admin: AdminArgs,
@@ -81,10 +80,10 @@ enum NodeAction {
     /// Give the vote of a node to another; the old one is removed permanently
     Replace {
         /// Node that loses its vote: name or id
-        #[arg(value_parser = node_name)]
+        #[arg(value_parser = parse_node_name)]
         old: String,
         /// Node that gets the vote: name or id [default: the new node of the same name]
-        #[arg(long, value_name = "NODE", value_parser = node_name)]
+        #[arg(long, value_name = "NODE", value_parser = parse_node_name)]
         by: Option<String>,
         #[command(flatten)]
         admin: AdminArgs,
@@ -92,13 +91,13 @@ enum NodeAction {
     /// Remove a node permanently
     Remove {
         /// The node's name, or its id
-        #[arg(value_parser = node_name)]
+        #[arg(value_parser = parse_node_name)]
         name: String,
         #[command(flatten)]
         admin: AdminArgs,
     },
     /// Begin a new cluster with the last disk that is left of one
-    Recover(Recover),
+    Recover(RecoverCommand),
 }
 
 /// Node that was changed.
@@ -111,35 +110,35 @@ struct ChangedNode {
 impl NodeCommand {
     pub async fn run(self) -> Result<(), Failure> {
         match self.what {
-            NodeAction::List { admin, json } => list(&admin.open()?, json).await,
+            NodeAction::List { admin, json } => list_nodes(&admin.open()?, json).await,
             NodeAction::Add { name, admin, voter, wait } => {
-                add(&admin.open_to_change()?, &name, voter, Duration::from_secs(wait)).await
+                add_node(&admin.open_for_change()?, &name, voter, Duration::from_secs(wait)).await
             }
-            NodeAction::Promote { name, admin } => promote(&admin.open_to_change()?, &name).await,
+            NodeAction::Promote { name, admin } => promote_node(&admin.open_for_change()?, &name).await,
             NodeAction::Replace { old, by, admin } => {
-                replace(&admin.open_to_change()?, &old, by.as_deref().unwrap_or(&old)).await
+                replace_node(&admin.open_for_change()?, &old, by.as_deref().unwrap_or(&old)).await
             }
-            NodeAction::Remove { name, admin } => remove(&admin.open_to_change()?, &name).await,
+            NodeAction::Remove { name, admin } => remove_node(&admin.open_for_change()?, &name).await,
             NodeAction::Recover(recover) => recover.run().await,
         }
     }
 }
 
-async fn nodes(admin: &Admin) -> Result<NodeList, Failure> {
-    admin.read("/v1/nodes").await
+async fn fetch_nodes(admin: &AdminClient) -> Result<NodeList, Failure> {
+    admin.get_json("/v1/nodes").await
 }
 
-async fn list(admin: &Admin, json: bool) -> Result<(), Failure> {
+async fn list_nodes(admin: &AdminClient, json: bool) -> Result<(), Failure> {
     if json {
-        let answer: Value = admin.read("/v1/nodes").await?;
-        print(&format!("{answer:#}\n"));
+        let response: Value = admin.get_json("/v1/nodes").await?;
+        print(&format!("{response:#}\n"));
     } else {
-        tell(&render(&nodes(admin).await?));
+        print_wrapped(&render_nodes(&fetch_nodes(admin).await?));
     }
     Ok(())
 }
 
-fn render(nodes: &NodeList) -> String {
+fn render_nodes(nodes: &NodeList) -> String {
     let unknown = || "-".to_owned();
     let row = |node: &ListedNode| {
         [
@@ -153,22 +152,22 @@ fn render(nodes: &NodeList) -> String {
         ]
     };
     let rows: Vec<_> = nodes.nodes.iter().map(row).collect();
-    let mut text = table(["NAME", "ROLE", "LEADER", "UP", "LAG", "PEER", "ID"], &rows);
+    let mut text = format_table(["NAME", "ROLE", "LEADER", "UP", "LAG", "PEER", "ID"], &rows);
     for (node, note) in nodes.nodes.iter().filter_map(|node| Some((node, node.note.as_ref()?))) {
         text += &format!("{} ({}): {note}\n", node.name, node.role);
     }
     text + &match nodes.voters {
         0 => "this node is in no cluster yet; \"moim status\" says what it waits for\n".to_owned(),
         // There is no quorum now, so the number of voters that may fail is not shown.
-        _ if !nodes.nodes.iter().any(|node| node.leader) => NO_LEADER.to_owned(),
-        _ => format!("{}\n", sum(nodes)),
+        _ if !nodes.nodes.iter().any(|node| node.leader) => NO_LEADER_TEXT.to_owned(),
+        _ => format!("{}\n", voter_summary(nodes)),
     }
 }
 
 /// Summarises the number of voters, and how many of them may fail now. A voter that is down or draining counts as
 /// failed already.
-fn sum(nodes: &NodeList) -> String {
-    let missing = |node: &&ListedNode| node.role == VOTER && (node.up == Some(false) || node.draining);
+fn voter_summary(nodes: &NodeList) -> String {
+    let missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
     let missing: Vec<&str> = nodes.nodes.iter().filter(missing).map(|node| node.name.as_str()).collect();
     let (reason, whom) = match missing.is_empty() {
         true => (String::new(), "them"),
@@ -188,26 +187,26 @@ fn sum(nodes: &NodeList) -> String {
 /// Finds the node of that name, once it has joined. A node that was known before is down, and a new one replaces it.
 /// The known one also counts if it comes up: then it had just joined when the command began, and the leader had no
 /// contact with it yet.
-fn added<'a>(nodes: &'a NodeList, name: &str, known: &[String]) -> Option<&'a ListedNode> {
+fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known: &[String]) -> Option<&'a ListedNode> {
     nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known.contains(&node.id)))
 }
 
 /// Returns the list without a removed node. The responding node may be that one, and would not know of its removal.
-fn without(mut nodes: NodeList, id: &str) -> NodeList {
+fn without_node(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.retain(|node| node.id != id);
-    nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER).count();
+    nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
     nodes
 }
 
 /// Returns the list with this node as a voter.
-fn with_vote(mut nodes: NodeList, id: &str) -> NodeList {
-    nodes.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = VOTER.into());
-    nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER).count();
+fn with_voter(mut nodes: NodeList, id: &str) -> NodeList {
+    nodes.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = VOTER_ROLE.into());
+    nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
     nodes
 }
 
-async fn add(admin: &Admin, name: &str, voter: bool, wait: Duration) -> Result<(), Failure> {
-    let before = nodes(admin).await?;
+async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) -> Result<(), Failure> {
+    let before = fetch_nodes(admin).await?;
     let known: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
     if before.nodes.iter().any(|node| node.name == name && node.up == Some(true)) {
         return Err(Failure::Usage(format!(
@@ -215,116 +214,116 @@ async fn add(admin: &Admin, name: &str, voter: bool, wait: Duration) -> Result<(
         )));
     }
     let join: Vec<&str> = before.nodes.iter().map(|node| node.peer.as_str()).collect();
-    tell(&format!(
+    print_wrapped(&format!(
         "Start it where it is to run, with an empty data folder and the cluster's secret:\n\n  \
          moim serve --name {name} --join {} --peer ADDR --cluster-secret-file FILE --auth …\n\n\
          Waiting for it, for {} s.\n",
         join.join(","),
         wait.as_secs()
     ));
-    let until = Instant::now() + wait;
+    let deadline = Instant::now() + wait;
     let (mut joined, mut reported) = (None, Instant::now());
     let mut why = format!("{name} has not joined; its log says what it waits for");
     loop {
-        let now = nodes(admin).await?;
-        if let Some(node) = added(&now, name, &known) {
+        let now = fetch_nodes(admin).await?;
+        if let Some(node) = find_added_node(&now, name, &known) {
             if joined.is_none() {
-                tell(&format!("{name} has joined (id {}).\n", node.id));
+                print_wrapped(&format!("{name} has joined (id {}).\n", node.id));
             }
             joined = Some(node.id.clone());
-            if node.role == VOTER {
-                tell(&format!("{name} votes: {}.\n", sum(&now)));
+            if node.role == VOTER_ROLE {
+                print_wrapped(&format!("{name} votes: {}.\n", voter_summary(&now)));
                 return Ok(());
             }
             if !voter {
                 let note = node.note.clone().unwrap_or_default();
-                tell(&format!("It serves clients as a learner: {note}\n"));
+                print_wrapped(&format!("It serves clients as a learner: {note}\n"));
                 return Ok(());
             }
-            match vote(admin, json!({ "id": node.id })).await {
+            match request_promotion(admin, json!({ "id": node.id })).await {
                 Ok(_) => continue,
                 // The node is usually still catching up. The last refusal is the one to report.
                 Err(Failure::Unsafe(refused)) => why = refused,
                 Err(e) => return Err(e),
             }
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Failure::failed(format!("{why}. \"moim node list\" shows where it stands")));
         }
-        if reported.elapsed() >= REPORT_EVERY {
+        if reported.elapsed() >= PROGRESS_INTERVAL {
             reported = Instant::now();
-            tell(&format!("Still waiting, for {} s: {why}.\n", (until - reported).as_secs()));
+            print_wrapped(&format!("Still waiting, for {} s: {why}.\n", (deadline - reported).as_secs()));
         }
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn promote(admin: &Admin, name: &str) -> Result<(), Failure> {
-    let before = nodes(admin).await?;
-    let changed = vote(admin, json!({ "name": name })).await?;
-    tell(&format!("{} votes: {}.\n", changed.name, sum(&with_vote(before, &changed.id))));
+async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), Failure> {
+    let before = fetch_nodes(admin).await?;
+    let changed = request_promotion(admin, json!({ "name": name })).await?;
+    print_wrapped(&format!("{} votes: {}.\n", changed.name, voter_summary(&with_voter(before, &changed.id))));
     Ok(())
 }
 
-async fn replace(admin: &Admin, old: &str, by: &str) -> Result<(), Failure> {
-    let before = nodes(admin).await?;
-    let changed = vote(admin, json!({ "name": by, "replace": old })).await?;
+async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Failure> {
+    let before = fetch_nodes(admin).await?;
+    let changed = request_promotion(admin, json!({ "name": by, "replace": old })).await?;
     let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
     let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
-    tell(&format!(
+    print_wrapped(&format!(
         "{} (id {}) votes instead of {old}, which is removed for good: {}.\n",
         changed.name,
         changed.id,
-        sum(&with_vote(without(before, &gone), &changed.id))
+        voter_summary(&with_voter(without_node(before, &gone), &changed.id))
     ));
     Ok(())
 }
 
-async fn vote(admin: &Admin, wanted: Value) -> Result<ChangedNode, Failure> {
-    admin.change(Method::POST, "/v1/nodes", Some(&wanted)).await
+async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<ChangedNode, Failure> {
+    admin.send_change(Method::POST, "/v1/nodes", Some(&wanted)).await
 }
 
-async fn remove(admin: &Admin, name: &str) -> Result<(), Failure> {
-    let before = nodes(admin).await?;
-    let drained = empty(admin, name).await;
-    let removed = admin.change::<ChangedNode>(Method::DELETE, &format!("/v1/nodes/{name}"), None).await;
+async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), Failure> {
+    let before = fetch_nodes(admin).await?;
+    let drained = drain_and_wait(admin, name).await;
+    let removed = admin.send_change::<ChangedNode>(Method::DELETE, &format!("/v1/nodes/{name}"), None).await;
     if removed.is_err() && drained {
         // The node stays, so it takes clients again. If that fails too, `moim status` shows that it is drained.
-        _ = admin.act(&format!("/v1/nodes/{name}/undrain")).await;
+        _ = admin.post(&format!("/v1/nodes/{name}/undrain")).await;
     }
     let removed = removed?;
-    tell(&format!(
+    print_wrapped(&format!(
         "{} (id {}) is removed for good: {}.\nIf its process still runs it ends by itself. With an empty data folder the \
          machine can come back as a new node.\n",
         removed.name,
         removed.id,
-        sum(&without(before, &removed.id))
+        voter_summary(&without_node(before, &removed.id))
     ));
     Ok(())
 }
 
 /// Moves the clients of a node to the others, as before a restart. Returns true if the drain began. A node that is down
 /// has no clients. One that cannot be drained is removed anyway, and its clients recover.
-async fn empty(admin: &Admin, name: &str) -> bool {
+async fn drain_and_wait(admin: &AdminClient, name: &str) -> bool {
     let sockets = async || {
-        let cluster = admin.cluster().await.ok()?;
+        let cluster = admin.cluster_status().await.ok()?;
         cluster.nodes.into_iter().find(|node| node.name == name)?.sockets.filter(|sockets| *sockets > 0)
     };
     let Some(first) = sockets().await else { return false };
     if let Err(why) = drain(admin, name).await {
-        tell(&format!("The {first} clients of {name} are not moved first: {why}\n"));
+        print_wrapped(&format!("The {first} clients of {name} are not moved first: {why}\n"));
         return false;
     }
-    tell(&format!("Moving {first} clients of {name} to the others.\n"));
-    let until = Instant::now() + DRAINED_WITHIN;
-    while sockets().await.is_some() && Instant::now() < until {
-        sleep(POLL_EVERY).await;
+    print_wrapped(&format!("Moving {first} clients of {name} to the others.\n"));
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    while sockets().await.is_some() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
     }
     true
 }
 
 /// Parses a node's name on the command line. An empty one is refused, although it means the default in the settings.
-pub fn node_name(text: &str) -> Result<String, String> {
+pub fn parse_node_name(text: &str) -> Result<String, String> {
     match text {
         "" => Err("a node's name is not empty".to_owned()),
         _ => value::name::parse(text),
@@ -342,8 +341,9 @@ mod tests {
                 json!({ "id": "44", "name": "node4", "peer": "d:1", "role": "learner", "leader": false, "up": up });
             serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response")
         };
-        let (known, added) =
-            (["44".to_owned()], |nodes: NodeList, known: &[String]| super::added(&nodes, "node4", known).is_some());
+        let (known, added) = (["44".to_owned()], |nodes: NodeList, known: &[String]| {
+            super::find_added_node(&nodes, "node4", known).is_some()
+        });
         assert!(!added(nodes(json!(false)), &known) && !added(nodes(Value::Null), &known));
         assert!(added(nodes(json!(true)), &known));
         assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not up yet");
@@ -369,16 +369,16 @@ b     learner          -    -    b:1   33
 b (learner): it waits
 3 voters; without b, none of the others may fail
 ";
-        assert_eq!(render(&nodes), expected);
-        let left = without(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
-        assert_eq!(super::sum(&left), "1 voter, 3 were expected; none of them may fail");
-        assert_eq!(super::sum(&with_vote(left, "33")), "2 voters, 3 were expected; none of them may fail");
+        assert_eq!(render_nodes(&nodes), expected);
+        let left = without_node(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
+        assert_eq!(super::voter_summary(&left), "1 voter, 3 were expected; none of them may fail");
+        assert_eq!(super::voter_summary(&with_voter(left, "33")), "2 voters, 3 were expected; none of them may fail");
         let unled = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
-        let text = render(&NodeList { nodes: unled, ..nodes });
+        let text = render_nodes(&NodeList { nodes: unled, ..nodes });
         assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("may fail"), "{text}");
-        let text = render(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
+        let text = render_nodes(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
         assert!(text.contains("\nthis node is in no cluster yet") && !text.contains("leader"), "{text}");
-        let sum = |voters, expected| super::sum(&NodeList { expected, voters, nodes: Vec::new() });
+        let sum = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
         assert_eq!(sum(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
         assert_eq!(sum(5, None), "5 voters; 2 of them may fail at a time");
         assert_eq!(sum(1, Some(1)), "1 voter; none of them may fail");

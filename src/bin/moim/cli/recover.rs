@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use moim_raft::{
-    backup::{Other, Survivor},
+    backup::{OtherNode, SurvivingNode},
     clock::wall_clock,
 };
 
-use super::{Failure, backup::contents, owner, print, status::uptime, table};
+use super::{Failure, backup::describe_contents, folder_owner, format_table, print, status::format_duration};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -17,7 +17,7 @@ the command only shows what it would do.
 
 Example:
   moim node recover --data /var/lib/moim/a --force")]
-pub struct Recover {
+pub struct RecoverCommand {
     /// Data folder of the node, which must be stopped
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -26,17 +26,17 @@ pub struct Recover {
     force: bool,
 }
 
-impl Recover {
+impl RecoverCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let data = self.data.clone();
         let done = self.recover().await;
         // The owner is set after a refusal too, because a folder is written to when it is opened.
-        owner::give(&data)?;
+        folder_owner::chown_data_folder(&data)?;
         done
     }
 
     async fn recover(self) -> Result<(), Failure> {
-        let node = Survivor::open(&self.data).await?;
+        let node = SurvivingNode::open(&self.data).await?;
         if node.others.is_empty() {
             print(&format!(
                 "{} is the only node of cluster {}, so it needs no recovery. Nothing was changed: start it.\n",
@@ -44,14 +44,14 @@ impl Recover {
             ));
             return Ok(());
         }
-        let up = node.answering().await;
-        print(&found(&node, &up));
-        let voters: Vec<&Other> = up.iter().filter(|other| other.voter).collect();
+        let up = node.reachable_nodes().await;
+        print(&describe_survivor(&node, &up));
+        let voters: Vec<&OtherNode> = up.iter().filter(|other| other.voter).collect();
         if !voters.is_empty() {
             return Err(Failure::Unsafe(format!(
                 "{} is up, and votes. If most voters can come back, start them: nothing is lost then. If not, choose the node \
                  with the newest entry, and stop the others permanently first",
-                names(&voters)
+                join_names(&voters)
             )));
         }
         if !self.force {
@@ -61,13 +61,13 @@ impl Recover {
                     .to_owned(),
             ));
         }
-        let others = names(&node.others.iter().collect::<Vec<_>>());
+        let others = join_names(&node.others.iter().collect::<Vec<_>>());
         let recovered = node.recover().await?;
         print(&format!(
             "This node alone is the new cluster {} now, with {}.\n\
              Start it as before. Clients get new sessions, in the same rooms.\n",
             recovered.cluster,
-            contents(&recovered.counts),
+            describe_contents(&recovered.counts),
         ));
         print(&format!("Empty the data folders of {others} before you start them: then they join this cluster.\n"));
         Ok(())
@@ -75,13 +75,13 @@ impl Recover {
 }
 
 /// Describes the node that was found, and the messages that may be lost.
-fn found(node: &Survivor, up: &[Other]) -> String {
+fn describe_survivor(node: &SurvivingNode, up: &[OtherNode]) -> String {
     let (index, at) = node.last;
-    let age = uptime(wall_clock().saturating_sub(at) / 1000);
-    let row = |other: &Other| {
-        let (role, answers) =
+    let age = format_duration(wall_clock().saturating_sub(at) / 1000);
+    let row = |other: &OtherNode| {
+        let (role, responds) =
             (if other.voter { "voter" } else { "learner" }, if up.contains(other) { "yes" } else { "no" });
-        [other.peer.name.clone(), role.to_owned(), answers.to_owned(), other.peer.addr.clone()]
+        [other.peer.name.clone(), role.to_owned(), responds.to_owned(), other.peer.addr.clone()]
     };
     let rows: Vec<_> = node.others.iter().map(row).collect();
     format!(
@@ -89,10 +89,10 @@ fn found(node: &Survivor, up: &[Other]) -> String {
          Messages that the others acknowledged after that are lost.\n{}",
         node.me.name,
         node.cluster,
-        table(["OTHER NODE", "ROLE", "UP", "PEER"], &rows)
+        format_table(["OTHER NODE", "ROLE", "UP", "PEER"], &rows)
     )
 }
 
-fn names(nodes: &[&Other]) -> String {
+fn join_names(nodes: &[&OtherNode]) -> String {
     nodes.iter().map(|other| other.peer.name.as_str()).collect::<Vec<_>>().join(", ")
 }

@@ -7,10 +7,9 @@ use moim_raft::{backup, clock::wall_clock};
 
 use super::{
     Failure,
-    backup::{contents, stale},
-    owner, print,
-    status::uptime,
-    text,
+    backup::{describe_contents, stale_warning},
+    folder_owner, output, print,
+    status::format_duration,
 };
 
 #[derive(Args)]
@@ -19,7 +18,7 @@ The other nodes are started with empty folders, and join this one.
 
 Example:
   moim restore chat.backup --data /var/lib/moim/a --join 10.0.0.1:3200,10.0.0.2:3200")]
-pub struct Restore {
+pub struct RestoreCommand {
     /// File that "moim backup" has written
     file: PathBuf,
     /// Folder to make: empty, or not there yet
@@ -30,27 +29,27 @@ pub struct Restore {
     join: Vec<String>,
 }
 
-impl Restore {
+impl RestoreCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let restored =
             backup::restore(&self.file, &self.data, &self.join).await.map_err(|error| match error.into() {
                 Failure::Unsafe(why) => Failure::Unsafe(format!("{why}. Nothing was written")),
                 failure => failure,
             })?;
-        owner::give(&self.data)?;
+        folder_owner::chown_data_folder(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
-        let argument = text::argument(&data.to_string());
+        let argument = output::shell_quote(&data.to_string());
         let age = wall_clock().saturating_sub(about.made_at) / 1000;
         print(&format!(
             "{data} has {} of cluster {}, as they were {} ago.\n\
              It is the first node of the new cluster {}. Start it with\n\n  \
              moim serve --data {argument} …\n\n\
              and the others with empty folders, so that they join it. Clients get new sessions, in the same rooms.\n{}",
-            contents(&about.counts),
+            describe_contents(&about.counts),
             about.cluster,
-            uptime(age),
+            format_duration(age),
             restored.cluster,
-            stale(about),
+            stale_warning(about),
         ));
         Ok(())
     }

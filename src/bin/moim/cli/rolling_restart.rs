@@ -13,12 +13,12 @@ use http::Method;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::report::{NodeRestart, report};
+use self::report::{NodeRestart, print_report};
 use super::{
     Failure,
-    admin::{Admin, AdminArgs, ClusterStatus, NodeStatus, readiness},
-    complain, print, progress,
-    upgrade::warn_of_no_way_back,
+    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, readiness},
+    print, print_error, print_progress,
+    upgrade::warn_if_irreversible,
 };
 
 /// A node counts as caught up if it is fewer log entries behind than this.
@@ -32,7 +32,7 @@ Examples:
   moim rolling-restart --admin a:3100,b:3100 --restart 'ssh {name} systemctl restart moim'
   scripts/cluster.sh rolling-restart
   (\"moim dev\" prints the line for its own cluster)")]
-pub struct RollingRestart {
+pub struct RollingRestartCommand {
     #[command(flatten)]
     admin: AdminArgs,
     /// Shell command that restarts one node; {name} stands for its name
@@ -49,21 +49,26 @@ pub struct RollingRestart {
     json: bool,
 }
 
-impl RollingRestart {
+impl RollingRestartCommand {
     pub async fn run(self) -> Result<(), Failure> {
-        let ways = match (self.restart, self.in_place) {
-            (None, false) => return Err(Failure::Usage(HOW_TO_RESTART.into())),
-            (command, in_place) => Ways { command, in_place },
+        let methods = match (self.restart, self.in_place) {
+            (None, false) => return Err(Failure::Usage(RESTART_USAGE.into())),
+            (command, in_place) => RestartMethods { command, in_place },
         };
-        let say: fn(&str) = if self.json { progress } else { |text| print(&format!("{text}\n")) };
-        let run = Restarts { admin: self.admin.open()?, ways, within: Duration::from_secs(self.timeout), say };
-        report(&run.all().await?, self.json);
+        let report_progress: fn(&str) = if self.json { print_progress } else { |text| print(&format!("{text}\n")) };
+        let run = Restarter {
+            admin: self.admin.open()?,
+            methods,
+            timeout: Duration::from_secs(self.timeout),
+            report_progress,
+        };
+        print_report(&run.restart_nodes().await?, self.json);
         Ok(())
     }
 }
 
 /// Methods to restart a node, in the order in which they are tried.
-pub struct Ways {
+pub struct RestartMethods {
     /// Upgrade it in place.
     pub in_place: bool,
     /// Drain it, and run this shell command.
@@ -74,16 +79,16 @@ pub struct Ways {
 ///
 /// # Errors
 /// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
-pub async fn restart_all(admin: AdminArgs, ways: Ways, say: fn(&str)) -> Result<(), Failure> {
-    let within = Duration::from_secs(TIMEOUT_SECONDS);
-    Restarts { admin: admin.open()?, ways, within, say }.all().await.map(|_| ())
+pub async fn restart_all(admin: AdminArgs, methods: RestartMethods, report_progress: fn(&str)) -> Result<(), Failure> {
+    let timeout = Duration::from_secs(TIMEOUT_SECONDS);
+    Restarter { admin: admin.open()?, methods, timeout, report_progress }.restart_nodes().await.map(|_| ())
 }
 
-const VOTER: &str = "voter";
+const VOTER_ROLE: &str = "voter";
 /// Fewest voters with which the others still have a majority while one restarts.
 const VOTERS_MIN: usize = 3;
 
-const HOW_TO_RESTART: &str = "\
+const RESTART_USAGE: &str = "\
 give the command that restarts a node; {name} stands for its name
   --restart 'ssh {name} systemctl restart moim'    (machines with systemd)
   --restart 'scripts/cluster.sh restart {name}'    (scripts/cluster.sh)
@@ -92,27 +97,27 @@ or --in-place, where the new program has replaced the old one on disk already";
 
 /// Chooses the next node to restart: followers first, the leader last. Each transfer of leadership makes writers wait,
 /// and this order needs only one.
-fn next<'a>(cluster: &'a ClusterStatus, left: &[String]) -> Option<&'a NodeStatus> {
-    let candidates = || cluster.nodes.iter().filter(|node| left.contains(&node.name));
+fn next_node<'a>(cluster: &'a ClusterStatus, remaining: &[String]) -> Option<&'a NodeStatus> {
+    let candidates = || cluster.nodes.iter().filter(|node| remaining.contains(&node.name));
     candidates().find(|node| !node.leader).or_else(|| candidates().next())
 }
 
-struct Restarts {
-    admin: Admin,
-    ways: Ways,
-    within: Duration,
-    say: fn(&str),
+struct Restarter {
+    admin: AdminClient,
+    methods: RestartMethods,
+    timeout: Duration,
+    report_progress: fn(&str),
 }
 
-impl Restarts {
-    fn say(&self, text: &str) {
-        (self.say)(text);
+impl Restarter {
+    fn report_progress(&self, text: &str) {
+        (self.report_progress)(text);
     }
 
-    async fn all(&self) -> Result<Vec<NodeRestart>, Failure> {
-        match &self.ways.command {
-            Some(command) if command.trim().is_empty() => return Err(Failure::Usage(HOW_TO_RESTART.into())),
-            Some(command) if !command.contains("{name}") => complain(
+    async fn restart_nodes(&self) -> Result<Vec<NodeRestart>, Failure> {
+        match &self.methods.command {
+            Some(command) if command.trim().is_empty() => return Err(Failure::Usage(RESTART_USAGE.into())),
+            Some(command) if !command.contains("{name}") => print_error(
                 "--restart has no {name}, so the same command runs for each node: it has to find out itself which node \
                  is drained",
             ),
@@ -120,41 +125,42 @@ impl Restarts {
         }
         // Registered here, so that an interrupt between two steps is remembered until the next step sees it.
         let mut interrupts = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
-        let mut left: Vec<String> = self.fit_cluster().await?.nodes.into_iter().map(|node| node.name).collect();
-        self.settings_are_right(&left).await?;
+        let mut remaining: Vec<String> =
+            self.healthy_cluster().await?.nodes.into_iter().map(|node| node.name).collect();
+        self.check_settings(&remaining).await?;
         let mut steps = Vec::new();
-        while !left.is_empty() {
-            let cluster = self.fit_cluster().await?;
-            let next = next(&cluster, &left).ok_or_else(|| {
+        while !remaining.is_empty() {
+            let cluster = self.healthy_cluster().await?;
+            let next = next_node(&cluster, &remaining).ok_or_else(|| {
                 Failure::failed(format!(
                     "stopped: {} left the cluster in the meantime; see moim status",
-                    left.join(", ")
+                    remaining.join(", ")
                 ))
             })?;
-            left.retain(|name| *name != next.name);
-            let others = self.admin.others(&cluster, &next.name);
+            remaining.retain(|name| *name != next.name);
+            let others = self.admin.without_node(&cluster, &next.name);
             let done = tokio::select! {
                 biased;
-                _ = interrupts.recv() => Err(stopped(&next.name, "it was interrupted")),
-                done = self.step(&cluster, next, &others) => done,
+                _ = interrupts.recv() => Err(stopped_error(&next.name, "it was interrupted")),
+                done = self.upgrade_or_restart(&cluster, next, &others) => done,
             };
             let step = match done {
                 // Only a failed step needs a description of the node's condition, because an unsafe one was not started.
                 Err(Failure::Failed(why)) => {
-                    return Err(Failure::Failed(format!("{why}. {}", self.left(&others, &next.name).await)));
+                    return Err(Failure::Failed(format!("{why}. {}", self.recovery_advice(&others, &next.name).await)));
                 }
                 done => done?,
             };
-            self.say(&step.to_string());
+            self.report_progress(&step.to_string());
             steps.push(step);
         }
         Ok(steps)
     }
 
     /// Returns the cluster's status if every node is ready and caught up, and there is a leader.
-    async fn fit_cluster(&self) -> Result<ClusterStatus, Failure> {
-        let cluster = self.admin.cluster().await?;
-        let doubts: Vec<String> = cluster
+    async fn healthy_cluster(&self) -> Result<ClusterStatus, Failure> {
+        let cluster = self.admin.cluster_status().await?;
+        let problems: Vec<String> = cluster
             .nodes
             .iter()
             .filter_map(|node| match readiness(node) {
@@ -163,10 +169,10 @@ impl Restarts {
                 Err(why) => Some(format!("{}: {why}", node.name)),
             })
             .collect();
-        if !doubts.is_empty() {
+        if !problems.is_empty() {
             return Err(Failure::Unsafe(format!(
                 "not every node is ready ({}); fix that first, then run the command again",
-                doubts.join("; ")
+                problems.join("; ")
             )));
         }
         if !cluster.nodes.iter().any(|node| node.leader) {
@@ -176,9 +182,9 @@ impl Restarts {
     }
 
     /// Refuses if a node would not start with its current settings.
-    async fn settings_are_right(&self, names: &[String]) -> Result<(), Failure> {
+    async fn check_settings(&self, names: &[String]) -> Result<(), Failure> {
         for name in names {
-            match self.admin.change::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await {
+            match self.admin.send_change::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await {
                 // `Usage` is the 404 of an earlier version, which cannot check its settings.
                 Ok(_) | Err(Failure::Usage(_)) => {}
                 Err(Failure::Unsafe(why)) => {
@@ -191,19 +197,24 @@ impl Restarts {
     }
 
     /// Restarts one node, in place if that is wanted and possible.
-    async fn step(&self, cluster: &ClusterStatus, node: &NodeStatus, others: &Admin) -> Result<NodeRestart, Failure> {
-        if !self.ways.in_place {
-            can_spare_one(cluster)?;
+    async fn upgrade_or_restart(
+        &self,
+        cluster: &ClusterStatus,
+        node: &NodeStatus,
+        others: &AdminClient,
+    ) -> Result<NodeRestart, Failure> {
+        if !self.methods.in_place {
+            check_spare_voter(cluster)?;
         }
-        warn_of_no_way_back(others, &node.name, self.say).await;
-        if self.ways.in_place {
+        warn_if_irreversible(others, &node.name, self.report_progress).await;
+        if self.methods.in_place {
             match self.upgrade(node, others).await {
                 Ok(step) => return Ok(step),
-                Err(Failure::NeedsRestart(why)) if self.ways.command.is_some() => {
-                    self.say(&format!("{why}; it is restarted instead"));
-                    can_spare_one(cluster)?;
+                Err(Failure::NeedsRestart(why)) if self.methods.command.is_some() => {
+                    self.report_progress(&format!("{why}; it is restarted instead"));
+                    check_spare_voter(cluster)?;
                 }
-                Err(Failure::Failed(why)) => return Err(stopped(&node.name, &why)),
+                Err(Failure::Failed(why)) => return Err(stopped_error(&node.name, &why)),
                 Err(failure) => return Err(failure),
             }
         }
@@ -211,8 +222,8 @@ impl Restarts {
     }
 
     /// Describes the condition of the node at which the command stopped, and how to continue.
-    async fn left(&self, others: &Admin, name: &str) -> String {
-        let cluster = others.cluster().await.ok();
+    async fn recovery_advice(&self, others: &AdminClient, name: &str) -> String {
+        let cluster = others.cluster_status().await.ok();
         let node = cluster.and_then(|cluster| cluster.nodes.into_iter().find(|node| node.name == name));
         let then = "and run this again";
         match node.map(|node| (node.draining, node.ready)) {
@@ -229,8 +240,8 @@ impl Restarts {
 
 /// Refuses if the others have no majority while one node restarts. An upgrade in place takes only a moment, in which they
 /// can wait.
-fn can_spare_one(cluster: &ClusterStatus) -> Result<(), Failure> {
-    let voters = cluster.nodes.iter().filter(|node| node.role == VOTER).count();
+fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), Failure> {
+    let voters = cluster.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
     if voters >= VOTERS_MIN {
         return Ok(());
     }
@@ -240,7 +251,7 @@ fn can_spare_one(cluster: &ClusterStatus) -> Result<(), Failure> {
     )))
 }
 
-fn stopped(name: &str, why: &str) -> Failure {
+fn stopped_error(name: &str, why: &str) -> Failure {
     Failure::failed(format!("stopped at {name}: {why}. The nodes after it were not touched"))
 }
 
@@ -248,7 +259,7 @@ fn stopped(name: &str, why: &str) -> Failure {
 mod tests {
     use super::*;
 
-    fn cluster(leader: &str) -> ClusterStatus {
+    fn cluster_led_by(leader: &str) -> ClusterStatus {
         let nodes: Vec<_> =
             ["a", "b", "c"].iter().map(|name| serde_json::json!({ "name": name, "leader": *name == leader })).collect();
         serde_json::from_value(serde_json::json!({ "nodes": nodes })).expect("a response")
@@ -257,9 +268,9 @@ mod tests {
     #[test]
     fn the_leader_is_last_wherever_leadership_goes() {
         let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-        assert_eq!(next(&cluster("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()), Some("b"));
-        assert_eq!(next(&cluster("c"), &names(&["a", "c"])).map(|n| n.name.as_str()), Some("a"));
-        assert_eq!(next(&cluster("a"), &names(&["a"])).map(|n| n.name.as_str()), Some("a"));
-        assert!(next(&cluster("a"), &names(&["d"])).is_none());
+        assert_eq!(next_node(&cluster_led_by("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()), Some("b"));
+        assert_eq!(next_node(&cluster_led_by("c"), &names(&["a", "c"])).map(|n| n.name.as_str()), Some("a"));
+        assert_eq!(next_node(&cluster_led_by("a"), &names(&["a"])).map(|n| n.name.as_str()), Some("a"));
+        assert!(next_node(&cluster_led_by("a"), &names(&["d"])).is_none());
     }
 }

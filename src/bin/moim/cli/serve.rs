@@ -9,10 +9,10 @@ use moim::{
     node,
     node::{
         Ended, ExitReason,
-        handover::{
-            InPlace, Legacy,
-            program::{Knows, Program},
-            record::former_settings,
+        upgrade::{
+            Inheritance, UpgradeContext,
+            program::{Capabilities, Program},
+            record::predecessor_settings,
         },
     },
     server::Signals,
@@ -32,7 +32,7 @@ Examples:
   moim serve --auth open
   moim serve --auth open --name a --join a:3200,b:3200,c:3200 --expect 3 \\
              --peer 10.0.0.1:3200 --cluster-secret-file secret")]
-pub struct Serve {
+pub struct ServeCommand {
     #[command(flatten)]
     settings: SettingsArgs,
     /// Stop when standard input ends: a parent that dies takes its nodes with it
@@ -49,37 +49,40 @@ pub struct Serve {
     take_over_check: bool,
 }
 
-impl Serve {
+impl ServeCommand {
     pub async fn run(mut self) -> Result<(), Failure> {
         if self.take_over_check {
-            let config = self.settings.for_a_node()?;
-            print(&serde_json::to_string(&Knows::with(&config)).map_err(Failure::failed)?);
+            let config = self.settings.node_config()?;
+            print(&serde_json::to_string(&Capabilities::from_config(&config)).map_err(Failure::failed)?);
             return Ok(());
         }
-        let legacy = self.take_over.map(Legacy::open).transpose().map_err(Failure::failed)?;
+        let legacy = self.take_over.map(Inheritance::open).transpose().map_err(Failure::failed)?;
         let (mut format, mut log) = (self.settings.log_format(), None);
         let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
-        let Some(legacy) = legacy.filter(Legacy::can_go_back) else { return Err(log::last_words(failure, format)) };
+        let Some(legacy) = legacy.filter(Inheritance::can_roll_back) else {
+            return Err(log::log_final_error(failure, format));
+        };
         // Flushes the buffered log lines before the former program replaces this one.
         drop(log);
-        let error = legacy.go_back(&failure.to_string());
+        let error = legacy.roll_back(&failure.to_string());
         Err(Failure::failed(format!("{failure}; the former program could not resume: {error}")))
     }
 
     /// Runs the node. Sets `format` and `log` as soon as the settings are known.
     async fn serve(
         &mut self,
-        legacy: Option<Legacy>,
+        legacy: Option<Inheritance>,
         format: &mut LogFormat,
         log: &mut Option<WorkerGuard>,
     ) -> Result<(), Failure> {
         let config = match self.take_over_settings {
-            Some(fd) => former_settings(fd).map_err(Failure::failed)?,
-            None => std::mem::take(&mut self.settings).for_a_node().map_err(may_pass)?,
+            Some(fd) => predecessor_settings(fd).map_err(Failure::failed)?,
+            None => std::mem::take(&mut self.settings).node_config().map_err(mark_transient)?,
         };
         *format = config.log.format;
-        let in_place = InPlace { program: Program::of_this_process().map_err(Failure::failed)?, legacy };
-        let Signals { stop, hurry } = signals(self.parent_stdin)
+        let in_place =
+            UpgradeContext { program: Program::of_this_process().map_err(Failure::failed)?, inheritance: legacy };
+        let Signals { stop, hurry } = catch_signals(self.parent_stdin)
             .map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")))?;
         *log = Some(log::start(&config.log)?);
         let ended = node::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
@@ -92,19 +95,19 @@ impl Serve {
             Ok(Ended::Exit(reason)) => Ok(reason),
             Err(error) => Err(error),
         };
-        outcome(exit)
+        exit_result(exit)
     }
 }
 
 /// Gives a transient failure the exit code 1, after which a supervisor restarts the node.
-fn may_pass(failure: Failure) -> Failure {
+fn mark_transient(failure: Failure) -> Failure {
     match failure {
         Failure::FileMissing(why) => Failure::Failed(why),
         other => other,
     }
 }
 
-fn outcome(exit: moim_raft::Result<ExitReason>) -> Result<(), Failure> {
+fn exit_result(exit: moim_raft::Result<ExitReason>) -> Result<(), Failure> {
     match exit {
         Ok(ExitReason::Shutdown) => Ok(()),
         Ok(ExitReason::Removed) => Err(Failure::Unsafe(node::REMOVED.to_owned())),
@@ -116,12 +119,12 @@ fn outcome(exit: moim_raft::Result<ExitReason>) -> Result<(), Failure> {
 }
 
 /// Catches the signals that end a node. The end of standard input ends it too if `parent_stdin` is true.
-fn signals(parent_stdin: bool) -> io::Result<Signals> {
+fn catch_signals(parent_stdin: bool) -> io::Result<Signals> {
     let Signals { stop, hurry } = Signals::catch()?;
     let stop = async move {
         tokio::select! {
             () = stop => {}
-            () = stdin_ended(), if parent_stdin => {}
+            () = wait_for_stdin_eof(), if parent_stdin => {}
         }
     };
     Ok(Signals { stop: Box::pin(stop), hurry })
@@ -130,7 +133,7 @@ fn signals(parent_stdin: bool) -> io::Result<Signals> {
 /// Waits until standard input ends or fails. The parent never writes to it, so this means that the parent is gone. The
 /// read has a thread of its own, which ends with the process: the runtime would wait for its own read to return before
 /// the process could end.
-async fn stdin_ended() {
+async fn wait_for_stdin_eof() {
     let (sender, ended) = oneshot::channel();
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());

@@ -15,20 +15,20 @@ use super::Failure;
 #[derive(Default)]
 pub struct SettingsArgs {
     file: Option<PathBuf>,
-    given: Vec<(&'static Key, String)>,
+    flags: Vec<(&'static Key, String)>,
 }
 
 impl SettingsArgs {
     /// Merges the file, the environment and the flags. Later ones override earlier ones.
     pub fn read(self) -> Result<Settings, Problem> {
         let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;
-        settings.environment_of(std::env::vars_os())?.flags(self.given)
+        settings.environment_of(std::env::vars_os())?.flags(self.flags)
     }
 
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
-    pub fn for_a_node(self) -> Result<Config, Failure> {
+    pub fn node_config(self) -> Result<Config, Failure> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
-        let config = self.read().and_then(Settings::finish).map_err(|problem| wrong(problem, is_missing))?;
+        let config = self.read().and_then(Settings::finish).map_err(|problem| settings_failure(problem, is_missing))?;
         if config.auth.is_none() {
             return Err(Failure::Usage(
                 "choose how users are known: --auth open believes every client (for development), \
@@ -36,19 +36,19 @@ impl SettingsArgs {
                     .into(),
             ));
         }
-        moim::node::check(&config).map_err(|problem| wrong(problem, config.names_missing_file()))?;
+        moim::node::check_config(&config).map_err(|problem| settings_failure(problem, config.names_missing_file()))?;
         Ok(config)
     }
 
     /// Format of the log according to flags and environment only, because the configuration may be unreadable.
     pub fn log_format(&self) -> LogFormat {
-        let flag = self.given.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
+        let flag = self.flags.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
         let named = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
         named.and_then(|text| log_format::parse(&text).ok()).unwrap_or(LogFormat::Text)
     }
 }
 
-fn wrong(problem: Problem, is_file_missing: bool) -> Failure {
+fn settings_failure(problem: Problem, is_file_missing: bool) -> Failure {
     if is_file_missing { Failure::FileMissing(problem.to_string()) } else { problem.into() }
 }
 
@@ -59,7 +59,7 @@ impl Args for SettingsArgs {
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
             .help("TOML file; flags and MOIM_… variables win over it");
-        KEYS.iter().fold(command.arg(file), |command, key| command.arg(arg(key)))
+        KEYS.iter().fold(command.arg(file), |command, key| command.arg(setting_flag(key)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -68,7 +68,7 @@ impl Args for SettingsArgs {
 }
 
 /// Makes the flag of a setting. Its value is parsed later, by the code that parses values from all sources.
-fn arg(key: &'static Key) -> Arg {
+fn setting_flag(key: &'static Key) -> Arg {
     let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
     let heading = match key.name.split_once('.') {
         None => "Main settings",
@@ -92,7 +92,7 @@ impl FromArgMatches for SettingsArgs {
             .collect();
         // An empty variable counts as not set, like those of all settings.
         let named = || std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from);
-        Ok(Self { file: matches.get_one::<PathBuf>("config").cloned().or_else(named), given })
+        Ok(Self { file: matches.get_one::<PathBuf>("config").cloned().or_else(named), flags: given })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

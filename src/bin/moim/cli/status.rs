@@ -11,15 +11,15 @@ use tokio::time::sleep;
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs, ClusterStatus, NodeStatus, no_quorum, readiness},
+    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, no_quorum_reason, readiness},
+    format_table,
+    output::{line_width, print_or_exit, wrap_lines},
     print,
-    screen::{Colour, Screen, coloured, ended},
-    table,
-    text::{fold, stream, width},
+    terminal_screen::{AlternateScreen, Colour, colour_lines, wait_for_stop_signal},
 };
 
 /// Interval between two updates of `--watch`.
-const EVERY: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -27,7 +27,7 @@ Examples:
   moim status --admin 127.0.0.1:3101 --watch
   moim status --admin a:3100,b:3100 --json | jq '.nodes[].lag'
   moim status --check && deploy       exit code 1 without a quorum")]
-pub struct Status {
+pub struct StatusCommand {
     #[command(flatten)]
     admin: AdminArgs,
     /// Print the node's response, as JSON
@@ -41,65 +41,67 @@ pub struct Status {
     check: bool,
 }
 
-impl Status {
+impl StatusCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let admin = self.admin.open()?;
         if self.watch {
             return watch(admin).await;
         }
-        let answer: Value = admin.read("/v1/cluster").await?;
+        let response: Value = admin.get_json("/v1/cluster").await?;
         if self.json {
-            print(&format!("{answer:#}\n"));
+            print(&format!("{response:#}\n"));
         }
-        let cluster: ClusterStatus = serde_json::from_value(answer).map_err(Failure::failed)?;
-        let no_quorum = no_quorum(&cluster);
+        let cluster: ClusterStatus = serde_json::from_value(response).map_err(Failure::failed)?;
+        let no_quorum = no_quorum_reason(&cluster);
         match (self.json, self.check, no_quorum) {
             (true, ..) | (false, true, None) => {}
             (false, true, Some(why)) => return Err(Failure::failed(why.trim_end())),
-            (false, false, _) => tell(&cluster),
+            (false, false, _) => print_status(&cluster),
         }
         // The table already shows the reason.
-        if no_quorum.is_some() { Err(Failure::Told(1)) } else { Ok(()) }
+        if no_quorum.is_some() { Err(Failure::Reported(1)) } else { Ok(()) }
     }
 }
 
 /// Writes the table, with colours in a terminal.
-fn tell(cluster: &ClusterStatus) {
+fn print_status(cluster: &ClusterStatus) {
     match stdout().is_terminal() {
-        true => print(&coloured(&fold(&render(cluster), width()), |line| colour(cluster, line))),
-        false => print(&render(cluster)),
+        true => {
+            print(&colour_lines(&wrap_lines(&render_status(cluster), line_width()), |line| line_colour(cluster, line)))
+        }
+        false => print(&render_status(cluster)),
     }
 }
 
 /// Polls the cluster's status and redraws it in the terminal. Fails over to the other nodes when one is down.
-async fn watch(admin: Admin) -> Result<(), Failure> {
-    let mut admin = admin.everywhere(&admin.cluster().await?);
-    let screen = Screen::open();
-    let looks = async {
+async fn watch(admin: AdminClient) -> Result<(), Failure> {
+    let mut admin = admin.with_all_nodes(&admin.cluster_status().await?);
+    let screen = AlternateScreen::open();
+    let polling = async {
         loop {
-            let found = admin.cluster().await;
+            let found = admin.cluster_status().await;
             let text = match &found {
-                Ok(cluster) => render(cluster),
+                Ok(cluster) => render_status(cluster),
                 Err(failure) => format!("{failure}\n"),
             };
             match &screen {
-                Some(screen) => screen.show(&text, |line| colour(found.as_ref().ok()?, line)),
-                None => stream(&format!("{text}\n")),
+                Some(screen) => screen.show(&text, |line| line_colour(found.as_ref().ok()?, line)),
+                None => print_or_exit(&format!("{text}\n")),
             }
             if let Ok(cluster) = found {
-                admin = admin.everywhere(&cluster);
+                admin = admin.with_all_nodes(&cluster);
             }
-            sleep(EVERY).await;
+            sleep(WATCH_INTERVAL).await;
         }
     };
     tokio::select! {
-        () = looks => Ok(()),
-        done = ended() => done,
+        () = polling => Ok(()),
+        done = wait_for_stop_signal() => done,
     }
 }
 
 /// Colour of a line of [`render_status`]'s text. Only the rows of nodes that get no clients have one.
-fn colour(cluster: &ClusterStatus, line: usize) -> Option<Colour> {
+fn line_colour(cluster: &ClusterStatus, line: usize) -> Option<Colour> {
     let node = cluster.nodes.get(line.checked_sub(1)?)?;
     match (node.ready, node.draining) {
         (_, Some(true)) => Some(Colour::Yellow),
@@ -111,9 +113,9 @@ fn colour(cluster: &ClusterStatus, line: usize) -> Option<Colour> {
 /// Headings of the table. It fits into 80 columns if names have up to 6 characters, and the version names its commit.
 const HEADINGS: [&str; 9] = ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
 
-fn render(cluster: &ClusterStatus) -> String {
-    let rows: Vec<_> = cluster.nodes.iter().map(row).collect();
-    let mut text = table(HEADINGS, &rows);
+fn render_status(cluster: &ClusterStatus) -> String {
+    let rows: Vec<_> = cluster.nodes.iter().map(node_row).collect();
+    let mut text = format_table(HEADINGS, &rows);
     // Reasons are whole sentences, so they get lines of their own.
     for node in &cluster.nodes {
         if let Err(why) = readiness(node) {
@@ -127,7 +129,7 @@ fn render(cluster: &ClusterStatus) -> String {
         }
     }
     // If there are no voters yet, the nodes' own reasons are more informative.
-    if let Some(why) = no_quorum(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
+    if let Some(why) = no_quorum_reason(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
         text += why;
     }
     if let Some(found) = &cluster.diverged {
@@ -139,7 +141,7 @@ fn render(cluster: &ClusterStatus) -> String {
     text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
 }
 
-fn row(node: &NodeStatus) -> [String; 9] {
+fn node_row(node: &NodeStatus) -> [String; 9] {
     let unknown = || "-".to_string();
     let number = |value: Option<u64>| value.map_or_else(unknown, |value| value.to_string());
     let ready = match (node.ready, node.draining) {
@@ -157,12 +159,12 @@ fn row(node: &NodeStatus) -> [String; 9] {
         number(node.sockets.map(|count| count as u64)),
         number(node.relayed.map(|count| count as u64)),
         node.version.clone().unwrap_or_else(unknown),
-        node.uptime.map_or_else(unknown, uptime),
+        node.uptime.map_or_else(unknown, format_duration),
     ]
 }
 
 /// Formats a time in at most two units, such as `3d 4h` or `12m 5s`.
-pub fn uptime(s: u64) -> String {
+pub fn format_duration(s: u64) -> String {
     match s {
         0..60 => format!("{s}s"),
         60..3_600 => format!("{}m {}s", s / 60, s % 60),
@@ -181,7 +183,7 @@ mod tests {
             "term": 3, "applied": 90, "nodes": [],
             "diverged": { "index": 88, "wrong": ["n3"], "hashes": { "n1": "0a", "n3": "0b" } },
         });
-        let text = render(&serde_json::from_value(cluster).expect("a response"));
+        let text = render_status(&serde_json::from_value(cluster).expect("a response"));
         assert!(
             text.contains("ALARM: the nodes have different states at index 88, wrong: n3\n  n1 0a\n  n3 0b\n"),
             "{text}"
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_and_one_that_is_not_ready_say_so() {
+    fn table_explains_unresponsive_and_unready_nodes() {
         let cluster: ClusterStatus = serde_json::from_value(serde_json::json!({
             "term": 3, "applied": 90,
             "nodes": [
@@ -200,7 +202,7 @@ mod tests {
             ],
         }))
         .expect("a response");
-        let text = render(&cluster);
+        let text = render_status(&cluster);
         let expected = "\
 NAME   ROLE     LEADER  READY  LAG  SOCKETS  RELAYED  VERSION  UPTIME
 node1  voter    *       yes    0    12       3        0.1.0    1m 15s
@@ -213,8 +215,16 @@ term 3, applied 90
 ";
         assert_eq!(text, expected);
         let unled = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
-        assert!(render(&unled).contains("\nthere is no leader with a quorum now: "), "{}", render(&unled));
+        assert!(
+            render_status(&unled).contains("\nthere is no leader with a quorum now: "),
+            "{}",
+            render_status(&unled)
+        );
         let cut_off = ClusterStatus { node: "node2".to_owned(), ..unled };
-        assert!(render(&cut_off).contains("\nthis node hears none of the others: "), "{}", render(&cut_off));
+        assert!(
+            render_status(&cut_off).contains("\nthis node hears none of the others: "),
+            "{}",
+            render_status(&cut_off)
+        );
     }
 }

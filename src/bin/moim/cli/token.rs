@@ -9,13 +9,13 @@ use std::{
 use clap::{Args, Subcommand};
 use moim::{
     admin::{Operator, Role},
-    auth::{self, Rules, TokenKey, key_file, token},
+    auth::{self, ClaimRules, TokenKey, key_file, token},
     config::value,
 };
 use moim_raft::{command::User, user_file};
 use serde_json::json;
 
-use super::{Failure, node::node_name, print};
+use super::{Failure, node::parse_node_name, print};
 
 /// Longest time for which a token is made: 36,500 days.
 const TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
@@ -35,7 +35,7 @@ pub struct TokenCommand {
 #[derive(Subcommand)]
 enum TokenAction {
     /// Write a token for a user to standard output
-    Create(Create),
+    Create(CreateToken),
     /// Show the user of a token, or the reason why it is refused
     Check(CheckToken),
     /// Write a new token for the admin port to standard output, and beneath it its line for admin-tokens-file
@@ -45,15 +45,15 @@ enum TokenAction {
 }
 
 #[derive(Args)]
-struct Create {
+struct CreateToken {
     /// The secret that nodes have in jwt.keys, or the private key to a public one there, as PEM
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
     /// Name of the user
-    #[arg(long, value_name = "NAME", value_parser = user)]
+    #[arg(long, value_name = "NAME", value_parser = parse_user)]
     user: User,
     /// Time for which the token is valid
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_ttl)]
     ttl: Duration,
     /// Issuer (iss), if nodes have jwt.issuer
     #[arg(long, value_name = "NAME")]
@@ -93,7 +93,7 @@ struct AdminToken {
     #[arg(long, value_name = "metrics|read|operate")]
     role: Role,
     /// Name of its user, for the log [default: the role]
-    #[arg(long, value_name = "NAME", value_parser = node_name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_node_name)]
     name: Option<String>,
 }
 
@@ -104,14 +104,14 @@ impl TokenCommand {
             TokenAction::Check(check) => check.run(),
             TokenAction::Admin(admin) => admin.run(),
             TokenAction::Secret => {
-                print(&format!("{}\n", secret()?));
+                print(&format!("{}\n", random_secret()?));
                 Ok(())
             }
         }
     }
 }
 
-impl Create {
+impl CreateToken {
     fn run(self) -> Result<(), Failure> {
         let now = auth::now().as_secs();
         let mut claims =
@@ -127,7 +127,7 @@ impl Create {
                 claims[name] = patterns.into_iter().filter(|pattern| !pattern.is_empty()).collect();
             }
         }
-        let token = keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
+        let token = read_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
             Failure::Usage(format!(
                 "--key {} holds no key that can sign: it takes the private half, as PEM, or a secret",
                 self.key.display()
@@ -144,10 +144,11 @@ impl CheckToken {
             "-" => std::io::read_to_string(std::io::stdin()).map_err(Failure::failed)?,
             _ => self.token,
         };
-        let keys = keys(&self.key)?;
-        let rules = Rules { issuers: self.issuer, audiences: self.audience, ..Rules::default() };
+        let keys = read_keys(&self.key)?;
+        let rules = ClaimRules { issuers: self.issuer, audiences: self.audience, ..ClaimRules::default() };
         let now = auth::now();
-        let identity = token::open(user_file::value(&token), keys.iter()).and_then(|claims| rules.check(&claims, now));
+        let identity =
+            token::verify(user_file::secret_value(&token), keys.iter()).and_then(|claims| rules.check(&claims, now));
         let identity = identity.map_err(|why| Failure::failed(format!("refused: {why}")))?;
         let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
         print(&format!("The token lets {} in for another {}.\n", identity.user.as_str(), value::duration::show(&left)));
@@ -157,7 +158,7 @@ impl CheckToken {
 
 impl AdminToken {
     fn run(self) -> Result<(), Failure> {
-        let token = secret()?;
+        let token = random_secret()?;
         let name = self.name.unwrap_or_else(|| self.role.to_string());
         print(&format!("{token}\n{}\n", Operator::new(&name, self.role, &token)));
         Ok(())
@@ -165,25 +166,25 @@ impl AdminToken {
 }
 
 /// Makes 32 random bytes, as hexadecimal text.
-fn secret() -> Result<String, Failure> {
+fn random_secret() -> Result<String, Failure> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|error| Failure::failed(format!("no random numbers: {error}")))?;
     Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
 }
 
-fn keys(path: &Path) -> Result<Vec<TokenKey>, Failure> {
+fn read_keys(path: &Path) -> Result<Vec<TokenKey>, Failure> {
     let keys = user_file::read(path).and_then(|content| key_file::read(&content));
-    keys.map_err(|why| Failure::Usage(format!("--key {}: {why}", user_file::shown(path))))
+    keys.map_err(|why| Failure::Usage(format!("--key {}: {why}", user_file::redacted_path(path))))
 }
 
 /// Parses a token's lifetime. The expiry is in whole seconds, and must be small enough that nodes do not take it for
 /// milliseconds.
-fn ttl(text: &str) -> Result<Duration, String> {
+fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = value::duration::parse(text)?;
     let is_possible = (1..=TTL_SECONDS_MAX).contains(&ttl.as_secs());
     is_possible.then_some(ttl).ok_or_else(|| "a token is valid for 1s to 36500d".to_owned())
 }
 
-fn user(name: &str) -> Result<User, String> {
+fn parse_user(name: &str) -> Result<User, String> {
     User::new(name).ok_or_else(|| "a user's name is 1 to 128 bytes of UTF-8 without control characters".to_owned())
 }

@@ -9,19 +9,18 @@ use tokio::time::sleep;
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs, ClusterStatus, NodeStatus, Outcome, effect, readiness},
-    complain,
-    node::node_name,
-    print,
+    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, Outcome, describe_upgrade, readiness},
+    node::parse_node_name,
+    print, print_error,
 };
 
 /// Timeout for the new process to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a ready node to report the effect on its clients.
-const TOLD_WITHIN: Duration = Duration::from_secs(8);
-const POLL_EVERY: Duration = Duration::from_millis(100);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
-const TO_STOP: Duration = Duration::from_secs(3);
+const WARNING_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -30,45 +29,49 @@ Replace the old program on disk with the new one first. It is checked before any
 Examples:
   moim upgrade                                 the node of this machine
   moim upgrade node2 --admin a:3100,b:3100,c:3100")]
-pub struct Upgrade {
+pub struct UpgradeCommand {
     /// The node's name [default: the node at the address of --admin, if that is one]
-    #[arg(value_parser = node_name)]
+    #[arg(value_parser = parse_node_name)]
     node: Option<String>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
-impl Upgrade {
+impl UpgradeCommand {
     pub async fn run(self) -> Result<(), Failure> {
-        let admin = self.admin.open_to_change()?;
-        let cluster = admin.cluster().await?;
-        let node = choose(&cluster, self.node.as_deref(), admin.is_one_address())?;
-        warn_of_no_way_back(&admin.others(&cluster, &node.name), &node.name, complain).await;
-        print(&format!("{}\n", upgrade_and_tell(&admin, node).await?));
+        let admin = self.admin.open_for_change()?;
+        let cluster = admin.cluster_status().await?;
+        let node = choose_node(&cluster, self.node.as_deref(), admin.has_one_address())?;
+        warn_if_irreversible(&admin.without_node(&cluster, &node.name), &node.name, print_error).await;
+        print(&format!("{}\n", upgrade_and_describe(&admin, node).await?));
         Ok(())
     }
 }
 
 /// Upgrades the node whose admin port is at this address, as `moim upgrade` does. Returns the same line.
 pub async fn upgrade_at(address: String) -> Result<String, Failure> {
-    let admin = Admin::at(address);
-    let cluster = admin.cluster().await?;
-    upgrade_and_tell(&admin, choose(&cluster, None, true)?).await
+    let admin = AdminClient::for_address(address);
+    let cluster = admin.cluster_status().await?;
+    upgrade_and_describe(&admin, choose_node(&cluster, None, true)?).await
 }
 
-async fn upgrade_and_tell(admin: &Admin, node: &NodeStatus) -> Result<String, Failure> {
+async fn upgrade_and_describe(admin: &AdminClient, node: &NodeStatus) -> Result<String, Failure> {
     let (version, upgraded) = upgrade(admin, node).await?;
-    Ok(format!("{} runs {version}: {}", node.name, effect(&upgraded)))
+    Ok(format!("{} runs {version}: {}", node.name, describe_upgrade(&upgraded)))
 }
 
 /// Finds the node with this name. Without a name, returns the node that responded, if no other node could have.
-fn choose<'a>(cluster: &'a ClusterStatus, name: Option<&str>, is_one_address: bool) -> Result<&'a NodeStatus, Failure> {
+fn choose_node<'a>(
+    cluster: &'a ClusterStatus,
+    name: Option<&str>,
+    has_one_address: bool,
+) -> Result<&'a NodeStatus, Failure> {
     let named = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
     let names = || cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
     match (name, &cluster.nodes[..]) {
         (None, [node]) => Ok(node),
         (None, _) => named(&cluster.node)
-            .filter(|_| is_one_address)
+            .filter(|_| has_one_address)
             .ok_or_else(|| Failure::Usage(format!("name the node: moim upgrade NAME; there are {}", names()))),
         (Some(name), _) => {
             named(name).ok_or_else(|| Failure::Usage(format!("there is no node \"{name}\"; there are {}", names())))
@@ -81,15 +84,15 @@ fn choose<'a>(cluster: &'a ClusterStatus, name: Option<&str>, is_one_address: bo
 /// # Errors
 /// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
 /// continues as before.
-pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcome), Failure> {
+pub async fn upgrade(admin: &AdminClient, node: &NodeStatus) -> Result<(String, Outcome), Failure> {
     let name = &node.name;
     if node.ready.is_none() {
         return Err(Failure::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
     let mut moved = None;
-    let no_answer = match admin.change::<Value>(Method::POST, &format!("/v1/nodes/{name}/upgrade"), None).await {
-        Ok(answer) => {
-            moved = answer["admin"].as_str().map(|address| admin.moved_to(address));
+    let no_response = match admin.send_change::<Value>(Method::POST, &format!("/v1/nodes/{name}/upgrade"), None).await {
+        Ok(response) => {
+            moved = response["admin"].as_str().map(|address| admin.with_address(address));
             None
         }
         // The response may be lost with the process.
@@ -102,13 +105,13 @@ pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcom
         Err(Failure::Unsafe(why)) => return Err(Failure::Unsafe(format!("{name}: {why}"))),
         Err(failure) => return Err(failure),
     };
-    let (admin, asked, mut ready_since) = (moved.as_ref().unwrap_or(admin), Instant::now(), None);
+    let (admin, requested_at, mut ready_since) = (moved.as_ref().unwrap_or(admin), Instant::now(), None);
     loop {
         // A missing response is normal for a moment, because the polled node may be the one that is replaced.
-        let nodes = admin.cluster().await.map_or(Vec::new(), |cluster| cluster.nodes);
+        let nodes = admin.cluster_status().await.map_or(Vec::new(), |cluster| cluster.nodes);
         // Its name may have changed with its settings.
         let ready = nodes.into_iter().find(|now| now.id == node.id && readiness(now).is_ok());
-        match (ready, &no_answer) {
+        match (ready, &no_response) {
             (Some(now), _) if now.incarnation > node.incarnation => {
                 if let Some(upgraded) = now.upgraded {
                     if let Some(why) = upgraded.failed {
@@ -124,35 +127,35 @@ pub async fn upgrade(admin: &Admin, node: &NodeStatus) -> Result<(String, Outcom
             (Some(_), Some(why)) => return Err(Failure::failed(why)),
             _ => {}
         }
-        if ready_since.is_some_and(|since: Instant| since.elapsed() > TOLD_WITHIN) {
+        if ready_since.is_some_and(|since: Instant| since.elapsed() > OUTCOME_TIMEOUT) {
             return Err(Failure::failed(format!(
                 "{name} is ready again, but its process was started anew: its clients have reconnected. See its log for the reason"
             )));
         }
-        if asked.elapsed() > READY_WITHIN {
+        if requested_at.elapsed() > READY_TIMEOUT {
             return Err(Failure::failed(format!(
                 "{name} is not ready {} s after its process was replaced: see its log, and start it if it is down",
-                READY_WITHIN.as_secs()
+                READY_TIMEOUT.as_secs()
             )));
         }
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Warns if no rollback is possible once this node runs the new version, and leaves a moment to stop. The status comes
 /// from the other nodes, because a node with an older version may not know the levels of the cluster's nodes.
-pub async fn warn_of_no_way_back(others: &Admin, name: &str, say: impl Fn(&str)) {
+pub async fn warn_if_irreversible(others: &AdminClient, name: &str, warn: impl Fn(&str)) {
     // There is no warning if no node responds: the next step uses the same nodes, and reports the error.
-    let cluster = others.cluster().await.ok();
-    if let Some(warning) = cluster.and_then(|cluster| no_way_back(&cluster, name)) {
-        say(&warning);
-        sleep(TO_STOP).await;
+    let cluster = others.cluster_status().await.ok();
+    if let Some(warning) = cluster.and_then(|cluster| irreversibility_warning(&cluster, name)) {
+        warn(&warning);
+        sleep(WARNING_DELAY).await;
     }
 }
 
 /// Warning before the last node of an upgrade. The others can roll back to the older version as long as one node runs
 /// it. When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
-fn no_way_back(cluster: &ClusterStatus, name: &str) -> Option<String> {
+fn irreversibility_warning(cluster: &ClusterStatus, name: &str) -> Option<String> {
     let level = cluster.level?;
     let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.name == name);
     let next = others.iter().map(|node| node.max_level).min()??;
@@ -168,16 +171,17 @@ fn no_way_back(cluster: &ClusterStatus, name: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn cluster() -> ClusterStatus {
+    fn sample_cluster() -> ClusterStatus {
         let nodes = ["a", "b", "c"].map(|name| serde_json::json!({ "name": name }));
         serde_json::from_value(serde_json::json!({ "node": "b", "nodes": nodes })).expect("a response")
     }
 
     #[test]
-    fn without_a_name_it_is_the_node_that_was_asked() {
-        let mut cluster = cluster();
-        let chosen =
-            |cluster: &ClusterStatus, name, is_one| choose(cluster, name, is_one).ok().map(|node| node.name.clone());
+    fn default_node_is_the_one_that_responded() {
+        let mut cluster = sample_cluster();
+        let chosen = |cluster: &ClusterStatus, name, is_one| {
+            choose_node(cluster, name, is_one).ok().map(|node| node.name.clone())
+        };
         assert_eq!(chosen(&cluster, None, true).as_deref(), Some("b"));
         assert_eq!(chosen(&cluster, None, false), None, "any of them may have responded");
         assert_eq!(chosen(&cluster, Some("c"), true).as_deref(), Some("c"));
@@ -187,17 +191,17 @@ mod tests {
     }
 
     #[test]
-    fn the_warning_comes_before_the_last_node_of_an_upgrade_alone() {
+    fn only_the_last_node_of_an_upgrade_gets_the_warning() {
         let warning = |level: u16, max_levels: [Option<u16>; 3]| {
-            let mut cluster = cluster();
+            let mut cluster = sample_cluster();
             cluster.level = Some(level);
             for (node, max_level) in cluster.nodes.iter_mut().zip(max_levels) {
                 node.max_level = max_level;
             }
-            no_way_back(&cluster, "c")
+            irreversibility_warning(&cluster, "c")
         };
-        let said = warning(2, [Some(3), Some(4), Some(2)]).expect("a warning");
-        assert!(said.contains("no node can go back") && said.contains("level 2 becomes 3"), "{said}");
+        let text = warning(2, [Some(3), Some(4), Some(2)]).expect("a warning");
+        assert!(text.contains("no node can go back") && text.contains("level 2 becomes 3"), "{text}");
         assert_eq!(warning(2, [Some(3), Some(2), Some(2)]), None, "another node has the older version too");
         assert_eq!(warning(3, [Some(3), Some(3), Some(3)]), None, "no upgrade");
         assert_eq!(warning(2, [Some(3), None, Some(2)]), None, "a version that does not report its level");

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::{
     Failure,
-    admin::{Admin, AdminArgs},
-    count, print,
-    text::plain,
+    admin::{AdminArgs, AdminClient},
+    output::sanitize,
+    pluralize, print,
 };
 
 #[derive(Args)]
@@ -57,13 +57,13 @@ enum UserAction {
         admin: AdminArgs,
     },
     /// Make a user a member of a room
-    Join(UserRoom),
+    Join(MembershipArgs),
     /// Take a user out of a room
-    Leave(UserRoom),
+    Leave(MembershipArgs),
 }
 
 #[derive(Args)]
-struct UserRoom {
+struct MembershipArgs {
     /// The user's name
     name: String,
     /// The room's name
@@ -87,26 +87,26 @@ struct ChangedUser {
 
 impl UserCommand {
     pub async fn run(self) -> Result<(), Failure> {
-        let said: String = match self.what {
+        let summary: String = match self.what {
             UserAction::Ban { name, time, reason, admin } => {
                 let mut body = json!({ "reason": reason });
                 if let Some(time) = &time {
                     body["for"] = json!(time);
                 }
                 let ChangedUser { sessions, warning, .. } =
-                    change(&admin.open_to_change()?, &name, "ban", &body).await?;
+                    change_user(&admin.open_for_change()?, &name, "ban", &body).await?;
                 let time = time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
                 let warning = warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default();
-                format!("{name} is banned {time}; {} ended.{warning}", count(sessions, "session"))
+                format!("{name} is banned {time}; {} ended.{warning}", pluralize(sessions, "session"))
             }
             UserAction::Unban { name, admin } => {
-                change(&admin.open_to_change()?, &name, "unban", &json!({})).await?;
+                change_user(&admin.open_for_change()?, &name, "unban", &json!({})).await?;
                 format!("{name} is not banned.")
             }
             UserAction::Disconnect { name, reconnect, admin } => {
                 let body = json!({ "reconnect": reconnect });
-                let changed = change(&admin.open_to_change()?, &name, "disconnect", &body).await?;
-                let sessions = count(changed.sessions, "session");
+                let changed = change_user(&admin.open_for_change()?, &name, "disconnect", &body).await?;
+                let sessions = pluralize(changed.sessions, "session");
                 match reconnect {
                     true => format!("{name}: {sessions} cut off. The clients come back by themselves."),
                     false => {
@@ -114,32 +114,38 @@ impl UserCommand {
                     }
                 }
             }
-            UserAction::Join(UserRoom { name, room, ns, admin }) => {
-                let members = in_room(&admin.open_to_change()?, &name, "join", &room, &ns).await?.count;
-                format!("{name} is a member of {room}, which has {}.", count(members, "member"))
+            UserAction::Join(MembershipArgs { name, room, ns, admin }) => {
+                let members = change_membership(&admin.open_for_change()?, &name, "join", &room, &ns).await?.count;
+                format!("{name} is a member of {room}, which has {}.", pluralize(members, "member"))
             }
-            UserAction::Leave(UserRoom { name, room, ns, admin }) => {
-                in_room(&admin.open_to_change()?, &name, "leave", &room, &ns).await?;
+            UserAction::Leave(MembershipArgs { name, room, ns, admin }) => {
+                change_membership(&admin.open_for_change()?, &name, "leave", &room, &ns).await?;
                 format!("{name} is not in {room} any more.")
             }
         };
-        said.lines().for_each(|line| print(&format!("{}\n", plain(line))));
+        summary.lines().for_each(|line| print(&format!("{}\n", sanitize(line))));
         Ok(())
     }
 }
 
-async fn in_room(admin: &Admin, name: &str, what: &str, room: &str, ns: &str) -> Result<ChangedUser, Failure> {
-    change(admin, name, &format!("{what}?ns={}", encoded(ns)), &json!({ "room": room })).await
+async fn change_membership(
+    admin: &AdminClient,
+    name: &str,
+    what: &str,
+    room: &str,
+    ns: &str,
+) -> Result<ChangedUser, Failure> {
+    change_user(admin, name, &format!("{what}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
 }
 
-async fn change(admin: &Admin, name: &str, what: &str, body: &Value) -> Result<ChangedUser, Failure> {
+async fn change_user(admin: &AdminClient, name: &str, what: &str, body: &Value) -> Result<ChangedUser, Failure> {
     if name.is_empty() {
         return Err(Failure::Usage("the user's name is empty".to_owned()));
     }
-    admin.change(Method::POST, &format!("/v1/users/{}/{what}", encoded(name)), Some(body)).await
+    admin.send_change(Method::POST, &format!("/v1/users/{}/{what}", percent_encode(name)), Some(body)).await
 }
 
 /// Percent-encodes a name for a URL, because it may hold any character.
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -4,9 +4,9 @@
 //! them. Everything ends with this process, however it ends, and no data is kept.
 
 mod balancer;
-mod buttons;
-mod keys;
+mod keyboard;
 mod node;
+mod page_buttons;
 
 use std::{
     io, iter,
@@ -25,7 +25,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::node::{DevNode, NodeEnds};
+use self::node::{DevNode, StopTriggers};
 use crate::{
     cli::{Failure, print, upgrade_at},
     fetch::fetch,
@@ -33,14 +33,14 @@ use crate::{
 
 /// Largest number of nodes with which the three ranges of ports do not overlap.
 const NODES_MAX: u16 = 9;
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
   moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…")]
-pub struct Dev {
+pub struct DevCommand {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
     nodes: u16,
@@ -49,60 +49,60 @@ pub struct Dev {
     port: u16,
 }
 
-impl Dev {
+impl DevCommand {
     pub async fn run(self) -> Result<(), Failure> {
         let mut stop = StopSignals::new()?;
         let dashboards = (1..=self.nodes).map(|n| self.port + 100 + n);
         for port in iter::once(self.port).chain(dashboards).filter(|port| is_refused_by_browsers(*port)) {
             print(&format!("Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"));
         }
-        let listener = free(self.port).await?;
+        let listener = bind_port(self.port).await?;
         for port in (1..=self.nodes).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
-            free(port).await?;
+            bind_port(port).await?;
         }
         let folder = tempfile::Builder::new().prefix("moim-dev-").tempdir();
         let folder = folder.map_err(|error| Failure::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
         let program =
             std::env::current_exe().map_err(|error| Failure::failed(format!("this program is gone: {error}")))?;
-        let nodes = self.nodes_in(folder.path(), &program);
+        let nodes = self.plan_nodes(folder.path(), &program);
 
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
         let started = Instant::now();
         for node in nodes.clone() {
             tasks.spawn(node.supervise(shutdown.clone()));
         }
-        let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client).into()).collect();
+        let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
-        let buttons = buttons::routes(nodes.clone(), self.port);
+        let buttons = page_buttons::routes(nodes.clone(), self.port);
         let balancer_task = tokio::spawn(balancer::run(listener, backends, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
-            outcome = until_stopped(&nodes, started, self.port, folder.path()) => outcome,
-            () = stop.asked() => Ok(()),
+            outcome = run_until_stopped(&nodes, started, self.port, folder.path()) => outcome,
+            () = stop.recv() => Ok(()),
         };
         print(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
         shutdown.cancel();
         tasks.close();
         tokio::select! {
             () = tasks.wait() => {}
-            () = stop.asked() => {} // Children die with their handles.
+            () = stop.recv() => {} // Children die with their handles.
         }
         balancer.cancel();
         let _ = balancer_task.await;
-        remove(folder, outcome.is_err());
+        remove_folder(folder, outcome.is_err());
         outcome
     }
 
-    fn nodes_in(&self, folder: &Path, program: &Path) -> Vec<DevNode> {
+    fn plan_nodes(&self, folder: &Path, program: &Path) -> Vec<DevNode> {
         let node = |n: u16| DevNode {
             name: format!("node{n}"),
-            client: self.port + n,
-            admin: self.port + 100 + n,
-            peer: self.port + 200 + n,
+            client_port: self.port + n,
+            admin_port: self.port + 100 + n,
+            peer_port: self.port + 200 + n,
             program: program.to_path_buf(),
             folder: folder.to_path_buf(),
-            peers: (1..=self.nodes).map(|n| self.port + 200 + n).collect(),
-            ends: NodeEnds::default(),
+            peer_ports: (1..=self.nodes).map(|n| self.port + 200 + n).collect(),
+            stop: StopTriggers::default(),
         };
         (1..=self.nodes).map(node).collect()
     }
@@ -126,7 +126,7 @@ impl StopSignals {
         })
     }
 
-    async fn asked(&mut self) {
+    async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.term.recv() => {}
@@ -136,7 +136,7 @@ impl StopSignals {
 }
 
 /// Binds `port` on loopback. All ports are tried before anything is started, so a failure leaves nothing behind.
-async fn free(port: u16) -> Result<TcpListener, Failure> {
+async fn bind_port(port: u16) -> Result<TcpListener, Failure> {
     TcpListener::bind(("127.0.0.1", port)).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => Failure::failed(format!(
             "port {port} is in use; stop what listens there (another \"moim dev\"?) or choose others with --port"
@@ -146,24 +146,24 @@ async fn free(port: u16) -> Result<TcpListener, Failure> {
 }
 
 /// Prints instructions once all nodes are ready. Then waits until the user ends the cluster.
-async fn until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), Failure> {
+async fn run_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), Failure> {
     let ready = async {
         for node in nodes {
-            while !is_ready(node.client).await {
+            while !is_ready(node.client_port).await {
                 sleep(Duration::from_millis(20)).await;
             }
         }
     };
-    if timeout(READY_WITHIN, ready).await.is_err() {
-        let logs: Vec<String> = nodes.iter().map(|node| node.log().display().to_string()).collect();
+    if timeout(READY_TIMEOUT, ready).await.is_err() {
+        let logs: Vec<String> = nodes.iter().map(|node| node.log_path().display().to_string()).collect();
         return Err(Failure::failed(format!(
             "the nodes are not ready after {} s; their logs are kept: {}",
-            READY_WITHIN.as_secs(),
+            READY_TIMEOUT.as_secs(),
             logs.join(", ")
         )));
     }
-    let enter = keys::enter();
-    print(&hint(nodes, started.elapsed(), port, folder, enter.is_some()));
+    let enter = keyboard::enter_presses();
+    print(&instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
     if let Some(mut enter) = enter {
         while enter.recv().await.is_some() {
             upgrade_all(nodes).await;
@@ -175,7 +175,7 @@ async fn until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &
 /// Upgrades node after node in place. Stops at the first that refuses, because the others would too.
 async fn upgrade_all(nodes: &[DevNode]) {
     for node in nodes {
-        match upgrade_at(format!("127.0.0.1:{}", node.admin)).await {
+        match upgrade_at(format!("127.0.0.1:{}", node.admin_port)).await {
             Ok(upgraded) => print(&format!("{upgraded}\n")),
             Err(failure) => return print(&format!("{failure}\n")),
         }
@@ -183,12 +183,12 @@ async fn upgrade_all(nodes: &[DevNode]) {
 }
 
 async fn is_ready(port: u16) -> bool {
-    let answer = fetch(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
-    matches!(answer, Ok((StatusCode::OK, _)))
+    let response = fetch(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
+    matches!(response, Ok((StatusCode::OK, _)))
 }
 
-fn hint(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
-    let admin: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin)).collect();
+fn instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
+    let admin: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect();
     let admin = admin.join(",");
     let binary = std::env::current_exe().map_or("moim".into(), |path| path.display().to_string());
     let folder = folder.display();
@@ -221,7 +221,7 @@ Logs: {folder}/*.log (removed with all data at the end). Ctrl-C stops everything
 }
 
 /// Deletes the data, unless the cluster never became ready: then the user needs its logs.
-fn remove(folder: TempDir, keep: bool) {
+fn remove_folder(folder: TempDir, keep: bool) {
     if keep {
         let _ = folder.keep();
     } else if let Err(error) = folder.close() {

@@ -24,42 +24,42 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::print;
 
 /// Settings for quick drains: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
-const SETTINGS: [&str; 5] =
+const SERVE_FLAGS: [&str; 5] =
     ["--auth=open", "--drain-delay=200ms", "--drain-window=2s", "--drain-deadline=6s", "--parent-stdin"];
 /// Timeout for a node to stop: its drain deadline and a little more.
-const STOP_WITHIN: Duration = Duration::from_secs(8);
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
-const PAUSE_AFTER_CRASH: Duration = Duration::from_secs(2);
+const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
 /// Shortest uptime after which an exit counts as a requested restart. A node that exits sooner has ended by itself.
-const SHORT_LIFE: Duration = Duration::from_millis(500);
+const CLEAN_UPTIME_MIN: Duration = Duration::from_millis(500);
 
 /// Name, ports and files of one node.
 #[derive(Clone)]
 pub struct DevNode {
     pub name: String,
-    pub client: u16,
-    pub admin: u16,
-    pub peer: u16,
+    pub client_port: u16,
+    pub admin_port: u16,
+    pub peer_port: u16,
     /// Path of this program. It leads to a new one after a build.
     pub program: PathBuf,
     /// The cluster's folder. The node's own folder is in it.
     pub folder: PathBuf,
     /// Peer ports of all nodes.
-    pub peers: Vec<u16>,
-    pub ends: NodeEnds,
+    pub peer_ports: Vec<u16>,
+    pub stop: StopTriggers,
 }
 
 /// Triggers that end the running process of a node. The node is then restarted.
 #[derive(Clone, Default)]
-pub struct NodeEnds {
+pub struct StopTriggers {
     /// Stops the node gracefully, as an operator would: it drains first.
-    pub planned: Arc<Notify>,
+    pub graceful: Arc<Notify>,
     /// Kills the node, as `kill -9` does.
-    pub sudden: Arc<Notify>,
+    pub kill: Arc<Notify>,
 }
 
 impl DevNode {
-    pub fn log(&self) -> PathBuf {
+    pub fn log_path(&self) -> PathBuf {
         self.folder.join(format!("{}.log", self.name))
     }
 
@@ -75,48 +75,55 @@ impl DevNode {
                     loop {
                         tokio::select! {
                             ended = child.wait() => break ended,
-                            () = self.ends.planned.notified() => drop(stdin.take()),
-                            () = self.ends.sudden.notified() => {
+                            () = self.stop.graceful.notified() => drop(stdin.take()),
+                            () = self.stop.kill.notified() => {
                                 _ = child.start_kill(); // It fails when the process has ended by itself.
                             }
                             () = shutdown.cancelled() => {
                                 drop(stdin);
-                                return stopped(child).await;
+                                return wait_or_kill(child).await;
                             }
                         }
                     }
                 }
                 Err(error) => Err(error),
             };
-            if matches!(&ended, Ok(status) if status.success()) && started.elapsed() > SHORT_LIFE {
+            if matches!(&ended, Ok(status) if status.success()) && started.elapsed() > CLEAN_UPTIME_MIN {
                 print(&format!("{} stopped cleanly; starting it again\n", self.name));
                 continue;
             }
             print(&format!(
                 "{} {}; starting it again in {} s\n",
                 self.name,
-                describe(&ended),
-                PAUSE_AFTER_CRASH.as_secs()
+                describe_exit(&ended),
+                CRASH_RESTART_DELAY.as_secs()
             ));
-            if let Some(line) = last_line(&self.log()) {
+            if let Some(line) = last_line(&self.log_path()) {
                 print(&format!("  its log ends: {line}\n"));
             }
-            shutdown.run_until_cancelled(sleep(PAUSE_AFTER_CRASH)).await;
+            shutdown.run_until_cancelled(sleep(CRASH_RESTART_DELAY)).await;
         }
     }
 
     fn spawn(&self) -> io::Result<Child> {
-        let log = File::options().create(true).append(true).open(self.log())?;
+        let log = File::options().create(true).append(true).open(self.log_path())?;
         let local = |port: u16| format!("127.0.0.1:{port}");
-        let join: Vec<String> = self.peers.iter().map(|port| local(*port)).collect();
+        let join: Vec<String> = self.peer_ports.iter().map(|port| local(*port)).collect();
         let child = Command::new(&self.program)
             .arg("serve")
             .args(["--name", &self.name])
             .arg("--data")
             .arg(self.folder.join(&self.name))
-            .args(["--client", &local(self.client), "--admin", &local(self.admin), "--peer", &local(self.peer)])
-            .args(["--join", &join.join(","), "--expect", &self.peers.len().to_string()])
-            .args(SETTINGS)
+            .args([
+                "--client",
+                &local(self.client_port),
+                "--admin",
+                &local(self.admin_port),
+                "--peer",
+                &local(self.peer_port),
+            ])
+            .args(["--join", &join.join(","), "--expect", &self.peer_ports.len().to_string()])
+            .args(SERVE_FLAGS)
             .env_remove("MOIM_CONFIG")
             .env("MOIM_CAN", env::var_os("MOIM_CAN").unwrap_or_else(|| abilities::show(&Ability::ALL).into()))
             .stdin(Stdio::piped())
@@ -133,13 +140,13 @@ impl DevNode {
 }
 
 /// Waits for the node to stop, and kills it if that takes too long.
-async fn stopped(mut child: Child) {
-    if timeout(STOP_WITHIN, child.wait()).await.is_err() {
+async fn wait_or_kill(mut child: Child) {
+    if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
         let _ = child.kill().await;
     }
 }
 
-fn describe(ended: &io::Result<ExitStatus>) -> String {
+fn describe_exit(ended: &io::Result<ExitStatus>) -> String {
     match ended {
         Ok(status) => format!("ended ({status})"),
         Err(error) => format!("could not be started ({error})"),

@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use tokio::time::timeout;
 
 /// Idle timeout of the stream. A node writes something every 10 seconds, so a longer silence means that it is gone.
-const SILENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit of an event. A message and its names are much shorter.
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
@@ -20,29 +20,29 @@ pub struct ServerSentEvent {
     pub data: String,
 }
 
-/// Passes each event of a response to `on_event`, until the response ends.
-pub async fn read(response: Response<Incoming>, mut each: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
-    let (mut body, mut waiting) = (response.into_body(), Vec::new());
+/// Passes each event of a response to `boxed_handler`, until the response ends.
+pub async fn read(response: Response<Incoming>, mut on_event: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
+    let (mut body, mut buffer) = (response.into_body(), Vec::new());
     loop {
-        let frame = timeout(SILENCE, body.frame()).await.map_err(|_| "it has gone silent".to_owned())?;
+        let frame = timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| "it has gone silent".to_owned())?;
         let Some(frame) = frame else { return Ok(()) };
         let frame = frame.map_err(|error| error.to_string())?;
-        waiting.extend_from_slice(frame.data_ref().map_or(&[], |data| &**data));
-        if waiting.len() > EVENT_BYTES_MAX {
+        buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| &**data));
+        if buffer.len() > EVENT_BYTES_MAX {
             return Err("it sends an event without an end".to_owned());
         }
-        take(&mut waiting, &mut each);
+        drain_events(&mut buffer, &mut on_event);
     }
 }
 
-/// Removes the complete events from the buffer and passes them to `on_event`. Each ends with an empty line.
-fn take(waiting: &mut Vec<u8>, each: &mut impl FnMut(&ServerSentEvent)) {
+/// Removes the complete events from the buffer and passes them to `boxed_handler`. Each ends with an empty line.
+fn drain_events(buffer: &mut Vec<u8>, on_event: &mut impl FnMut(&ServerSentEvent)) {
     let mut done = 0;
-    while let Some(length) = waiting[done..].windows(2).position(|two| two == b"\n\n") {
-        each(&parse(&String::from_utf8_lossy(&waiting[done..done + length])));
+    while let Some(length) = buffer[done..].windows(2).position(|two| two == b"\n\n") {
+        on_event(&parse(&String::from_utf8_lossy(&buffer[done..done + length])));
         done += length + 2;
     }
-    waiting.drain(..done);
+    buffer.drain(..done);
 }
 
 fn parse(text: &str) -> ServerSentEvent {
@@ -63,15 +63,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_whole_however_they_arrive() {
+    fn events_are_reassembled_from_single_bytes() {
         let text = "retry: 1000\nid: 07\n\nid: 08\nevent: message\ndata: {\"text\":\"a: 모임\"}\n\nevent: up\nda";
-        let (mut waiting, mut seen) = (Vec::new(), Vec::new());
+        let (mut buffer, mut seen) = (Vec::new(), Vec::new());
         for byte in text.bytes() {
-            waiting.push(byte);
-            take(&mut waiting, &mut |event| seen.push((event.id.clone(), event.name.clone(), event.data.clone())));
+            buffer.push(byte);
+            drain_events(&mut buffer, &mut |event| {
+                seen.push((event.id.clone(), event.name.clone(), event.data.clone()))
+            });
         }
-        let own = |id: &str, name: &str, data: &str| (id.to_owned(), name.to_owned(), data.to_owned());
-        assert_eq!(seen, [own("07", "", ""), own("08", "message", "{\"text\":\"a: 모임\"}")]);
-        assert_eq!(waiting, b"event: up\nda");
+        let owned = |id: &str, name: &str, data: &str| (id.to_owned(), name.to_owned(), data.to_owned());
+        assert_eq!(seen, [owned("07", "", ""), owned("08", "message", "{\"text\":\"a: 모임\"}")]);
+        assert_eq!(buffer, b"event: up\nda");
     }
 }

@@ -1,114 +1,119 @@
 //! Resumes a client's earlier session, and collects everything that the client missed.
 
 use moim_raft::{
-    command::{Command, Holder, PidHash, Position, Refusal, Reply},
-    state::{Applied, Session, replay::Replay},
+    command::{Command, PidHash, Position, Refusal, Reply, SessionEpoch},
+    state::{AppliedCommand, Session, replay::Replay},
 };
 
-use super::{Attachment, FormerSession, PassingRefusal, RESUME_TRIES, Resumed, pid_hash};
+use super::{AttachError, Attachment, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, pid_hash};
 use crate::{
     chat::{Chat, connect::identity::IdentifiedClient},
     client::Transport,
 };
 
 /// Reason why there is no replay: another connection has the session now and gets the replay.
-const MOVED: &str = "moved";
+const MOVED_REASON: &str = "moved";
 
 impl Chat {
-    pub(super) async fn resume(
+    pub(super) async fn resume_session(
         &self,
         client: &IdentifiedClient,
         pid: &str,
         transport: &Transport,
-    ) -> Result<Resumed, PassingRefusal> {
+    ) -> Result<ResumeOutcome, AttachError> {
         let hash = pid_hash(pid);
-        for _ in 0..RESUME_TRIES {
+        for _ in 0..RESUME_ATTEMPTS_MAX {
             if transport.is_closed() {
-                return Err(PassingRefusal::Cut("it has gone"));
+                return Err(AttachError::Cut("it has gone"));
             }
-            let Some(session) = self.look_up(&hash, client).await? else { return Ok(Resumed::No) };
+            let Some(session) = self.find_session(&hash, client).await? else { return Ok(ResumeOutcome::NotResumed) };
             // The session is still attached through this same transport. So the client has left the namespace and
             // connects again, and the end of the old session is not applied yet.
-            let seat = self.seats.get(&session.holder());
-            if seat.and_then(|seat| seat.transport()).is_some_and(|of| of.same(transport)) {
-                return Ok(Resumed::No);
+            let seat = self.seats.get(&session.epoch());
+            if seat.and_then(|seat| seat.transport()).is_some_and(|other| other.is_same(transport)) {
+                return Ok(ResumeOutcome::NotResumed);
             }
             // A guest that returns keeps the name that was generated for its session.
             let user = if client.guest && session.guest { &session.user } else { &client.user }.clone();
-            let _expected = self.seats.expect(&session.sid, &client.rights);
-            let command = Command::Resume { read: session.holder(), ns: client.ns.clone(), user, pid: hash };
-            let applied = self.store.call(command).await.map_err(|_| PassingRefusal::Cut("no quorum"))?;
+            let _expected = self.seats.expect_attach(&session.sid, &client.rights);
+            let command = Command::Resume { read: session.epoch(), ns: client.ns.clone(), user, pid: hash };
+            let applied = self.store.execute(command).await.map_err(|_| AttachError::Cut("no quorum"))?;
             match applied.reply {
                 Reply::Seated { generation, .. } => {
-                    let holder = Holder { sid: session.sid.clone(), generation };
-                    return self.recover(client, pid, transport, holder, &session, &applied);
+                    let epoch = SessionEpoch { sid: session.sid.clone(), generation };
+                    return self.recover_session(client, pid, transport, epoch, &session, &applied);
                 }
                 // Another connection of this client has resumed the session first: look it up again.
                 Reply::Refused(Refusal::Moved) => {}
                 Reply::Refused(Refusal::Contested) => {
-                    self.metrics.replay_refused("contested");
+                    self.metrics.count_refused_replay("contested");
                     tracing::info!(sid = %session.sid, "two connections keep taking over the same session. This one gets a new session");
-                    return Ok(Resumed::No);
+                    return Ok(ResumeOutcome::NotResumed);
                 }
-                _ => return Ok(Resumed::No),
+                _ => return Ok(ResumeOutcome::NotResumed),
             }
         }
-        Err(PassingRefusal::Cut("other connections keep taking over its session"))
+        Err(AttachError::Cut("other connections keep taking over its session"))
     }
 
     /// Finds the session of a pid. If this node does not know the pid, its state may be behind the log, so it retries
     /// after a read index.
-    async fn look_up(&self, hash: &PidHash, client: &IdentifiedClient) -> Result<Option<Session>, PassingRefusal> {
+    async fn find_session(&self, hash: &PidHash, client: &IdentifiedClient) -> Result<Option<Session>, AttachError> {
         let find = || self.store.read(|state| state.session_of_pid(hash)).filter(|session| session.ns == client.ns);
         if let Some(session) = find() {
             return Ok(Some(session));
         }
-        self.store.linearizable().await.map_err(|_| PassingRefusal::Cut("no quorum"))?;
+        self.store.linearizable().await.map_err(|_| AttachError::Cut("no quorum"))?;
         Ok(find())
     }
 
     /// Collects everything that the client of a resumed session missed.
-    pub(in crate::chat::connect) fn recover(
+    pub(in crate::chat::connect) fn recover_session(
         &self,
         client: &IdentifiedClient,
         pid: &str,
         transport: &Transport,
-        holder: Holder,
+        epoch: SessionEpoch,
         before: &Session,
-        applied: &Applied,
-    ) -> Result<Resumed, PassingRefusal> {
-        let seat = self.seat(holder.clone(), client, transport)?;
-        match self.missed(client, &holder, applied.position) {
+        applied: &AppliedCommand,
+    ) -> Result<ResumeOutcome, AttachError> {
+        let seat = self.bind_seat(epoch.clone(), client, transport)?;
+        match self.read_replay(client, &epoch, applied.position) {
             Ok(missed) => {
                 let offset = client.offset.as_deref().and_then(|offset| self.encoder.position(offset));
-                let has = offset.unwrap_or(Position(0));
-                let (replay, gaps) = (self.replayed(&seat, client, &missed), self.gaps(&seat, &missed));
-                let resumed = Some(self.away(&seat, before, client.came));
+                let received_up_to = offset.unwrap_or(Position(0));
+                let (replay, gaps) = (self.replay_events(&seat, client, &missed), self.gap_events(&seat, &missed));
+                let transport_loss = Some(self.transport_loss(&seat, before, client.arrived_at));
                 let pid = pid.to_owned();
-                let (is_carried, former) = (false, FormerSession::None);
-                let whole = Attachment {
+                let (is_inherited, former) = (false, FormerSession::None);
+                let attachment = Attachment {
                     seat,
                     pid,
-                    has,
+                    received_up_to,
                     replay,
                     gaps,
-                    resumed,
-                    is_carried,
+                    transport_loss,
+                    is_inherited,
                     former,
                     last_node: Some(before.node),
                 };
-                Ok(Resumed::Whole(Box::new(whole)))
+                Ok(ResumeOutcome::Recovered(Box::new(attachment)))
             }
-            Err(MOVED) => Err(PassingRefusal::Cut("another connection has taken over its session")),
+            Err(MOVED_REASON) => Err(AttachError::Cut("another connection has taken over its session")),
             Err(why) => {
-                self.metrics.replay_refused(why);
-                tracing::info!(sid = %holder.sid, why, "the messages that a client missed cannot be replayed. It gets a new session");
-                Ok(Resumed::NotWhole(holder))
+                self.metrics.count_refused_replay(why);
+                tracing::info!(sid = %epoch.sid, why, "the messages that a client missed cannot be replayed. It gets a new session");
+                Ok(ResumeOutcome::ReplayIncomplete(epoch))
             }
         }
     }
 
-    fn missed(&self, client: &IdentifiedClient, holder: &Holder, seam: Position) -> Result<Replay, &'static str> {
+    fn read_replay(
+        &self,
+        client: &IdentifiedClient,
+        epoch: &SessionEpoch,
+        seam: Position,
+    ) -> Result<Replay, &'static str> {
         let offset = match &client.offset {
             Some(offset) => self.encoder.position(offset).ok_or("foreign")?,
             // The client has received nothing yet, so it gets everything since the session's first position.
@@ -118,9 +123,9 @@ impl Chat {
         self.store.read(|state| {
             // The session has ended since it was resumed, for example because an operator has disconnected the user. The
             // player is about to end its seat, and the client with it.
-            let Some(session) = state.session(&holder.sid) else { return Ok(Replay::default()) };
-            let session = Some(session).filter(|session| session.generation == holder.generation);
-            state.replay(&session.ok_or(MOVED)?, offset, seam, limit).map_err(|why| why.as_str())
+            let Some(session) = state.session(&epoch.sid) else { return Ok(Replay::default()) };
+            let session = Some(session).filter(|session| session.generation == epoch.generation);
+            state.replay(&session.ok_or(MOVED_REASON)?, offset, seam, limit).map_err(|why| why.as_str())
         })
     }
 }

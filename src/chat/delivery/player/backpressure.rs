@@ -16,50 +16,50 @@ use crate::chat::delivery::seat::Seat;
 
 /// Timeout of a single wait. Writers and clients may wait this long for a CPU on a busy machine. The other clients
 /// hardly notice it.
-const ONCE: Duration = Duration::from_millis(200);
+const SINGLE_WAIT_MAX: Duration = Duration::from_millis(200);
 /// The player earns waiting time at the rate of its other time divided by this.
-const SHARE: u32 = 4;
+const WAIT_TIME_DIVISOR: u32 = 4;
 /// Maximum waiting time that can accumulate.
-const SAVED_MAX: Duration = Duration::from_millis(500);
+const BUDGET_MAX: Duration = Duration::from_millis(500);
 
 /// Token bucket for the time that the player may spend on waiting.
-pub struct PlayerPace {
-    saved: Duration,
+pub struct WaitBudget {
+    balance: Duration,
     since: Instant,
 }
 
-impl PlayerPace {
+impl WaitBudget {
     pub fn new(now: Instant) -> Self {
-        Self { saved: SAVED_MAX, since: now }
+        Self { balance: BUDGET_MAX, since: now }
     }
 
     /// Waits until each of these seats has half of its queue free or has ended, or until the timeout.
-    pub async fn ease(&mut self, half_full: &[Arc<Seat>]) {
+    pub async fn wait_for_writers(&mut self, half_full: &[Arc<Seat>]) {
         if half_full.is_empty() {
             return;
         }
-        let longest = self.longest_wait(Instant::now());
+        let longest = self.next_timeout(Instant::now());
         let all = async {
             for seat in half_full {
-                seat.eased().await;
+                seat.wait_for_capacity().await;
             }
         };
         // Clients that remain after the timeout count as not reading.
         timeout(longest, all).await.ok();
-        self.has_waited(Instant::now());
+        self.charge_wait(Instant::now());
     }
 
     /// Refills the budget, and returns the timeout of a wait that begins now. The time since the last wait was spent on
     /// playing.
-    fn longest_wait(&mut self, now: Instant) -> Duration {
-        self.saved = (self.saved + now.saturating_duration_since(self.since) / SHARE).min(SAVED_MAX);
+    fn next_timeout(&mut self, now: Instant) -> Duration {
+        self.balance = (self.balance + now.saturating_duration_since(self.since) / WAIT_TIME_DIVISOR).min(BUDGET_MAX);
         self.since = now;
-        ONCE.min(self.saved)
+        SINGLE_WAIT_MAX.min(self.balance)
     }
 
     /// Deducts a wait that ends now from the budget.
-    fn has_waited(&mut self, now: Instant) {
-        self.saved = self.saved.saturating_sub(now.saturating_duration_since(self.since));
+    fn charge_wait(&mut self, now: Instant) {
+        self.balance = self.balance.saturating_sub(now.saturating_duration_since(self.since));
         self.since = now;
     }
 }
@@ -69,14 +69,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_that_do_not_read_cost_a_share_of_the_time() {
+    fn waits_for_stalled_clients_stay_within_the_budget() {
         let mut now = Instant::now();
-        let mut pace = PlayerPace::new(now);
+        let mut budget = WaitBudget::new(now);
         let mut wait = |work: u64| {
             now += Duration::from_millis(work);
-            let longest = pace.longest_wait(now);
+            let longest = budget.next_timeout(now);
             now += longest;
-            pace.has_waited(now);
+            budget.charge_wait(now);
             longest.as_millis()
         };
         assert_eq!([wait(0), wait(0), wait(0), wait(0)], [200, 200, 100, 0]);

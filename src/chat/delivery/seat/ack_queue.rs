@@ -8,34 +8,34 @@
 use std::collections::VecDeque;
 
 /// One slot for each command that has begun and is not acked. The caller limits their number.
-pub struct AnswerQueue<T> {
+pub struct AckQueue<T> {
     /// Number of the first slot.
     first: u64,
-    places: VecDeque<Option<T>>,
+    slots: VecDeque<Option<T>>,
 }
 
-impl<T> Default for AnswerQueue<T> {
+impl<T> Default for AckQueue<T> {
     fn default() -> Self {
-        Self { first: 0, places: VecDeque::new() }
+        Self { first: 0, slots: VecDeque::new() }
     }
 }
 
-impl<T> AnswerQueue<T> {
+impl<T> AckQueue<T> {
     /// Appends an empty slot and returns its number.
-    pub fn begin(&mut self) -> u64 {
-        self.places.push_back(None);
-        self.first + self.places.len() as u64 - 1
+    pub fn reserve_slot(&mut self) -> u64 {
+        self.slots.push_back(None);
+        self.first + self.slots.len() as u64 - 1
     }
 
     /// Stores an ack in its slot. Returns all acks that are due now, in order.
-    pub fn put(&mut self, number: u64, answer: T) -> Vec<T> {
-        let place = number.checked_sub(self.first).and_then(|nth| self.places.get_mut(nth as usize));
-        if let Some(place) = place {
-            *place = Some(answer);
+    pub fn fill_slot(&mut self, number: u64, ack: T) -> Vec<T> {
+        let slot = number.checked_sub(self.first).and_then(|nth| self.slots.get_mut(nth as usize));
+        if let Some(slot) = slot {
+            *slot = Some(ack);
         }
         let mut due = Vec::new();
-        while let Some(Some(_)) = self.places.front() {
-            due.extend(self.places.pop_front().flatten());
+        while let Some(Some(_)) = self.slots.front() {
+            due.extend(self.slots.pop_front().flatten());
             self.first += 1;
         }
         due
@@ -47,14 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_early_answer_waits_for_those_before_it() {
-        let mut answers = AnswerQueue::default();
-        let [one, two, three] = [(); 3].map(|()| answers.begin());
-        assert!(answers.put(two, "refused").is_empty());
-        assert_eq!(answers.put(one, "played"), ["played", "refused"]);
-        assert_eq!(answers.put(three, "played"), ["played"]);
-        let four = answers.begin();
-        assert_eq!(answers.put(four, "played"), ["played"]);
-        assert!(answers.put(one, "twice").is_empty());
+    fn early_ack_waits_for_preceding_acks() {
+        let mut acks = AckQueue::default();
+        let [one, two, three] = [(); 3].map(|()| acks.reserve_slot());
+        assert!(acks.fill_slot(two, "refused").is_empty());
+        assert_eq!(acks.fill_slot(one, "played"), ["played", "refused"]);
+        assert_eq!(acks.fill_slot(three, "played"), ["played"]);
+        let four = acks.reserve_slot();
+        assert_eq!(acks.fill_slot(four, "played"), ["played"]);
+        assert!(acks.fill_slot(one, "twice").is_empty());
     }
 }

@@ -1,74 +1,84 @@
 //! Gives a seat its socket, and writes the replay and then all waiting packets to it.
 
-use super::{Gone, Live, Seat, SeatPacket, Stage};
+use super::{LiveSocket, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
-    chat::wire::server_events::Played,
-    socketio::{Encoded, Outlet},
+    chat::wire::server_events::PlayedEvent,
+    socketio::{EncodedEvent, Outlet},
 };
 
 impl Seat {
     /// Claims the seat for the task that will give it its socket. Only the first call succeeds.
-    pub fn claim(&self) -> Result<(), Gone> {
+    pub fn claim(&self) -> Result<(), SeatGone> {
         match &mut *self.stage.lock() {
-            Stage::Waiting { taken, .. } if !*taken => {
-                *taken = true;
+            SeatStage::Waiting { claimed, .. } if !*claimed => {
+                *claimed = true;
                 Ok(())
             }
-            _ => Err(Gone),
+            _ => Err(SeatGone),
         }
     }
 
     /// Attaches the socket, after [`Seat::claim`]. Writes `ready` if there is one, then the replay, then the packets
     /// that were queued meanwhile, no faster than the stream sends them (backpressure). Then the seat is live.
-    pub async fn take(&self, outlet: Outlet, ready: Option<&Encoded>, replay: Vec<Played>) -> Result<(), Gone> {
-        if matches!(*self.stage.lock(), Stage::Gone) {
-            return Err(Gone);
+    pub async fn attach_socket(
+        &self,
+        outlet: Outlet,
+        ready: Option<&EncodedEvent>,
+        replay: Vec<PlayedEvent>,
+    ) -> Result<(), SeatGone> {
+        if matches!(*self.stage.lock(), SeatStage::Gone) {
+            return Err(SeatGone);
         }
-        if self.replay(&outlet, ready, replay).await.is_err() {
+        if self.write_replay(&outlet, ready, replay).await.is_err() {
             self.vacate();
-            return Err(Gone);
+            return Err(SeatGone);
         }
         self.go_live(outlet).await
     }
 
-    async fn replay(&self, outlet: &Outlet, ready: Option<&Encoded>, replay: Vec<Played>) -> Result<(), Gone> {
-        ready.map_or(Ok(()), |ready| outlet.event(ready)).map_err(|_| Gone)?;
+    async fn write_replay(
+        &self,
+        outlet: &Outlet,
+        ready: Option<&EncodedEvent>,
+        replay: Vec<PlayedEvent>,
+    ) -> Result<(), SeatGone> {
+        ready.map_or(Ok(()), |ready| outlet.send_event(ready)).map_err(|_| SeatGone)?;
         for packet in replay.into_iter().map(SeatPacket::Event) {
-            outlet.transport().drained(self.room_for(&packet)).await;
-            self.pass(outlet, packet)?;
+            outlet.transport().drained(self.queue_threshold(&packet)).await;
+            self.send_packet(outlet, packet)?;
         }
         Ok(())
     }
 
     /// Maximum queue size at which this packet may be added: half the limit, less if the packet needs more than the
     /// other half.
-    fn room_for(&self, packet: &SeatPacket) -> usize {
-        self.half().min(self.bounds.queue_bytes_max.saturating_sub(self.size(packet)))
+    fn queue_threshold(&self, packet: &SeatPacket) -> usize {
+        self.half_queue_bytes().min(self.bounds.queue_bytes_max.saturating_sub(self.packet_bytes(packet)))
     }
 
     /// Moves the queued packets to the socket in batches, so that the player can add more in between. The last batch
     /// makes the seat live.
-    async fn go_live(&self, outlet: Outlet) -> Result<(), Gone> {
+    async fn go_live(&self, outlet: Outlet) -> Result<(), SeatGone> {
         loop {
-            let room = {
+            let threshold = {
                 let mut stage = self.stage.lock();
-                let Stage::Waiting { queue, bytes, .. } = &mut *stage else { return Err(Gone) };
-                let fits = |packet: &mut SeatPacket| outlet.transport().queued_bytes() <= self.room_for(packet);
+                let SeatStage::Waiting { queue, bytes, .. } = &mut *stage else { return Err(SeatGone) };
+                let fits = |packet: &mut SeatPacket| outlet.transport().queued_bytes() <= self.queue_threshold(packet);
                 while let Some(packet) = queue.pop_front_if(fits) {
-                    *bytes -= self.size(&packet).min(*bytes);
-                    if self.pass(&outlet, packet).is_err() {
-                        self.leave(stage);
-                        return Err(Gone);
+                    *bytes -= self.packet_bytes(&packet).min(*bytes);
+                    if self.send_packet(&outlet, packet).is_err() {
+                        self.mark_gone(stage);
+                        return Err(SeatGone);
                     }
                 }
                 let Some(next) = queue.front() else {
-                    *stage = Stage::Live(Live { outlet, held: Vec::new() });
+                    *stage = SeatStage::Live(LiveSocket { outlet, held: Vec::new() });
                     self.settled.notify_waiters();
                     return Ok(());
                 };
-                self.room_for(next)
+                self.queue_threshold(next)
             };
-            outlet.transport().drained(room).await;
+            outlet.transport().drained(threshold).await;
         }
     }
 }

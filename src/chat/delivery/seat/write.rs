@@ -2,176 +2,179 @@
 
 use serde_json::value::RawValue;
 
-use super::{Fill, Gone, Live, Seat, SeatPacket, Stage};
+use super::{LiveSocket, QueueChange, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
-    chat::wire::server_events::Played,
-    socketio::{Ack, Encoded, Lost, Outlet},
-    workarounds::{burst::LastBurst, flush_marker},
+    chat::wire::server_events::PlayedEvent,
+    socketio::{Ack, EncodedEvent, Outlet, OutletError},
+    workarounds::{burst::BurstCache, flush_marker},
 };
 
 /// Maximum number of packets that may wait for a socket. `queue_bytes_max` limits their bytes. The seat is evicted if
 /// either limit is exceeded.
-const WAITING_MAX: usize = 16_384;
+const WAITING_PACKETS_MAX: usize = 16_384;
 /// Maximum number of events that a seat holds before it writes them.
-const HELD_MAX: usize = 256;
+const HELD_EVENTS_MAX: usize = 256;
 
 impl Seat {
     /// Writes an event of the log.
-    pub fn event(&self, event: &Played) -> Result<Fill, Gone> {
+    pub fn write_event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> {
         self.write(SeatPacket::Event(event.clone()))
     }
 
     /// Writes an event that the player makes but that is not an entry of the log. It is ordered with the other packets,
     /// and is not replayed.
-    pub fn live(&self, event: &Encoded) -> Result<Fill, Gone> {
-        self.write(SeatPacket::Live(event.clone()))
+    pub fn write_unlogged(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> {
+        self.write(SeatPacket::Unlogged(event.clone()))
     }
 
     /// Writes an event of the log, or holds it briefly for a batch. Writing twenty packets at once takes little longer
     /// than writing one.
-    pub fn event_soon(&self, event: &Played) -> Result<Fill, Gone> {
-        self.hold(self.form_of(event)).map_or_else(|| self.event(event), Ok)
+    pub fn batch_event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> {
+        self.hold_event(self.encoding_of(event)).map_or_else(|| self.write_event(event), Ok)
     }
 
     /// The same as [`Seat::write_unlogged`], but the event may be held briefly for a batch.
-    pub fn live_soon(&self, event: &Encoded) -> Result<Fill, Gone> {
-        self.hold(event).map_or_else(|| self.live(event), Ok)
+    pub fn batch_unlogged(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> {
+        self.hold_event(event).map_or_else(|| self.write_unlogged(event), Ok)
     }
 
     /// Holds an event. `None` if the seat is not live, or its batch is full.
-    fn hold(&self, event: &Encoded) -> Option<Fill> {
-        let Stage::Live(Live { held, .. }) = &mut *self.stage.lock() else { return None };
-        (held.len() < HELD_MAX).then(|| {
+    fn hold_event(&self, event: &EncodedEvent) -> Option<QueueChange> {
+        let SeatStage::Live(LiveSocket { held, .. }) = &mut *self.stage.lock() else { return None };
+        (held.len() < HELD_EVENTS_MAX).then(|| {
             held.push(event.clone());
-            if held.len() == 1 { Fill::Held } else { Fill::Unchanged }
+            if held.len() == 1 { QueueChange::Held } else { QueueChange::Unchanged }
         })
     }
 
     /// Writes the events that the seat holds.
-    pub fn flush(&self) -> Result<Fill, Gone> {
-        self.flush_like(&mut LastBurst::default())
+    pub fn flush(&self) -> Result<QueueChange, SeatGone> {
+        self.flush_sharing_burst(&mut BurstCache::default())
     }
 
     /// The same as [`Seat::flush`]. The seat shares the `last` burst if it holds the same events.
-    pub fn flush_like(&self, last: &mut LastBurst) -> Result<Fill, Gone> {
+    pub fn flush_sharing_burst(&self, last: &mut BurstCache) -> Result<QueueChange, SeatGone> {
         self.write_all(None, last)
     }
 
     /// Writes an ack.
-    pub fn ack(&self, ack: Ack, answer: Box<RawValue>) -> Result<Fill, Gone> {
-        self.write(SeatPacket::Ack(ack, answer))
+    pub fn write_ack(&self, ack: Ack, body: Box<RawValue>) -> Result<QueueChange, SeatGone> {
+        self.write(SeatPacket::Ack(ack, body))
     }
 
     /// Writes an ack that may be larger than the queue's limit. Call it after [`Seat::replay_finished`] and
     /// [`Seat::wait_for_capacity`].
-    pub fn page(&self, ack: Ack, answer: &RawValue) -> Result<(), Gone> {
+    pub fn write_page(&self, ack: Ack, body: &RawValue) -> Result<(), SeatGone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
-            Stage::Live(live) => {
-                let held = self.pass_held(live, &mut LastBurst::default());
-                held.and_then(|()| live.outlet.page(ack, answer).map_err(|lost| self.count(lost)))
+            SeatStage::Live(live) => {
+                let held = self.send_held(live, &mut BurstCache::default());
+                held.and_then(|()| live.outlet.send_large_ack(ack, body).map_err(|lost| self.handle_write_error(lost)))
             }
-            _ => return Err(Gone),
+            _ => return Err(SeatGone),
         };
         if written.is_err() {
-            self.leave(stage);
+            self.mark_gone(stage);
         }
         written
     }
 
     /// Sends an event that may be lost. A seat without a socket drops it.
-    pub fn volatile(&self, event: &Encoded) {
-        if let Stage::Live(live) = &*self.stage.lock() {
-            live.outlet.volatile(event);
+    pub fn write_volatile(&self, event: &EncodedEvent) {
+        if let SeatStage::Live(live) = &*self.stage.lock() {
+            live.outlet.send_volatile(event);
         }
     }
 
     /// Writes an event that is not in the log, on a best-effort basis.
-    pub fn notice(&self, event: &Encoded) {
+    pub fn write_notice(&self, event: &EncodedEvent) {
         // An error needs no handling: the socket is closed then anyway.
         if self.is_live() {
-            _ = self.live(event);
+            _ = self.write_unlogged(event);
         }
     }
 
     /// Waits until everything that was emitted to the seat's WebSocket so far is written. The count of queued bytes
     /// does not show that, because it excludes the acks and events that handlers send to a single socket.
-    pub async fn written(&self) -> Result<(), Gone> {
-        let transport = self.transport().ok_or(Gone)?;
-        let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(Gone)?;
+    pub async fn wait_until_written(&self) -> Result<(), SeatGone> {
+        let transport = self.transport().ok_or(SeatGone)?;
+        let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(SeatGone)?;
         self.flush()?;
-        transport.substitute(flush_marker::remove(self.ns.as_str()));
-        socket.emit(flush_marker::EVENT, &[(); 0]).map_err(|_| Gone)?;
-        transport.unarmed().await;
+        transport.substitute(flush_marker::removal(self.ns.as_str()));
+        socket.emit(flush_marker::EVENT_NAME, &[(); 0]).map_err(|_| SeatGone)?;
+        transport.edits_applied().await;
         Ok(())
     }
 
-    fn write(&self, packet: SeatPacket) -> Result<Fill, Gone> {
-        self.write_all(Some(packet), &mut LastBurst::default())
+    fn write(&self, packet: SeatPacket) -> Result<QueueChange, SeatGone> {
+        self.write_all(Some(packet), &mut BurstCache::default())
     }
 
     /// Writes the held events, then this packet.
-    fn write_all(&self, packet: Option<SeatPacket>, last: &mut LastBurst) -> Result<Fill, Gone> {
+    fn write_all(&self, packet: Option<SeatPacket>, last: &mut BurstCache) -> Result<QueueChange, SeatGone> {
         let mut stage = self.stage.lock();
         let written = match &mut *stage {
-            Stage::Gone => return Err(Gone),
-            Stage::Live(live) => {
-                let is_above = |live: &Live| live.outlet.transport().queued_bytes() > self.half();
+            SeatStage::Gone => return Err(SeatGone),
+            SeatStage::Live(live) => {
+                let is_above = |live: &LiveSocket| live.outlet.transport().queued_bytes() > self.half_queue_bytes();
                 let was_above = is_above(live);
-                let held = self.pass_held(live, last);
-                let written = held.and_then(|()| packet.map_or(Ok(()), |packet| self.pass(&live.outlet, packet)));
-                written.map(|()| if is_above(live) && !was_above { Fill::HalfFull } else { Fill::Unchanged })
+                let held = self.send_held(live, last);
+                let written =
+                    held.and_then(|()| packet.map_or(Ok(()), |packet| self.send_packet(&live.outlet, packet)));
+                written
+                    .map(|()| if is_above(live) && !was_above { QueueChange::HalfFull } else { QueueChange::Unchanged })
             }
-            Stage::Waiting { queue, bytes, .. } => {
-                let Some(packet) = packet else { return Ok(Fill::Unchanged) };
-                *bytes += self.size(&packet);
+            SeatStage::Waiting { queue, bytes, .. } => {
+                let Some(packet) = packet else { return Ok(QueueChange::Unchanged) };
+                *bytes += self.packet_bytes(&packet);
                 queue.push_back(packet);
-                let fits = *bytes <= self.bounds.queue_bytes_max && queue.len() <= WAITING_MAX;
-                fits.then_some(Fill::Unchanged)
-                    .ok_or_else(|| self.too_slow("more messages arrived since it reconnected than its queue can hold"))
+                let fits = *bytes <= self.bounds.queue_bytes_max && queue.len() <= WAITING_PACKETS_MAX;
+                fits.then_some(QueueChange::Unchanged).ok_or_else(|| {
+                    self.cut_slow_client("more messages arrived since it reconnected than its queue can hold")
+                })
             }
         };
         if written.is_err() {
-            self.leave(stage);
+            self.mark_gone(stage);
         }
         written
     }
 
-    fn pass_held(&self, live: &mut Live, last: &mut LastBurst) -> Result<(), Gone> {
-        live.outlet.events(&std::mem::take(&mut live.held), last).map_err(|lost| self.count(lost))
+    fn send_held(&self, live: &mut LiveSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
+        live.outlet.send_events(&std::mem::take(&mut live.held), last).map_err(|lost| self.handle_write_error(lost))
     }
 
-    pub(super) fn pass(&self, outlet: &Outlet, packet: SeatPacket) -> Result<(), Gone> {
+    pub(super) fn send_packet(&self, outlet: &Outlet, packet: SeatPacket) -> Result<(), SeatGone> {
         let done = match packet {
-            SeatPacket::Event(event) => outlet.event(self.form_of(&event)),
-            SeatPacket::Live(event) => outlet.event(&event),
-            SeatPacket::Ack(ack, answer) => outlet.ack(ack, &answer),
+            SeatPacket::Event(event) => outlet.send_event(self.encoding_of(&event)),
+            SeatPacket::Unlogged(event) => outlet.send_event(&event),
+            SeatPacket::Ack(ack, body) => outlet.send_ack(ack, &body),
         };
-        done.map_err(|lost| self.count(lost))
+        done.map_err(|lost| self.handle_write_error(lost))
     }
 
     /// Handles an error of the outlet. A slow client is counted once, because its seat ends with the first error.
-    fn count(&self, lost: Lost) -> Gone {
+    fn handle_write_error(&self, lost: OutletError) -> SeatGone {
         match lost {
-            Lost::Full => self.too_slow("its queue is full"),
-            Lost::Closed => Gone,
+            OutletError::Full => self.cut_slow_client("its queue is full"),
+            OutletError::Closed => SeatGone,
         }
     }
 
     /// Cuts the transport and logs the reason for operators. The client does not read, so it cannot be notified.
-    fn too_slow(&self, why: &str) -> Gone {
+    fn cut_slow_client(&self, why: &str) -> SeatGone {
         self.bounds.slow.inc();
-        self.cut();
+        self.cut_transport();
         let (sid, user, bound) = (&self.holder.sid, &self.user, self.bounds.queue_bytes_max);
         tracing::info!(%sid, %user, bound, "a client reads too slowly. It is disconnected, and recovers: {why}");
-        Gone
+        SeatGone
     }
 
-    pub(super) fn size(&self, packet: &SeatPacket) -> usize {
+    pub(super) fn packet_bytes(&self, packet: &SeatPacket) -> usize {
         match packet {
-            SeatPacket::Event(event) => event.with_offset.bytes(self.ns.as_str()),
-            SeatPacket::Live(event) => event.bytes(self.ns.as_str()),
-            SeatPacket::Ack(_, answer) => answer.get().len() + 32,
+            SeatPacket::Event(event) => event.with_offset.wire_bytes(self.ns.as_str()),
+            SeatPacket::Unlogged(event) => event.wire_bytes(self.ns.as_str()),
+            SeatPacket::Ack(_, body) => body.get().len() + 32,
         }
     }
 }

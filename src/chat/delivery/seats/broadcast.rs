@@ -7,7 +7,7 @@ use std::{
 
 use moim_raft::command::{Broadcast, Namespace, Position, Sid};
 
-use super::{Seats, Touched};
+use super::{FanoutWriter, Seats};
 use crate::chat::delivery::seat::Seat;
 
 /// The socket rooms of this node's seats at the played position, indexed by room and by sid.
@@ -45,26 +45,32 @@ impl SocketRooms {
 }
 
 impl Seats {
-    pub(super) fn socket_rooms(&self, sid: &Sid, rooms: Vec<String>, joined: bool) {
+    pub(super) fn update_socket_rooms(&self, sid: &Sid, rooms: Vec<String>, joined: bool) {
         let mut tables = self.tables.lock();
-        let Some(ns) = tables.seats.get(sid).map(|place| place.seat.ns.clone()) else { return };
+        let Some(ns) = tables.seats.get(sid).map(|record| record.seat.ns.clone()) else { return };
         let change = if joined { SocketRooms::join } else { SocketRooms::leave };
         rooms.into_iter().for_each(|room| change(&mut tables.socket_rooms, sid, &ns, room));
     }
 
-    pub(super) fn broadcast(&self, position: Position, ns: &Namespace, broadcast: &Broadcast, touched: &mut Touched) {
+    pub(super) fn play_broadcast(
+        &self,
+        position: Position,
+        ns: &Namespace,
+        broadcast: &Broadcast,
+        fanout: &mut FanoutWriter,
+    ) {
         let tables = self.tables.lock();
         let [named, except] = [&broadcast.rooms, &broadcast.except].map(|rooms| tables.socket_rooms.sids(ns, rooms));
         let all = broadcast.rooms.is_empty().then(|| tables.seats.values()).into_iter().flatten();
-        let places = named.iter().filter_map(|sid| tables.seats.get(sid)).chain(all);
-        let seats = places.map(|place| &place.seat).filter(|seat| seat.ns == *ns).cloned();
+        let records = named.iter().filter_map(|sid| tables.seats.get(sid)).chain(all);
+        let seats = records.map(|record| &record.seat).filter(|seat| seat.ns == *ns).cloned();
         let (mut skipped, receivers): (Vec<Arc<Seat>>, _) = seats.partition(|seat| except.contains(&seat.holder.sid));
         drop(tables);
         if !receivers.is_empty() {
-            let event = self.encoder.broadcast(position, broadcast);
-            touched.write(receivers, |seat| seat.event(&event));
+            let event = self.encoder.encode_broadcast(position, broadcast);
+            fanout.write(receivers, |seat| seat.write_event(&event));
         }
         skipped.retain(|seat| seat.wants_offsets());
-        touched.write(skipped, |seat| seat.event(&self.encoder.skipped(position)));
+        fanout.write(skipped, |seat| seat.write_event(&self.encoder.encode_offset_only(position)));
     }
 }

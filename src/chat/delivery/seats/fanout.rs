@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use crate::{
     chat::{
-        delivery::seat::{Fill, Gone, Seat},
-        wire::server_events::Played,
+        delivery::seat::{QueueChange, Seat, SeatGone},
+        wire::server_events::PlayedEvent,
     },
-    socketio::Encoded,
-    workarounds::burst::LastBurst,
+    socketio::EncodedEvent,
+    workarounds::burst::BurstCache,
 };
 
 /// Minimum number of this node's seats in a room for its events to be batched.
-const CROWD: usize = 32;
+const LARGE_ROOM_SEATS_MIN: usize = 32;
 /// Maximum size of the batched messages, in bytes.
-const GATHERED_MAX: usize = 32 << 10;
+const BATCH_BYTES_MAX: usize = 32 << 10;
 
 /// Writes events to seats, and tracks the seats that the player has to flush or wait for.
 #[derive(Default)]
-pub struct Touched {
+pub struct FanoutWriter {
     /// Seats whose queue became half full.
     pub half_full: Vec<Arc<Seat>>,
     /// Seats that hold events, which have to be flushed soon.
@@ -29,59 +29,63 @@ pub struct Touched {
     /// True while the next message may be batched, because another command waits behind it.
     pub may_gather: bool,
     /// Size of the messages that seats hold, in bytes.
-    gathered: usize,
+    batched_bytes: usize,
 }
 
-impl Touched {
+impl FanoutWriter {
     /// Writes one packet to each seat. A seat that cannot accept it ends itself, and its loss is reported later
     /// ([`Seats::abandoned`](super::Seats::abandoned)).
-    pub(super) fn write(&mut self, seats: Vec<Arc<Seat>>, mut write: impl FnMut(&Seat) -> Result<Fill, Gone>) {
+    pub(super) fn write(
+        &mut self,
+        seats: Vec<Arc<Seat>>,
+        mut write: impl FnMut(&Seat) -> Result<QueueChange, SeatGone>,
+    ) {
         for seat in seats {
             match write(&seat) {
-                Ok(Fill::HalfFull) => self.half_full.push(seat),
-                Ok(Fill::Held) => self.holding.push(seat),
-                Ok(Fill::Unchanged) | Err(Gone) => {}
+                Ok(QueueChange::HalfFull) => self.half_full.push(seat),
+                Ok(QueueChange::Held) => self.holding.push(seat),
+                Ok(QueueChange::Unchanged) | Err(SeatGone) => {}
             }
         }
     }
 
     /// Writes a message of this size, or adds it to the batch. A burst fills only a small part of a seat's `queue`, so
     /// that the player can wait for slow writers in between.
-    pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &Played, bytes: usize, queue: usize) {
-        let bytes_max = GATHERED_MAX.min(queue / 8);
-        if self.gathered + bytes > bytes_max {
+    pub(super) fn write_message(&mut self, seats: Vec<Arc<Seat>>, event: &PlayedEvent, bytes: usize, queue: usize) {
+        let bytes_max = BATCH_BYTES_MAX.min(queue / 8);
+        if self.batched_bytes + bytes > bytes_max {
             self.flush_messages();
         }
-        if seats.len() < CROWD || bytes > bytes_max || !(self.may_gather || self.gathered > 0) {
-            return self.write(seats, |seat| seat.event(event));
+        if seats.len() < LARGE_ROOM_SEATS_MIN || bytes > bytes_max || !(self.may_gather || self.batched_bytes > 0) {
+            return self.write(seats, |seat| seat.write_event(event));
         }
-        self.gathered += bytes;
-        self.write(seats, |seat| seat.event_soon(event));
+        self.batched_bytes += bytes;
+        self.write(seats, |seat| seat.batch_event(event));
     }
 
     /// Writes an event of the log that is not a message.
-    pub(super) fn write_minor(&mut self, seats: Vec<Arc<Seat>>, event: &Played) {
-        let write = if seats.len() >= CROWD { Seat::event_soon } else { Seat::event };
+    pub(super) fn write_non_message(&mut self, seats: Vec<Arc<Seat>>, event: &PlayedEvent) {
+        let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_event } else { Seat::write_event };
         self.write(seats, |seat| write(seat, event));
     }
 
     /// Writes an event that is not in the log.
-    pub(super) fn write_live(&mut self, seats: Vec<Arc<Seat>>, event: &Encoded) {
-        let write = if seats.len() >= CROWD { Seat::live_soon } else { Seat::live };
+    pub(super) fn write_unlogged(&mut self, seats: Vec<Arc<Seat>>, event: &EncodedEvent) {
+        let write = if seats.len() >= LARGE_ROOM_SEATS_MIN { Seat::batch_unlogged } else { Seat::write_unlogged };
         self.write(seats, |seat| write(seat, event));
     }
 
     /// Writes the events that the seats hold, if there are messages among them.
     pub fn flush_messages(&mut self) {
-        if self.gathered > 0 {
+        if self.batched_bytes > 0 {
             self.flush();
         }
     }
 
     /// Writes the events that the seats hold.
     pub fn flush(&mut self) {
-        let (holding, mut last) = (std::mem::take(&mut self.holding), LastBurst::default());
-        self.gathered = 0;
-        self.write(holding, |seat| seat.flush_like(&mut last));
+        let (holding, mut last) = (std::mem::take(&mut self.holding), BurstCache::default());
+        self.batched_bytes = 0;
+        self.write(holding, |seat| seat.flush_sharing_burst(&mut last));
     }
 }

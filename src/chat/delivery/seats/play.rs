@@ -2,9 +2,11 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use moim_raft::command::{Attached, Effect, Holder, Namespace, Position, Room, RoomEntry, Sid, Stamp, Unseated, User};
+use moim_raft::command::{
+    AttachedSession, Effect, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, UnseatReason, User,
+};
 
-use super::{Seats, Touched, tables::SeatRooms};
+use super::{FanoutWriter, Seats, tables::SeatRooms};
 use crate::chat::{
     delivery::{
         seat::{Seat, SeatBounds},
@@ -15,36 +17,38 @@ use crate::chat::{
 
 impl Seats {
     /// Plays one effect. Seats whose queue became half full, or that hold events now, are recorded in `fanout`.
-    pub fn play(&self, position: Position, effect: Effect, touched: &mut Touched) {
+    pub fn play(&self, position: Position, effect: Effect, fanout: &mut FanoutWriter) {
         match effect {
-            Effect::Entry { ns, room, entry } => self.entry(&ns, &room, &entry, touched),
+            Effect::Entry { ns, room, entry } => self.play_entry(&ns, &room, &entry, fanout),
             Effect::Presence { ns, user, rooms, online, seen } => {
-                rooms.iter().for_each(|room| self.presence(&ns, room, &user, online, seen, touched));
+                rooms.iter().for_each(|room| self.play_presence(&ns, room, &user, online, seen, fanout));
             }
-            Effect::Changed { ns, room, position, change } => self.changed(&ns, &room, position, &change, touched),
-            Effect::Marked { position, mark } => self.marked(position, mark, touched),
-            Effect::Seated(attached) if attached.node == self.node => self.seat(position, attached),
+            Effect::Changed { ns, room, position, change } => {
+                self.play_message_change(&ns, &room, position, &change, fanout)
+            }
+            Effect::Marked { position, mark } => self.play_read_mark(position, mark, fanout),
+            Effect::Seated(attached) if attached.node == self.node => self.add_seat(position, attached),
             Effect::Seated(_) => {}
-            Effect::Unseated { holder, why, .. } => self.unseat(&holder, why),
-            Effect::Member { ns, user, room, joined } => self.member(&ns, &user, &room, joined),
-            Effect::Granted { ns, user, room } => self.grant(&ns, &user, &room),
-            Effect::RoomDeleted { ns, room, entry } => self.room_deleted(&ns, &room, &entry, touched),
+            Effect::Unseated { holder: epoch, why, .. } => self.remove_seat(&epoch, why),
+            Effect::Member { ns, user, room, joined } => self.update_membership(&ns, &user, &room, joined),
+            Effect::Granted { ns, user, room } => self.grant_room(&ns, &user, &room),
+            Effect::RoomDeleted { ns, room, entry } => self.play_room_deletion(&ns, &room, &entry, fanout),
             Effect::Entered { sid, ns, room, entered } => {
-                self.change(&sid, &ns, &room, entered, |place| &mut place.entered);
+                self.update_room_set(&sid, &ns, &room, entered, |record| &mut record.entered);
             }
             Effect::Silenced { sid, ns, room, silenced } => {
-                self.change(&sid, &ns, &room, silenced, |place| &mut place.silenced);
+                self.update_room_set(&sid, &ns, &room, silenced, |record| &mut record.silenced);
             }
-            Effect::SocketRooms { sid, rooms, joined } => self.socket_rooms(&sid, rooms, joined),
-            Effect::Broadcast { ns, broadcast } => self.broadcast(position, &ns, &broadcast, touched),
+            Effect::SocketRooms { sid, rooms, joined } => self.update_socket_rooms(&sid, rooms, joined),
+            Effect::Broadcast { ns, broadcast } => self.play_broadcast(position, &ns, &broadcast, fanout),
             // A change of another node does not concern these seats. The player handles changes of this node.
             Effect::Down { .. } | Effect::Up { .. } | Effect::Draining { .. } => {}
         }
     }
 
-    fn seat(&self, seam: Position, attached: Attached) {
-        let Attached { holder, ns, user, rooms, entered, silenced, granted, gap_ms, .. } = attached;
-        let sid = holder.sid.clone();
+    fn add_seat(&self, seam: Position, attached: AttachedSession) {
+        let AttachedSession { holder: epoch, ns, user, rooms, entered, silenced, granted, gap_ms, .. } = attached;
+        let sid = epoch.sid.clone();
         // There is no pending attach if the session was not opened by a client of this node. Then the default rights
         // apply.
         let rights = self.tables.lock().expected.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
@@ -55,8 +59,8 @@ impl Seats {
             received.filter(|room| granted.contains(room) || rights.may_read(room.as_str())).cloned().collect();
         all.sort_unstable();
         all.dedup();
-        let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow.clone() };
-        let mut seat = Seat::new(holder, ns.clone(), user.clone(), seam, all.clone(), bounds);
+        let bounds = SeatBounds { queue_bytes_max: self.queue_bytes_max, slow: self.slow_consumers.clone() };
+        let mut seat = Seat::new(epoch, ns.clone(), user.clone(), seam, all.clone(), bounds);
         seat.gap = gap_ms.map(Duration::from_millis);
         let seat = Arc::new(seat);
         let mut tables = self.tables.lock();
@@ -64,75 +68,75 @@ impl Seats {
             tables.by_room.entry((ns.clone(), room)).or_default().insert(sid.clone(), seat.clone());
         }
         tables.by_user.entry((ns, user)).or_default().insert(sid.clone());
-        let place = SeatRooms { seat, member_of, entered, silenced, granted, rights };
-        tables.seats.insert(sid, place);
+        let record = SeatRooms { seat, member_of, entered, silenced, granted, rights };
+        tables.seats.insert(sid, record);
     }
 
-    fn unseat(&self, holder: &Holder, why: Unseated) {
+    fn remove_seat(&self, epoch: &SessionEpoch, why: UnseatReason) {
         let mut tables = self.tables.lock();
-        if tables.seats.get(&holder.sid).is_none_or(|place| place.seat.holder != *holder) {
+        if tables.seats.get(&epoch.sid).is_none_or(|record| record.seat.holder != *epoch) {
             return;
         }
-        let Some(place) = tables.remove(&holder.sid) else { return };
-        if let Some(expected) = tables.expected.get_mut(&holder.sid).filter(|_| why == Unseated::Disconnected) {
-            expected.disconnected = Some(place.seat.clone());
+        let Some(record) = tables.remove(&epoch.sid) else { return };
+        if let Some(expected) = tables.expected.get_mut(&epoch.sid).filter(|_| why == UnseatReason::Disconnected) {
+            expected.disconnected = Some(record.seat.clone());
         }
         drop(tables);
         match why {
             // The client ended only this namespace. Others on the same transport continue.
-            Unseated::Closed => place.seat.vacate(),
-            Unseated::Disconnected => place.seat.disconnect(),
-            _ => place.seat.let_go(),
+            UnseatReason::Closed => record.seat.vacate(),
+            UnseatReason::Disconnected => record.seat.disconnect(),
+            _ => record.seat.evict(),
         }
     }
 
-    fn member(&self, ns: &Namespace, user: &User, room: &Room, joined: bool) {
+    fn update_membership(&self, ns: &Namespace, user: &User, room: &Room, joined: bool) {
         let mut tables = self.tables.lock();
         let sids = tables.by_user.get(&(ns.clone(), user.clone())).cloned().unwrap_or_default();
         for sid in sids {
-            let Some(place) = tables.seats.get_mut(&sid) else { continue };
+            let Some(record) = tables.seats.get_mut(&sid) else { continue };
             if joined {
-                place.member_of.insert(room.clone())
+                record.member_of.insert(room.clone())
             } else {
-                place.granted.remove(room);
-                place.member_of.remove(room)
+                record.granted.remove(room);
+                record.member_of.remove(room)
             };
-            tables.settle(&sid, ns, room);
+            tables.update_room_index(&sid, ns, room);
         }
     }
 
-    fn grant(&self, ns: &Namespace, user: &User, room: &Room) {
+    fn grant_room(&self, ns: &Namespace, user: &User, room: &Room) {
         let mut tables = self.tables.lock();
         let sids = tables.by_user.get(&(ns.clone(), user.clone())).cloned().unwrap_or_default();
         for sid in sids {
-            let Some(place) = tables.seats.get_mut(&sid) else { continue };
-            place.granted.insert(room.clone());
-            tables.settle(&sid, ns, room);
+            let Some(record) = tables.seats.get_mut(&sid) else { continue };
+            record.granted.insert(room.clone());
+            tables.update_room_index(&sid, ns, room);
         }
     }
 
     /// Removes a user from a room that was deleted. Only the user's own seats get the entry.
-    fn room_deleted(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, touched: &mut Touched) {
+    fn play_room_deletion(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
         let mut receivers = Vec::new();
         let mut tables = self.tables.lock();
         let sids = tables.by_user.get(&(ns.clone(), entry.user.clone())).cloned().unwrap_or_default();
         for sid in sids {
-            let Some(place) = tables.seats.get_mut(&sid) else { continue };
-            if place.receives_in(room) {
-                receivers.push(place.seat.clone());
+            let Some(record) = tables.seats.get_mut(&sid) else { continue };
+            if record.receives_in(room) {
+                receivers.push(record.seat.clone());
             }
-            for rooms in [&mut place.member_of, &mut place.entered, &mut place.silenced, &mut place.granted] {
+            for rooms in [&mut record.member_of, &mut record.entered, &mut record.silenced, &mut record.granted] {
                 rooms.remove(room);
             }
-            tables.settle(&sid, ns, room);
+            tables.update_room_index(&sid, ns, room);
         }
         drop(tables);
-        let event = self.encoder.played(room, entry);
-        touched.write(receivers, |seat| seat.event(&event));
+        let event = self.encoder.encode_entry(room, entry);
+        fanout.write(receivers, |seat| seat.write_event(&event));
     }
 
     /// Adds a room to one of a seat's sets, or removes it.
-    fn change(
+    fn update_room_set(
         &self,
         sid: &Sid,
         ns: &Namespace,
@@ -141,19 +145,19 @@ impl Seats {
         set: impl FnOnce(&mut SeatRooms) -> &mut HashSet<Room>,
     ) {
         let mut tables = self.tables.lock();
-        let Some(place) = tables.seats.get_mut(sid) else { return };
-        let set = set(place);
+        let Some(record) = tables.seats.get_mut(sid) else { return };
+        let set = set(record);
         if add {
             set.insert(room.clone())
         } else {
             set.remove(room)
         };
-        tables.settle(sid, ns, room);
+        tables.update_room_index(sid, ns, room);
     }
 
-    fn entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, touched: &mut Touched) {
+    fn play_entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
         let seats = self.in_room(ns, room);
-        trace::sent(entry, seats.len());
+        trace::log_sent(entry, seats.len());
         if seats.is_empty() {
             return;
         }
@@ -161,26 +165,28 @@ impl Seats {
             self.delivered.inc_by(seats.len() as u64);
         }
         // The event is encoded once for all seats.
-        let event = self.encoder.played(room, entry);
+        let event = self.encoder.encode_entry(room, entry);
         match entry.what.message() {
-            Some(_) => touched.write_message(seats, &event, event.with_offset.bytes(ns.as_str()), self.queue_bytes_max),
-            None => touched.write_minor(seats, &event),
+            Some(_) => {
+                fanout.write_message(seats, &event, event.with_offset.wire_bytes(ns.as_str()), self.queue_bytes_max)
+            }
+            None => fanout.write_non_message(seats, &event),
         }
     }
 
-    fn presence(
+    fn play_presence(
         &self,
         ns: &Namespace,
         room: &Room,
         user: &User,
         online: bool,
         seen: Option<Stamp>,
-        touched: &mut Touched,
+        fanout: &mut FanoutWriter,
     ) {
         let seats = self.in_room(ns, room);
         if seats.is_empty() {
             return;
         }
-        touched.write_live(seats, &server_events::presence(room, user, online, seen));
+        fanout.write_unlogged(seats, &server_events::presence(room, user, online, seen));
     }
 }

@@ -14,7 +14,7 @@ use crate::{auth::Rights, chat::delivery::seat::Seat};
 #[derive(Default)]
 pub struct SeatTables {
     /// Sessions that are being attached to this node.
-    pub expected: HashMap<Sid, Expectation>,
+    pub expected: HashMap<Sid, PendingAttach>,
     pub seats: HashMap<Sid, SeatRooms>,
     pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
     pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,
@@ -22,7 +22,7 @@ pub struct SeatTables {
 }
 
 /// A session that is being attached to this node.
-pub struct Expectation {
+pub struct PendingAttach {
     pub rights: Arc<Rights>,
     /// Number of connections that wait for the session.
     pub waiting: usize,
@@ -59,10 +59,10 @@ impl SeatRooms {
 
 impl SeatTables {
     pub fn remove(&mut self, sid: &Sid) -> Option<SeatRooms> {
-        let place = self.seats.remove(sid)?;
-        let Seat { ns, user, .. } = &*place.seat;
-        for room in place.rooms() {
-            self.take_out(sid, ns, room);
+        let record = self.seats.remove(sid)?;
+        let Seat { ns, user, .. } = &*record.seat;
+        for room in record.rooms() {
+            self.remove_from_room(sid, ns, room);
         }
         self.socket_rooms.leave_all(sid, ns);
         let key = (ns.clone(), user.clone());
@@ -72,21 +72,21 @@ impl SeatTables {
                 self.by_user.remove(&key);
             }
         }
-        Some(place)
+        Some(record)
     }
 
     /// Updates `by_room` after a seat's rooms or rights have changed.
-    pub fn settle(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
-        let Some(place) = self.seats.get(sid) else { return };
-        if place.receives_in(room) {
-            let seat = place.seat.clone();
+    pub fn update_room_index(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
+        let Some(record) = self.seats.get(sid) else { return };
+        if record.receives_in(room) {
+            let seat = record.seat.clone();
             self.by_room.entry((ns.clone(), room.clone())).or_default().insert(sid.clone(), seat);
         } else {
-            self.take_out(sid, ns, room);
+            self.remove_from_room(sid, ns, room);
         }
     }
 
-    fn take_out(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
+    fn remove_from_room(&mut self, sid: &Sid, ns: &Namespace, room: &Room) {
         let key = (ns.clone(), room.clone());
         if let Some(seats) = self.by_room.get_mut(&key) {
             seats.remove(sid);

@@ -8,35 +8,38 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::chat::{
-    request::Worker,
-    wire::{payload::EventPayload, refusal::Refused, server_events},
+    request::EventWorker,
+    wire::{payload::EventPayload, refusal::ChatRefusal, server_events},
 };
 
 /// The range of a history that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum HistoryRange {
     Between { after: Option<Position>, before: Option<Position> },
     One(Position),
     Around(Position),
     Since(Position),
 }
 
-impl Part {
-    fn read(payload: &EventPayload) -> Result<Self, Refused> {
+impl HistoryRange {
+    fn read(payload: &EventPayload) -> Result<Self, ChatRefusal> {
         let (after, before) = (payload.id("after")?, payload.id("before")?);
         // A cache that is still empty has no id, and sends `null`.
-        let since = payload.has("since").then(|| payload.id("since")).transpose()?;
-        let parts = [
+        let since = payload.has_field("since").then(|| payload.id("since")).transpose()?;
+        let ranges = [
             after.or(before).map(|_| Self::Between { after, before }),
             payload.id("id")?.map(Self::One),
             payload.id("around")?.map(Self::Around),
             since.map(|since| Self::Since(since.unwrap_or_default())),
         ];
-        let mut parts = parts.into_iter().flatten();
-        match (parts.next(), parts.next()) {
+        let mut ranges = ranges.into_iter().flatten();
+        match (ranges.next(), ranges.next()) {
             (None, _) => Ok(Self::Between { after, before }),
-            (Some(part), None) => Ok(part),
-            _ => Err(payload.wrong("id, around and since cannot be used with each other, or with before and after")),
+            (Some(range), None) => Ok(range),
+            _ => {
+                Err(payload
+                    .bad_request("id, around and since cannot be used with each other, or with before and after"))
+            }
         }
     }
 }
@@ -59,25 +62,28 @@ struct HistoryPage {
     trimmed: bool,
 }
 
-impl Worker {
-    pub(in crate::chat::request) async fn history(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, Refused> {
-        let room = self.room(payload)?;
-        Ok(server_events::ok(&self.page(&room, Part::read(payload)?, payload.limit()?).await))
+impl EventWorker {
+    pub(in crate::chat::request) async fn history(
+        &self,
+        payload: &EventPayload<'_>,
+    ) -> Result<Box<RawValue>, ChatRefusal> {
+        let room = self.joined_room(payload)?;
+        Ok(server_events::ok_ack(&self.history_page(&room, HistoryRange::read(payload)?, payload.limit()?).await))
     }
 
     /// The history of the conversation with another user. Both of its users may read it, also after they have left.
     pub(in crate::chat::request) async fn direct_history(
         &self,
         payload: &EventPayload<'_>,
-    ) -> Result<Box<RawValue>, Refused> {
-        let (to, part, limit) = (self.other_user(payload, "to")?, Part::read(payload)?, payload.limit()?);
+    ) -> Result<Box<RawValue>, ChatRefusal> {
+        let (to, range, limit) = (self.other_user(payload, "to")?, HistoryRange::read(payload)?, payload.limit()?);
         let (room, now) = self
             .chat
             .store
             .read(|state| (state.conversation_of(&self.seat.ns, &self.seat.user, &to), state.position()));
-        let page = match (&room, part) {
-            (Some(room), _) => self.page(room, part, limit).await,
-            (None, Part::Since(_)) => HistoryPage {
+        let page = match (&room, range) {
+            (Some(room), _) => self.history_page(room, range, limit).await,
+            (None, HistoryRange::Since(_)) => HistoryPage {
                 deleted: Some(Vec::new()),
                 next: Some(now.to_string()),
                 trimmed: true,
@@ -85,41 +91,49 @@ impl Worker {
             },
             (None, _) => HistoryPage::default(),
         };
-        Ok(server_events::ok(&HistoryPage { room: Some(room), ..page }))
+        Ok(server_events::ok_ack(&HistoryPage { room: Some(room), ..page }))
     }
 
-    async fn page(&self, room: &Room, part: Part, limit: usize) -> HistoryPage {
+    async fn history_page(&self, room: &Room, range: HistoryRange, limit: usize) -> HistoryPage {
         let (store, ns) = (&self.chat.store, &self.seat.ns);
         // Another tab may have got the id from a node that is ahead. An id that is still unknown after this read index
         // belongs to another cluster.
-        if matches!(part, Part::Since(since) if since > store.read(State::position)) {
+        if matches!(range, HistoryRange::Since(since) if since > store.read(State::position)) {
             _ = store.linearizable().await;
         }
         let (messages, page) = store.read(|state| {
-            let (entries, page) = find(state, ns, room, part, limit);
+            let (entries, page) = read_page(state, ns, room, range, limit);
             let with_reactions = |entry| (state.reactions(ns, room, &entry, Some(&self.seat.user)), entry);
             (entries.into_iter().map(with_reactions).collect::<Vec<_>>(), page)
         });
-        let messages =
-            messages.iter().map(|(reactions, entry)| server_events::message_with(room, entry, reactions)).collect();
+        let messages = messages
+            .iter()
+            .map(|(reactions, entry)| server_events::message_with_reactions(room, entry, reactions))
+            .collect();
         HistoryPage { messages, ..page }
     }
 }
 
 /// The messages of a page, and its other fields.
-fn find(state: &State, ns: &Namespace, room: &Room, part: Part, limit: usize) -> (Vec<RoomEntry>, HistoryPage) {
+fn read_page(
+    state: &State,
+    ns: &Namespace,
+    room: &Room,
+    range: HistoryRange,
+    limit: usize,
+) -> (Vec<RoomEntry>, HistoryPage) {
     let between = |after, before| state.history(ns, room, after, before, limit, EntryKind::Message);
     let page = HistoryPage::default();
-    match part {
-        Part::Between { after, before } => {
+    match range {
+        HistoryRange::Between { after, before } => {
             let (entries, more) = between(after, before);
             let floor = state.room(ns, room).map(|record| record.floor);
             // Clients may have ids of messages that are missing from a restored backup.
-            let trimmed = |after| floor.is_some_and(|floor| floor > after) || state.is_left_out(after);
+            let trimmed = |after| floor.is_some_and(|floor| floor > after) || state.is_skipped_position(after);
             (entries, HistoryPage { more, trimmed: after.is_some_and(trimmed), ..page })
         }
-        Part::One(id) => (state.message(ns, room, id).into_iter().collect(), page),
-        Part::Around(id) => {
+        HistoryRange::One(id) => (state.message(ns, room, id).into_iter().collect(), page),
+        HistoryRange::Around(id) => {
             let (mut older, has_older) = between(None, Some(id));
             let (mut rest, has_newer) = between(Some(Position(id.0.saturating_sub(1))), None);
             // One side fills the page if the other is short.
@@ -130,8 +144,8 @@ fn find(state: &State, ns: &Namespace, room: &Room, part: Part, limit: usize) ->
             older.append(&mut rest);
             (older, HistoryPage { more, newer: Some(newer), ..page })
         }
-        Part::Since(since) => {
-            let found = state.since(ns, room, since, limit);
+        HistoryRange::Since(since) => {
+            let found = state.changes_since(ns, room, since, limit);
             let deleted = Some(found.deleted.iter().map(Position::to_string).collect());
             let next = Some(found.next.to_string());
             (found.messages, HistoryPage { deleted, next, more: found.more, trimmed: found.trimmed, ..page })

@@ -10,43 +10,43 @@ use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
 use crate::chat::{
-    request::Worker,
-    wire::{payload::EventPayload, refusal::Refused, server_events},
+    request::EventWorker,
+    wire::{payload::EventPayload, refusal::ChatRefusal, server_events},
 };
 
 #[derive(Serialize)]
 struct UsersPage {
-    users: Vec<PresentUser>,
+    users: Vec<UserPresence>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
 }
 
 #[derive(Serialize)]
-struct PresentUser {
+struct UserPresence {
     user: User,
     online: bool,
     /// Names of the nodes that the user is connected to, if the client requested them.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes: Option<Vec<String>>,
     #[serde(flatten)]
-    profile: ShownProfile,
+    profile: PublicProfile,
 }
 
 /// The part of a user's profile that clients get.
 #[derive(Default, Serialize)]
-pub struct ShownProfile {
+pub struct PublicProfile {
     #[serde(skip_serializing_if = "Option::is_none")]
     info: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     seen: Option<Stamp>,
 }
 
-impl Worker {
-    pub(in crate::chat::request) fn users(&self, payload: &EventPayload) -> Result<Box<RawValue>, Refused> {
-        let (room, after, limit) = (self.room(payload)?, payload.user("after")?, payload.limit()?);
-        let (ns, wants_nodes, named) = (&self.seat.ns, payload.asks_for("nodes"), payload.names()?);
+impl EventWorker {
+    pub(in crate::chat::request) fn users(&self, payload: &EventPayload) -> Result<Box<RawValue>, ChatRefusal> {
+        let (room, after, limit) = (self.joined_room(payload)?, payload.user("after")?, payload.limit()?);
+        let (ns, wants_nodes, named) = (&self.seat.ns, payload.is_true("nodes"), payload.names()?);
         let named =
-            named.map(|names| names.into_iter().map(|name| self.chat.user_meant(name)).collect::<BTreeSet<_>>());
+            named.map(|names| names.into_iter().map(|name| self.chat.resolve_user(name)).collect::<BTreeSet<_>>());
         let page = self.chat.store.read(|state| {
             let mut names = match named {
                 Some(named) => named
@@ -58,34 +58,34 @@ impl Worker {
             let more = names.len() > limit;
             names.truncate(limit);
             let next = names.last().filter(|_| more).cloned();
-            let present = |user: User| PresentUser {
+            let present = |user: User| UserPresence {
                 online: state.is_online(ns, &user),
-                nodes: wants_nodes.then(|| nodes_of(state, ns, &user)),
+                nodes: wants_nodes.then(|| node_names_of_user(state, ns, &user)),
                 profile: self.profile(state, &user),
                 user,
             };
             UsersPage { users: names.into_iter().map(present).collect(), next }
         });
-        Ok(server_events::ok(&page))
+        Ok(server_events::ok_ack(&page))
     }
 
     /// A user's profile; empty unless the setting `user-info` publishes profiles.
-    pub(super) fn profile(&self, state: &State, user: &User) -> ShownProfile {
+    pub(super) fn profile(&self, state: &State, user: &User) -> PublicProfile {
         let profile = self.chat.auth.info.as_ref().and_then(|_| state.profile(&self.seat.ns, user));
-        profile.map_or_else(ShownProfile::default, |profile| ShownProfile {
+        profile.map_or_else(PublicProfile::default, |profile| PublicProfile {
             info: RawValue::from_string(profile.info).ok().filter(|info| info.get() != "null"),
             seen: profile.seen.filter(|_| !state.is_online(&self.seat.ns, user)),
         })
     }
 
-    pub(in crate::chat::request) fn blocks(&self) -> Box<RawValue> {
-        let blocked = self.chat.store.read(|state| state.blocks_of(&self.seat.ns, &self.seat.user));
-        server_events::ok(&json!({ "users": blocked.names().collect::<Vec<_>>() }))
+    pub(in crate::chat::request) fn blocked_users(&self) -> Box<RawValue> {
+        let blocked = self.chat.store.read(|state| state.blocked_users(&self.seat.ns, &self.seat.user));
+        server_events::ok_ack(&json!({ "users": blocked.names().collect::<Vec<_>>() }))
     }
 }
 
 /// Names of the nodes that a user is connected to.
-fn nodes_of(state: &State, ns: &Namespace, user: &User) -> Vec<String> {
+fn node_names_of_user(state: &State, ns: &Namespace, user: &User) -> Vec<String> {
     let sessions = state.sessions_of(ns, user);
     let ids: BTreeSet<NodeId> = sessions.iter().filter(|each| state.is_attached(each)).map(|each| each.node).collect();
     ids.into_iter().filter_map(|id| state.node(id)).map(|node| node.info.name).collect()

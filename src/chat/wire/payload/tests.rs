@@ -1,23 +1,24 @@
 use super::*;
 
-fn message(json: &str, bytes_max: usize) -> Result<SentMessage, Refused> {
+fn message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
     EventPayload::new("message", Some(json), &|room| room).message(bytes_max).map(|(_, message)| message)
 }
 
-fn refusal(refused: Result<SentMessage, Refused>) -> (&'static str, String) {
+fn refusal(refused: Result<IncomingMessage, ChatRefusal>) -> (&'static str, String) {
     let refused = refused.unwrap_err();
     (refused.code, refused.message.into_owned())
 }
 
 #[test]
-fn a_message_keeps_what_its_sender_wrote_beside_the_text() {
+fn message_keeps_its_custom_fields() {
     let json = r#"{"type": "note", "user": "forged", "text": 1.50, "room": 7, "\u0061": [ 1 ], "id": 1, "at": 2, "moim": {"edited": 1}, "mid": null}"#;
-    let expected = SentMessage { text: "1.50".to_owned(), fields: r#""type":"note","a":[ 1 ]"#.to_owned(), mid: None };
+    let expected =
+        IncomingMessage { text: "1.50".to_owned(), fields: r#""type":"note","a":[ 1 ]"#.to_owned(), mid: None };
     assert_eq!(message(json, 100), Ok(expected));
 }
 
 #[test]
-fn the_bound_counts_text_and_fields_without_needless_escapes() {
+fn size_limit_counts_minified_text_and_fields() {
     let escaped = r#"{"room":"r","text":"\uac00\uac00","a":"\u0041"}"#;
     let short = message(escaped, 15).unwrap();
     assert_eq!((short.text.as_str(), short.fields.as_str()), (r#""가가""#, r#""a":"A""#));
@@ -28,7 +29,7 @@ fn the_bound_counts_text_and_fields_without_needless_escapes() {
 }
 
 #[test]
-fn a_refusal_names_the_member_that_is_wrong() {
+fn refusal_names_the_invalid_field() {
     for (json, wrong) in [
         (r#""hello""#, "room and text are missing"),
         ("null", "room and text are missing"),
@@ -46,7 +47,7 @@ fn a_refusal_names_the_member_that_is_wrong() {
 }
 
 #[test]
-fn a_room_is_named_alone_or_in_an_object() {
+fn room_is_the_payload_or_a_field_of_it() {
     for json in [r#""42""#, "42", r#"{"room":42}"#, r#"{"room":"42","only":"session"}"#] {
         assert_eq!(EventPayload::new("join", Some(json), &|room| room).room().unwrap().as_str(), "42", "{json}");
     }

@@ -14,17 +14,17 @@ use socketioxide::socket::Sid;
 use tokio::{task::unconstrained, time::timeout};
 use tower::Service;
 
-use super::ANSWERED_WITHIN;
+use super::CONNECT_REPLY_TIMEOUT;
 use crate::{
     client::{
-        address_limit::Place,
-        engineio::Engine,
-        transport::{Ids, Opened, Transport, table::Begins},
+        address_limit::AddressSlot,
+        engineio::EngineIoRouter,
+        transport::{PollingIds, Transport, TransportGuard, table::InitialTransport},
     },
     packet::body,
     workarounds::{
         outbound::rewrite_open,
-        synthetic_client::{connect_packet, polling_request, send_request, session_ended},
+        synthetic_client::{connect_packet, polling_request, send_request, session_ended_error},
     },
 };
 
@@ -41,19 +41,19 @@ pub(crate) struct InheritedPolling {
     pub request: Request<()>,
 }
 
-impl<S, B> Engine<S>
+impl<S, B> EngineIoRouter<S>
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible> + Clone,
     B: http_body::Body<Data = Bytes>,
 {
     /// Takes all packets that the client of a [paused](Transport::pause) session has not polled yet, as one body.
     /// `None` if the session has ended.
-    pub(crate) fn unpolled(&self, transport: &Transport) -> Option<String> {
-        let (mut engine, own) = (self.inner.clone(), transport.own_id()?);
+    pub(crate) fn take_unpolled(&self, transport: &Transport) -> Option<String> {
+        let (mut engine, internal) = (self.inner.clone(), transport.internal_id()?);
         // The poll completes at once if there are any packets.
-        let queued =
-            unconstrained(send_request(&mut engine, polling_request(Method::GET, own, Bytes::new()))).now_or_never();
-        let bodies = [transport.take_later().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
+        let queued = unconstrained(send_request(&mut engine, polling_request(Method::GET, internal, Bytes::new())))
+            .now_or_never();
+        let bodies = [transport.take_backlog().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
         let body = body::join(bodies.iter().map(|body| &body[..]));
         let is_open = !transport.is_closed() && body::packets(&body).all(|packet| packet != body::CLOSE);
         String::from_utf8(transport.edit_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
@@ -67,49 +67,51 @@ where
     pub(crate) async fn take_over_polling(
         mut self,
         session: InheritedPolling,
-        place: Place,
-        named: impl FnOnce(),
+        address_slot: AddressSlot,
+        on_registered: impl FnOnce(),
     ) -> io::Result<()> {
-        let transport = self.transports.open(Begins::Inherited, session.client, self.max_payload, self.hangup.clone());
-        transport.has_place(Some(place));
-        let resumed = timeout(ANSWERED_WITHIN, self.resume(&transport, session, named)).await;
+        let transport =
+            self.transports.open(InitialTransport::Inherited, session.client, self.max_payload, self.hangup.clone());
+        transport.set_slot(Some(address_slot));
+        let resumed = timeout(CONNECT_REPLY_TIMEOUT, self.restore_session(&transport, session, on_registered)).await;
         let resumed = resumed.unwrap_or_else(|late| Err(late.into()));
         match resumed {
-            Ok(()) => transport.go_on(),
+            Ok(()) => transport.resume(),
             Err(_) => transport.cut(),
         }
         resumed
     }
 
-    async fn resume(
+    async fn restore_session(
         &mut self,
         transport: &Transport,
         session: InheritedPolling,
-        named: impl FnOnce(),
+        on_registered: impl FnOnce(),
     ) -> io::Result<()> {
         let InheritedPolling { secret, unpolled, namespaces, mut request, .. } = session;
-        request.extensions_mut().insert(Opened::new(transport.clone()));
+        request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         let open = send_request(&mut self.inner, request.map(|()| Full::default())).await?;
-        let (own, _) = rewrite_open(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended)?;
-        transport.arrive(Ids { secret, own });
-        named();
+        let (internal, _) =
+            rewrite_open(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
+        transport.register_inherited(PollingIds { secret, internal });
+        on_registered();
         let (editor, connects) =
             (transport.editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
-        connects.iter().for_each(|packet| _ = editor.connects.hear(packet));
+        connects.iter().for_each(|packet| _ = editor.connects.record_inbound(packet));
         let connects = body::join(connects.iter().map(Vec::as_slice));
-        send_request(&mut self.inner, polling_request(Method::POST, own, connects.into())).await?;
+        send_request(&mut self.inner, polling_request(Method::POST, internal, connects.into())).await?;
         // An empty body would count as one packet.
-        transport.queued(if unpolled.is_empty() { 0 } else { body::counted(unpolled.as_bytes()) });
+        transport.add_queued(if unpolled.is_empty() { 0 } else { body::framed_bytes(unpolled.as_bytes()) });
         // The CONNECT replies are polled here, and become empty packets. Events may come with them.
         let mut bodies = vec![unpolled.into_bytes()];
         while editor.is_pending() {
-            let body = send_request(&mut self.inner, polling_request(Method::GET, own, Bytes::new())).await?;
+            let body = send_request(&mut self.inner, polling_request(Method::GET, internal, Bytes::new())).await?;
             if transport.is_closed() || body.is_empty() {
-                return Err(session_ended());
+                return Err(session_ended_error());
             }
             bodies.push(transport.edit_body(&body).unwrap_or_else(|| body.into()));
         }
-        transport.keep_for_later(body::join(bodies.iter().flat_map(|body| body::packets(body))).into());
+        transport.set_backlog(body::join(bodies.iter().flat_map(|body| body::packets(body))).into());
         Ok(())
     }
 }

@@ -8,44 +8,44 @@ use std::{
 
 use tokio::net::TcpStream;
 
-use super::{Connection, Out, Phase, Wire};
+use super::{Connection, ConnectionPhase, MaybeTlsSocket, WriteState};
 
 /// A connection that was detached from this process. The descriptor stays open as long as this value exists.
-pub(crate) struct MovedConnection {
-    wire: Arc<Wire>,
+pub(crate) struct DetachedConnection {
+    socket: Arc<MaybeTlsSocket>,
     /// Bytes that were read from the connection, and that its next owner has to handle first.
     pub unread: Vec<u8>,
 }
 
-impl MovedConnection {
+impl DetachedConnection {
     pub fn tcp(&self) -> &TcpStream {
-        &self.wire.tcp
+        &self.socket.tcp
     }
 }
 
-impl AsFd for MovedConnection {
+impl AsFd for DetachedConnection {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.wire.tcp.as_fd()
+        self.socket.tcp.as_fd()
     }
 }
 
 impl Connection {
     /// True if the connection is not encrypted by this process.
     pub(crate) fn is_plain(&self) -> bool {
-        self.0.wire.upgrade().is_some_and(|wire| wire.is_plain())
+        self.0.socket.upgrade().is_some_and(|socket| socket.is_plain())
     }
 
     /// Lets the reader finish its current packet, and then read no further. Writing continues.
-    pub(crate) fn rest(&self) {
-        self.change(Phase::Open, Phase::Resting);
+    pub(crate) fn pause(&self) {
+        self.change_phase(ConnectionPhase::Open, ConnectionPhase::Paused);
     }
 
     /// Ends a [`pause`](Self::pause).
-    pub(crate) fn go_on(&self) {
-        self.change(Phase::Resting, Phase::Open);
+    pub(crate) fn resume(&self) {
+        self.change_phase(ConnectionPhase::Paused, ConnectionPhase::Open);
     }
 
-    fn change(&self, from: Phase, to: Phase) {
+    fn change_phase(&self, from: ConnectionPhase, to: ConnectionPhase) {
         let mut out = self.lock();
         if out.phase == from {
             out.phase = to;
@@ -57,30 +57,30 @@ impl Connection {
 
     /// True if a [`pause`](Self::pause) has taken effect: everything that was read is handled, and nothing more is
     /// read.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.lock().unread.is_some()
     }
 
     /// Detaches the connection from this process, unnoticed by the peer. `None` if it is not paused, if bytes still
     /// wait to be written, or if it is encrypted.
-    pub(crate) fn move_out(&self) -> Option<MovedConnection> {
-        self.move_out_with(|out| if out.phase == Phase::Resting { out.unread.take() } else { None })
+    pub(crate) fn detach(&self) -> Option<DetachedConnection> {
+        self.detach_with(|out| if out.phase == ConnectionPhase::Paused { out.unread.take() } else { None })
     }
 
     /// The same as [`detach`](Self::detach), for a connection whose bytes are only forwarded. It needs no pause, but
     /// nobody may read it any more.
-    pub(crate) fn move_out_unread(&self) -> Option<MovedConnection> {
-        self.move_out_with(|out| (out.phase == Phase::Open).then(Vec::new))
+    pub(crate) fn detach_proxied(&self) -> Option<DetachedConnection> {
+        self.detach_with(|out| (out.phase == ConnectionPhase::Open).then(Vec::new))
     }
 
-    fn move_out_with(&self, unread: impl FnOnce(&mut Out) -> Option<Vec<u8>>) -> Option<MovedConnection> {
-        let wire = self.0.wire.upgrade().filter(|wire| wire.is_plain())?;
+    fn detach_with(&self, unread: impl FnOnce(&mut WriteState) -> Option<Vec<u8>>) -> Option<DetachedConnection> {
+        let socket = self.0.socket.upgrade().filter(|socket| socket.is_plain())?;
         let mut out = self.lock();
-        if !out.rest.is_empty() {
+        if !out.unsent.is_empty() {
             return None;
         }
         let unread = unread(&mut out)?;
-        out.phase = Phase::Moved;
-        Some(MovedConnection { wire, unread })
+        out.phase = ConnectionPhase::Detached;
+        Some(DetachedConnection { socket, unread })
     }
 }

@@ -8,49 +8,53 @@ use tokio::{
 use super::*;
 use crate::{
     client::{Transport, Transports},
-    packet::frame::{masked, text},
+    packet::frame::{masked_frame, text_frame},
     workarounds::outbound::Substitution,
 };
 
 /// A WebSocket, its client, and its transport.
-async fn websocket() -> (ClientStream, TcpStream, Transport) {
-    let (stream, client) = pair().await;
-    let transport = Transports::default().open_for_nobody();
-    assert!(transport.upgraded(&stream.connection(), transport.peer(), false));
+async fn websocket_pair() -> (ClientStream, TcpStream, Transport) {
+    let (stream, client) = stream_pair().await;
+    let transport = Transports::default().open_for_test();
+    assert!(transport.attach_websocket(&stream.connection(), transport.peer(), false));
     (stream, client, transport)
 }
 
-async fn pair() -> (ClientStream, TcpStream) {
+async fn stream_pair() -> (ClientStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (tcp, peer) = listener.accept().await.unwrap();
-    (ClientStream::new(Wire::plain(tcp), peer, Bytes::new(), None).unwrap(), client)
+    (ClientStream::new(MaybeTlsSocket::plain(tcp), peer, Bytes::new(), None).unwrap(), client)
 }
 
 #[tokio::test]
 async fn small_writes_are_not_held_back() {
-    let (stream, _client) = pair().await;
-    assert!(stream.wire.tcp.nodelay().unwrap());
+    let (stream, _client) = stream_pair().await;
+    assert!(stream.socket.tcp.nodelay().unwrap());
 }
 
 #[tokio::test]
 async fn a_frame_is_replaced_among_others_of_one_write() {
-    let (mut stream, mut client, transport) = websocket().await;
+    let (mut stream, mut client, transport) = websocket_pair().await;
     transport.substitute(Substitution::Exact { from: b"40{1}".to_vec(), to: b"40{22}".to_vec() });
-    let written = [text(b"0{}"), text(b"40{1}"), text(b"42[]")].concat();
+    let written = [text_frame(b"0{}"), text_frame(b"40{1}"), text_frame(b"42[]")].concat();
     assert_eq!(stream.write(&written).await.unwrap(), written.len());
-    stream.write_all(&text(b"40{1}")).await.unwrap();
+    stream.write_all(&text_frame(b"40{1}")).await.unwrap();
     drop(stream);
     let mut seen = Vec::new();
     client.read_to_end(&mut seen).await.unwrap();
-    assert_eq!(seen, [text(b"0{}"), text(b"40{22}"), text(b"42[]"), text(b"40{1}")].concat(), "once");
+    assert_eq!(
+        seen,
+        [text_frame(b"0{}"), text_frame(b"40{22}"), text_frame(b"42[]"), text_frame(b"40{1}")].concat(),
+        "once"
+    );
 }
 
 #[tokio::test]
 async fn a_write_is_taken_whole_and_counted_as_the_kernel_takes_it() {
-    let (mut stream, mut client, transport) = websocket().await;
+    let (mut stream, mut client, transport) = websocket_pair().await;
     let many = vec![7; 8 << 20];
-    transport.queued(many.len());
+    transport.add_queued(many.len());
     assert_eq!(stream.write(&many).await.unwrap(), many.len());
     assert!(transport.queued_bytes() > 0, "more than the kernel's buffers hold");
     let (flushed, read) = tokio::join!(stream.flush(), async {
@@ -64,7 +68,7 @@ async fn a_write_is_taken_whole_and_counted_as_the_kernel_takes_it() {
 
 #[tokio::test]
 async fn nothing_goes_out_after_a_cut() {
-    let (mut stream, mut client) = pair().await;
+    let (mut stream, mut client) = stream_pair().await;
     stream.write_all(b"before").await.unwrap();
     let connection = stream.connection();
     connection.cut();
@@ -79,20 +83,20 @@ async fn nothing_goes_out_after_a_cut() {
 }
 
 #[tokio::test]
-async fn the_answer_to_a_handshake_leaves_with_the_first_frame_or_not_at_all() {
-    type End = fn(Connection) -> futures_util::future::BoxFuture<'static, ()>;
-    let cut: End = |connection| Box::pin(async move { connection.cut() });
-    let close: End = |connection| Box::pin(async move { connection.close_gently().await });
+async fn handshake_response_is_sent_with_the_first_frame_or_not_at_all() {
+    type CloseFn = fn(Connection) -> futures_util::future::BoxFuture<'static, ()>;
+    let cut: CloseFn = |connection| Box::pin(async move { connection.cut() });
+    let close: CloseFn = |connection| Box::pin(async move { connection.close_gracefully().await });
     for (end, has_frame) in [(cut, false), (close, false), (close, true)] {
-        let (mut stream, mut client, _) = websocket().await;
+        let (mut stream, mut client, _) = websocket_pair().await;
         let connection = stream.connection();
-        connection.answers_handshake();
+        connection.hold_handshake_response();
         stream.write_all(b"101").await.unwrap();
         stream.flush().await.unwrap();
         let mut expected = Vec::new();
         if has_frame {
-            stream.write_all(&text(b"0{}")).await.unwrap();
-            expected = [b"101", &text(b"0{}")[..], &crate::packet::frame::CLOSE_RESTART].concat();
+            stream.write_all(&text_frame(b"0{}")).await.unwrap();
+            expected = [b"101", &text_frame(b"0{}")[..], &crate::packet::frame::CLOSE_RESTART].concat();
         }
         let mut seen = Vec::new();
         let reads = async {
@@ -108,7 +112,7 @@ async fn the_answer_to_a_handshake_leaves_with_the_first_frame_or_not_at_all() {
 
 #[tokio::test]
 async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
-    let (stream, _client, _) = websocket().await;
+    let (stream, _client, _) = websocket_pair().await;
     let connection = stream.connection();
     let (mut reads, mut writes) = tokio::io::split(stream);
     let reader = tokio::spawn(async move { reads.read(&mut [0; 8]).await.unwrap() });
@@ -131,12 +135,12 @@ async fn a_cut_wakes_a_reader_and_a_writer_that_wait() {
 }
 
 #[tokio::test]
-async fn a_gentle_close_writes_what_was_accepted_and_then_1012() {
-    let (mut stream, mut client, _) = websocket().await;
+async fn graceful_close_writes_accepted_bytes_and_then_1012() {
+    let (mut stream, mut client, _) = websocket_pair().await;
     let connection = stream.connection();
-    let many = text(&[b'x'; 60_000]).repeat(100);
+    let many = text_frame(&[b'x'; 60_000]).repeat(100);
     assert_eq!(stream.write(&many).await.unwrap(), many.len());
-    let closing = tokio::spawn(async move { connection.close_gently().await });
+    let closing = tokio::spawn(async move { connection.close_gracefully().await });
     let mut seen = vec![0; many.len() + 4];
     client.read_exact(&mut seen).await.unwrap();
     assert_eq!(seen[many.len()..], crate::packet::frame::CLOSE_RESTART);
@@ -148,7 +152,7 @@ async fn a_gentle_close_writes_what_was_accepted_and_then_1012() {
 }
 
 /// Reads until `wanted` has come, with spare capacity for more.
-async fn reads(stream: &mut ClientStream, wanted: &[u8]) {
+async fn expect_read(stream: &mut ClientStream, wanted: &[u8]) {
     let mut seen = Vec::with_capacity(1024);
     while seen.len() < wanted.len() {
         assert_ne!(stream.read_buf(&mut seen).await.unwrap(), 0);
@@ -157,80 +161,80 @@ async fn reads(stream: &mut ClientStream, wanted: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_connection_moves_between_two_packets_and_loses_no_byte() {
-    let (mut stream, mut client, transport) = websocket().await;
+async fn connection_detaches_between_two_packets_and_loses_no_byte() {
+    let (mut stream, mut client, transport) = websocket_pair().await;
     let connection = stream.connection();
-    let event = masked(br#"451-["file",{"_placeholder":true,"num":0}]"#);
-    let mut attachment = masked(b"bytes");
+    let event = masked_frame(br#"451-["file",{"_placeholder":true,"num":0}]"#);
+    let mut attachment = masked_frame(b"bytes");
     attachment[0] = 0x82;
-    let next = [masked(br#"42["a"]"#), masked(br#"42["b"]"#)].concat();
+    let next = [masked_frame(br#"42["a"]"#), masked_frame(br#"42["b"]"#)].concat();
     client.write_all(&event).await.unwrap();
-    reads(&mut stream, &event).await;
-    connection.rest();
-    assert!(connection.move_out().is_none(), "an attachment is missing");
+    expect_read(&mut stream, &event).await;
+    connection.pause();
+    assert!(connection.detach().is_none(), "an attachment is missing");
     client.write_all(&[&attachment[..], &next[..10]].concat()).await.unwrap();
-    reads(&mut stream, &attachment).await;
-    stream.write_all(&text(b"43[]")).await.unwrap();
-    let moved = tokio::select! {
+    expect_read(&mut stream, &attachment).await;
+    stream.write_all(&text_frame(b"43[]")).await.unwrap();
+    let detached = tokio::select! {
         read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
-        moved = async {
+        detached = async {
             loop {
                 let progress = transport.0.progress.notified();
-                match connection.move_out() {
-                    Some(moved) => break moved,
+                match connection.detach() {
+                    Some(detached) => break detached,
                     None => progress.await,
                 }
             }
-        } => moved,
+        } => detached,
     };
-    assert_eq!(moved.unread, next[..10]);
+    assert_eq!(detached.unread, next[..10]);
     stream.write_all(b"nobody gets this").await.unwrap();
     stream.shutdown().await.unwrap();
-    let tcp = std::net::TcpStream::from(moved.as_fd().try_clone_to_owned().unwrap());
-    drop((stream, moved));
+    let tcp = std::net::TcpStream::from(detached.as_fd().try_clone_to_owned().unwrap());
+    drop((stream, detached));
 
-    let (slots, transport) = (Arc::new(tokio::sync::Semaphore::new(1)), Transports::default().open_for_nobody());
-    let wire = Wire::plain(TcpStream::from_std(tcp).unwrap());
+    let (slots, transport) = (Arc::new(tokio::sync::Semaphore::new(1)), Transports::default().open_for_test());
+    let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
     let slot = slots.try_acquire_owned().unwrap();
-    let connects = Bytes::from(masked(b"40"));
+    let connects = Bytes::from(masked_frame(b"40"));
     let peer = connection.peer();
-    let mut stream = ClientStream::taken_over(wire, peer, connects.clone(), next[..10].to_vec(), slot).unwrap();
+    let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), next[..10].to_vec(), slot).unwrap();
     let connection = stream.connection();
-    assert!(transport.upgraded(&connection, peer, false));
-    reads(&mut stream, &connects).await;
+    assert!(transport.attach_websocket(&connection, peer, false));
+    expect_read(&mut stream, &connects).await;
     client.write_all(&next[10..]).await.unwrap();
     let early = tokio::time::timeout(std::time::Duration::from_millis(20), stream.read_u8()).await;
     assert!(early.is_err(), "the client is read before its CONNECT has a reply");
-    connection.go_on();
-    reads(&mut stream, &next).await;
-    stream.write_all(&text(b"42[3]")).await.unwrap();
+    connection.resume();
+    expect_read(&mut stream, &next).await;
+    stream.write_all(&text_frame(b"42[3]")).await.unwrap();
     drop(stream);
     let mut seen = Vec::new();
     client.read_to_end(&mut seen).await.unwrap();
-    assert_eq!(seen, [text(b"43[]"), text(b"42[3]")].concat());
+    assert_eq!(seen, [text_frame(b"43[]"), text_frame(b"42[3]")].concat());
 }
 
 #[tokio::test]
-async fn a_rest_that_is_ended_goes_on_with_what_was_held() {
-    let (mut stream, mut client, transport) = websocket().await;
+async fn resumed_connection_delivers_the_held_bytes() {
+    let (mut stream, mut client, transport) = websocket_pair().await;
     let connection = stream.connection();
-    connection.rest();
-    client.write_all(&masked(br#"42["a"]"#)).await.unwrap();
+    connection.pause();
+    client.write_all(&masked_frame(br#"42["a"]"#)).await.unwrap();
     tokio::select! {
         read = stream.read_u8() => panic!("it reads {read:?} while it is paused"),
         () = transport.0.progress.notified() => {}
     }
-    assert!(connection.is_at_rest());
-    connection.go_on();
-    assert!(!connection.is_at_rest() && connection.move_out().is_none());
-    reads(&mut stream, &masked(br#"42["a"]"#)).await;
+    assert!(connection.is_paused());
+    connection.resume();
+    assert!(!connection.is_paused() && connection.detach().is_none());
+    expect_read(&mut stream, &masked_frame(br#"42["a"]"#)).await;
 }
 
 #[tokio::test]
-async fn a_gentle_close_does_not_wait_for_a_peer_that_does_not_read() {
-    let (mut stream, _client) = pair().await;
+async fn graceful_close_times_out_if_the_peer_does_not_read() {
+    let (mut stream, _client) = stream_pair().await;
     let connection = stream.connection();
     stream.write_all(&vec![0; 8 << 20]).await.unwrap();
-    connection.close_gently().await;
+    connection.close_gracefully().await;
     assert!(connection.is_closed());
 }

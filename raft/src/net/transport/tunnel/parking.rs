@@ -38,9 +38,9 @@ use crate::{
 };
 
 /// Timeout for the successor of another node's process to resume a tunnel.
-pub const RESUMED_WITHIN: Duration = Duration::from_secs(10);
+pub const TUNNEL_RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response to the id of a tunnel: the tunnel is resumed.
-pub(super) const RESUMED: u8 = 1;
+pub(super) const RESUME_ACK: u8 = 1;
 
 /// Id of a tunnel. Both nodes derive it from the keys of its first connection.
 pub type TunnelId = [u8; 16];
@@ -58,11 +58,11 @@ pub struct ParkedTunnel {
 }
 
 /// Command to the task that runs a tunnel.
-pub(super) enum Order {
+pub(super) enum TunnelCommand {
     /// The other node upgrades in place: drain the connection, and wait for its successor.
-    Wait,
+    AwaitSuccessor,
     /// This node upgrades in place: drain the connection, and return the loopback end for the successor to inherit.
-    Leave(oneshot::Sender<TcpStream>),
+    Detach(oneshot::Sender<TcpStream>),
     /// The successor has connected.
     Resume(Stream),
 }
@@ -72,83 +72,83 @@ pub(super) enum Order {
 pub(crate) struct Tunnels {
     open: Mutex<HashMap<TunnelId, OpenTunnel>>,
     /// Time at which each node last announced an upgrade in place. Bounded by the ids of the cluster.
-    leaving: Mutex<HashMap<NodeId, Instant>>,
+    upgrading: Mutex<HashMap<NodeId, Instant>>,
 }
 
 struct OpenTunnel {
     node: NodeId,
     end: TunnelEnd,
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<TunnelCommand>,
 }
 
 /// A tunnel that is being parked. `end` receives its loopback end once it is drained.
-pub(in crate::net) struct Leaving {
+pub(in crate::net) struct ParkingTunnel {
     pub id: TunnelId,
     pub node: NodeId,
     pub end: oneshot::Receiver<TcpStream>,
 }
 
 /// Keeps a tunnel in the table until it is dropped.
-pub(super) struct Listed<'a>(&'a Tunnels, TunnelId);
+pub(super) struct TunnelRegistration<'a>(&'a Tunnels, TunnelId);
 
-impl Drop for Listed<'_> {
+impl Drop for TunnelRegistration<'_> {
     fn drop(&mut self) {
         self.0.open.lock().remove(&self.1);
     }
 }
 
 /// The id of the tunnel that begins with this encrypted connection.
-pub(in crate::net) fn id_of(stream: &Stream) -> Result<TunnelId> {
-    let id = Sha256::digest(stream.binding()?).first_chunk().copied();
+pub(in crate::net) fn tunnel_id(stream: &Stream) -> Result<TunnelId> {
+    let id = Sha256::digest(stream.channel_binding()?).first_chunk().copied();
     id.ok_or_else(|| Error::fatal("a hash is shorter than the id of a tunnel"))
 }
 
 impl Tunnels {
     /// Adds a tunnel whose bytes for the layers above are written to `here`.
-    pub(super) fn list(
+    pub(super) fn register(
         &self,
         id: TunnelId,
         node: NodeId,
         here: &TcpStream,
-    ) -> io::Result<(Listed<'_>, mpsc::Receiver<Order>)> {
+    ) -> io::Result<(TunnelRegistration<'_>, mpsc::Receiver<TunnelCommand>)> {
         // A tunnel has one order to park and one to resume at most.
-        let (orders, received) = mpsc::channel(2);
+        let (commands, received) = mpsc::channel(2);
         let end = (here.peer_addr()?, here.local_addr()?);
-        self.open.lock().insert(id, OpenTunnel { node, end, orders });
-        Ok((Listed(self, id), received))
+        self.open.lock().insert(id, OpenTunnel { node, end, commands });
+        Ok((TunnelRegistration(self, id), received))
     }
 
     /// Commands these tunnels to park as soon as their other nodes do.
-    pub(in crate::net) fn leave(&self, ends: &HashSet<TunnelEnd>) -> Vec<Leaving> {
+    pub(in crate::net) fn begin_parking(&self, ends: &HashSet<TunnelEnd>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
         let leave = |(id, tunnel): (&TunnelId, &OpenTunnel)| {
             let (successor, end) = oneshot::channel();
-            tunnel.orders.try_send(Order::Leave(successor)).ok()?;
-            Some(Leaving { id: *id, node: tunnel.node, end })
+            tunnel.commands.try_send(TunnelCommand::Detach(successor)).ok()?;
+            Some(ParkingTunnel { id: *id, node: tunnel.node, end })
         };
         open.iter().filter(|(_, tunnel)| ends.contains(&tunnel.end)).filter_map(leave).collect()
     }
 
     /// Records that `node` is upgrading in place, and parks these of its tunnels.
-    pub(crate) fn wait_for(&self, node: NodeId, ids: &[TunnelId]) {
-        self.leaving.lock().insert(node, Instant::now());
-        ids.iter().for_each(|id| self.order(node, id, Order::Wait));
+    pub(crate) fn park_for_upgrade(&self, node: NodeId, ids: &[TunnelId]) {
+        self.upgrading.lock().insert(node, Instant::now());
+        ids.iter().for_each(|id| self.send_command(node, id, TunnelCommand::AwaitSuccessor));
     }
 
     /// Gives a parked tunnel the connection of the successor.
     pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: Stream) {
-        self.order(node, id, Order::Resume(stream));
+        self.send_command(node, id, TunnelCommand::Resume(stream));
     }
 
     /// True if `node` has recently announced an upgrade in place. Its port is closed for a short time then.
-    pub(crate) fn is_replaced(&self, node: NodeId) -> bool {
-        self.leaving.lock().get(&node).is_some_and(|since| since.elapsed() < RESUMED_WITHIN)
+    pub(crate) fn is_upgrading(&self, node: NodeId) -> bool {
+        self.upgrading.lock().get(&node).is_some_and(|since| since.elapsed() < TUNNEL_RESUME_TIMEOUT)
     }
 
     /// Sends a command to a tunnel of `node`. The command is dropped if the tunnel has ended.
-    fn order(&self, node: NodeId, id: &TunnelId, order: Order) {
+    fn send_command(&self, node: NodeId, id: &TunnelId, command: TunnelCommand) {
         if let Some(tunnel) = self.open.lock().get(id).filter(|tunnel| tunnel.node == node) {
-            _ = tunnel.orders.try_send(order);
+            _ = tunnel.commands.try_send(command);
         }
     }
 }

@@ -11,14 +11,14 @@ use http::HeaderValue;
 use moim_raft::user_file;
 use rustls::ClientConfig;
 
-use super::Admin;
+use super::AdminClient;
 use crate::{
-    cli::{Failure, complain},
-    fetch::trust,
+    cli::{Failure, print_error},
+    fetch::trusted_certs,
 };
 
 /// Admin address that is used if none is given.
-const DEFAULT: &str = "127.0.0.1:3100";
+const DEFAULT_ADDRESS: &str = "127.0.0.1:3100";
 
 /// Options to reach the admin port: addresses, token and trusted certificates. Environment variables can replace the
 /// first two.
@@ -32,22 +32,24 @@ pub struct AdminArgs {
     #[arg(long, value_name = "FILE", visible_alias = "token-file")]
     admin_token_file: Option<PathBuf>,
     /// Certificates in PEM to trust for https://HOST:PORT, and no others [env: MOIM_ADMIN_CA] [default: this machine's]
-    #[arg(long, value_name = "FILE", visible_alias = "ca-file", value_parser = trust::read)]
+    #[arg(long, value_name = "FILE", visible_alias = "ca-file", value_parser = trusted_certs::read_tls_config)]
     admin_ca: Option<Arc<ClientConfig>>,
 }
 
 impl AdminArgs {
     /// # Errors
     /// `Usage` if the file with the token cannot be read, or is empty.
-    pub fn open(self) -> Result<Admin, Failure> {
+    pub fn open(self) -> Result<AdminClient, Failure> {
         let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
-        let named = || variable("MOIM_ADMIN_CA").map(|file| trust::read(&file)).transpose();
+        let named = || variable("MOIM_ADMIN_CA").map(|file| trusted_certs::read_tls_config(&file)).transpose();
         let trusted = self.admin_ca.map_or_else(named, |given| Ok(Some(given)));
         let trusted = trusted.map_err(|why| Failure::Usage(format!("MOIM_ADMIN_CA: {why}")))?;
-        trusted.into_iter().for_each(trust::only);
+        trusted.into_iter().for_each(trusted_certs::set_tls_config);
         let from_environment = || variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN"));
         let named = match self.admin.is_empty() {
-            true => from_environment().unwrap_or_else(|| DEFAULT.to_owned()).split(',').map(str::to_owned).collect(),
+            true => {
+                from_environment().unwrap_or_else(|| DEFAULT_ADDRESS.to_owned()).split(',').map(str::to_owned).collect()
+            }
             false => self.admin,
         };
         let file = self.admin_token_file.or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
@@ -55,20 +57,20 @@ impl AdminArgs {
             Some(file) => Some(read_token(&file)?),
             None => variable("MOIM_TOKEN"),
         };
-        let authorization = token.map(|token| authorization(&token)).transpose()?;
+        let authorization = token.map(|token| bearer_header(&token)).transpose()?;
         // A comma at the end names no further node.
         let named = named.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
-        let addresses = named.map(reachable).collect::<Result<Vec<_>, _>>()?;
-        if addresses.is_empty() { Err(no_address("")) } else { Ok(Admin { addresses, authorization }) }
+        let addresses = named.map(connect_address).collect::<Result<Vec<_>, _>>()?;
+        if addresses.is_empty() { Err(invalid_address_error("")) } else { Ok(AdminClient { addresses, authorization }) }
     }
 
     /// Like [`AdminArgs::open`], for a command that changes the cluster. If the command line names no address, the
     /// addresses are printed first: they come from the environment, and another cluster may be meant.
-    pub fn open_to_change(self) -> Result<Admin, Failure> {
+    pub fn open_for_change(self) -> Result<AdminClient, Failure> {
         let is_named = !self.admin.is_empty();
         let admin = self.open()?;
         if !is_named {
-            complain(&format!("asking {admin}"));
+            print_error(&format!("asking {admin}"));
         }
         Ok(admin)
     }
@@ -77,14 +79,14 @@ impl AdminArgs {
 /// Reads the token from the first line of a file. The second line may be the one for `admin-tokens-file`, as
 /// `moim token admin` writes them.
 fn read_token(file: &Path) -> Result<String, Failure> {
-    let problem = |why: String| Failure::Usage(format!("--admin-token-file {}: {why}", user_file::shown(file)));
+    let problem = |why: String| Failure::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(file)));
     let text = user_file::read(file).and_then(|content| user_file::text(&content)).map_err(problem)?;
-    let token = text.lines().map(user_file::value).find(|line| !line.is_empty());
+    let token = text.lines().map(user_file::secret_value).find(|line| !line.is_empty());
     token.map(str::to_owned).ok_or_else(|| problem("it is empty; \"moim token admin\" writes a token".to_owned()))
 }
 
-fn authorization(token: &str) -> Result<HeaderValue, Failure> {
-    let value = HeaderValue::from_str(&format!("Bearer {}", user_file::value(token)));
+fn bearer_header(token: &str) -> Result<HeaderValue, Failure> {
+    let value = HeaderValue::from_str(&format!("Bearer {}", user_file::secret_value(token)));
     let mut value = value.map_err(|_| Failure::Usage("a token has no spaces and no control characters".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
@@ -95,11 +97,11 @@ fn authorization(token: &str) -> Result<HeaderValue, Failure> {
 ///
 /// # Errors
 /// `Usage` if the address lacks its host or its port.
-fn reachable(address: &str) -> Result<String, Failure> {
+fn connect_address(address: &str) -> Result<String, Failure> {
     let address = address.trim_end_matches('/');
     let host_port = address.split_once("://").map_or(address, |(_, host_port)| host_port).rsplit_once(':');
     if host_port.is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
-        return Err(no_address(address));
+        return Err(invalid_address_error(address));
     }
     Ok(match address.parse::<SocketAddr>() {
         Ok(listening) if listening.ip().is_unspecified() => {
@@ -111,6 +113,6 @@ fn reachable(address: &str) -> Result<String, Failure> {
     })
 }
 
-fn no_address(text: &str) -> Failure {
-    Failure::Usage(format!("the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT}; see --admin"))
+fn invalid_address_error(text: &str) -> Failure {
+    Failure::Usage(format!("the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADDRESS}; see --admin"))
 }

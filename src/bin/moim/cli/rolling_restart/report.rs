@@ -5,9 +5,9 @@ use std::fmt;
 use serde::Serialize;
 
 use super::super::{
-    admin::{Outcome, effect},
+    admin::{Outcome, describe_upgrade},
+    output::pluralize,
     print,
-    text::count,
 };
 
 /// Restart of one node, as its clients noticed it.
@@ -23,14 +23,14 @@ pub struct NodeRestart {
     #[serde(skip)]
     pub gaps_ms: Vec<u64>,
     #[serde(rename = "gap_ms")]
-    gap: Option<Summary>,
+    gap: Option<GapPercentiles>,
     /// Effect on the clients if the node was upgraded in place.
     #[serde(skip_serializing_if = "Option::is_none")]
     in_place: Option<Outcome>,
 }
 
 #[derive(Serialize, Clone, Copy, Debug, PartialEq)]
-struct Summary {
+struct GapPercentiles {
     p50: u64,
     p99: u64,
     max: u64,
@@ -39,7 +39,7 @@ struct Summary {
 impl NodeRestart {
     /// A node that was restarted.
     pub fn restarted(node: &str, moved: u64, recovered: u64, away: u64, gaps_ms: Vec<u64>, took_ms: u64) -> Self {
-        let gap = summary(&gaps_ms);
+        let gap = gap_percentiles(&gaps_ms);
         Self { node: node.to_owned(), moved, recovered, away, took_ms, gaps_ms, gap, in_place: None }
     }
 
@@ -54,15 +54,15 @@ impl fmt::Display for NodeRestart {
         let Self { node, moved, recovered, away, took_ms, gap, in_place, .. } = self;
         write!(f, "{node}: ")?;
         if let Some(upgraded) = in_place {
-            f.write_str(&effect(upgraded))?;
+            f.write_str(&describe_upgrade(upgraded))?;
         } else {
-            write!(f, "{} moved, {recovered} recovered, ", count(*moved, "client"))?;
+            write!(f, "{} moved, {recovered} recovered, ", pluralize(*moved, "client"))?;
             match away {
                 0 => write!(f, "0 lost, ")?,
                 _ => write!(f, "{away} not back yet, ")?,
             }
             match gap {
-                Some(Summary { p50, p99, max }) => write!(f, "gap p50 {p50} ms, p99 {p99} ms, max {max} ms")?,
+                Some(GapPercentiles { p50, p99, max }) => write!(f, "gap p50 {p50} ms, p99 {p99} ms, max {max} ms")?,
                 None => write!(f, "no gaps")?,
             }
         }
@@ -71,9 +71,9 @@ impl fmt::Display for NodeRestart {
 }
 
 /// Writes the effect of all steps together.
-pub fn report(steps: &[NodeRestart], json: bool) {
+pub fn print_report(steps: &[NodeRestart], json: bool) {
     if json {
-        let NodeRestart { moved, recovered, away, gap, took_ms, .. } = sum("all", steps);
+        let NodeRestart { moved, recovered, away, gap, took_ms, .. } = sum_restarts("all", steps);
         let report = serde_json::json!({
             "nodes": steps, "moved": moved, "recovered": recovered, "away": away, "gap_ms": gap, "took_ms": took_ms,
         });
@@ -82,13 +82,15 @@ pub fn report(steps: &[NodeRestart], json: bool) {
     }
     let (in_place, restarted): (Vec<_>, Vec<_>) = steps.iter().partition(|step| step.in_place.is_some());
     match (in_place.is_empty(), restarted.is_empty()) {
-        (false, false) => print(&format!("{}\n{}\n", sum("in place", in_place), sum("restarted", restarted))),
-        _ => print(&format!("{}\n", sum("all", steps))),
+        (false, false) => {
+            print(&format!("{}\n{}\n", sum_restarts("in place", in_place), sum_restarts("restarted", restarted)))
+        }
+        _ => print(&format!("{}\n", sum_restarts("all", steps))),
     }
 }
 
 /// Sums the steps into one. Its silence is the longest of all.
-fn sum<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestart>) -> NodeRestart {
+fn sum_restarts<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestart>) -> NodeRestart {
     let mut all = NodeRestart::restarted(name, 0, 0, 0, Vec::new(), 0);
     for step in steps {
         all.moved += step.moved;
@@ -103,16 +105,16 @@ fn sum<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestart>) -> Node
             upgraded.silence_ms = upgraded.silence_ms.max(*silence_ms);
         }
     }
-    all.gap = summary(&all.gaps_ms);
+    all.gap = gap_percentiles(&all.gaps_ms);
     all
 }
 
 /// Nearest-rank percentiles. `None` if no client moved.
-fn summary(gaps_ms: &[u64]) -> Option<Summary> {
+fn gap_percentiles(gaps_ms: &[u64]) -> Option<GapPercentiles> {
     let mut sorted = gaps_ms.to_vec();
     sorted.sort_unstable();
     let rank = |percent: usize| sorted.get((sorted.len() * percent).div_ceil(100).max(1) - 1).copied();
-    Some(Summary { p50: rank(50)?, p99: rank(99)?, max: *sorted.last()? })
+    Some(GapPercentiles { p50: rank(50)?, p99: rank(99)?, max: *sorted.last()? })
 }
 
 #[cfg(test)]
@@ -120,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_silence_of_all_nodes_is_told() {
+    fn report_shows_the_longest_silence_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
             NodeRestart::restarted("a", 1, 1, 0, vec![9], 1000).in_place(Outcome {
                 kept,
@@ -129,22 +131,22 @@ mod tests {
                 failed: None,
             })
         };
-        let said = sum("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();
-        assert_eq!(said, "all: 15 connections kept, 2 closed, silent for 300 ms, took 2.0 s");
+        let text = sum_restarts("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();
+        assert_eq!(text, "all: 15 connections kept, 2 closed, silent for 300 ms, took 2.0 s");
     }
 
     #[test]
-    fn clients_that_are_not_back_are_told() {
-        let said = |away| sum("all", &[NodeRestart::restarted("a", 2, 2, away, vec![5, 9], 0)]).to_string();
-        assert_eq!(said(0), "all: 2 clients moved, 2 recovered, 0 lost, gap p50 5 ms, p99 9 ms, max 9 ms, took 0.0 s");
-        assert!(said(3).starts_with("all: 2 clients moved, 2 recovered, 3 not back yet, gap"));
+    fn report_counts_clients_that_have_not_reconnected() {
+        let text = |away| sum_restarts("all", &[NodeRestart::restarted("a", 2, 2, away, vec![5, 9], 0)]).to_string();
+        assert_eq!(text(0), "all: 2 clients moved, 2 recovered, 0 lost, gap p50 5 ms, p99 9 ms, max 9 ms, took 0.0 s");
+        assert!(text(3).starts_with("all: 2 clients moved, 2 recovered, 3 not back yet, gap"));
     }
 
     #[test]
     fn percentiles_are_values_that_some_client_saw() {
-        assert_eq!(summary(&[]), None);
-        assert_eq!(summary(&[7]), Some(Summary { p50: 7, p99: 7, max: 7 }));
+        assert_eq!(gap_percentiles(&[]), None);
+        assert_eq!(gap_percentiles(&[7]), Some(GapPercentiles { p50: 7, p99: 7, max: 7 }));
         let hundred: Vec<u64> = (1..=100).rev().collect();
-        assert_eq!(summary(&hundred), Some(Summary { p50: 50, p99: 99, max: 100 }));
+        assert_eq!(gap_percentiles(&hundred), Some(GapPercentiles { p50: 50, p99: 99, max: 100 }));
     }
 }

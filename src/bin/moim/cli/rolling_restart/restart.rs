@@ -14,25 +14,25 @@ use tokio::{process::Command, time::sleep};
 use super::{
     super::{
         Failure,
-        admin::{Admin, NodeStatus, readiness},
+        admin::{AdminClient, NodeStatus, readiness},
         drain::drain,
-        text::count,
+        output::pluralize,
         upgrade::upgrade,
     },
-    LAG_MAX, Restarts, VOTER,
+    LAG_MAX, Restarter, VOTER_ROLE,
     report::NodeRestart,
-    stopped,
+    stopped_error,
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for clients that have not resumed their session when their node is already back. It is needed because a
 /// client may have left permanently.
-const STRAGGLERS_WITHIN: Duration = Duration::from_secs(5);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Response to `GET /v1/gaps?after=<position>`: the sessions that came back after that position, according to the
 /// responding node's log.
 #[derive(Default, Deserialize)]
-struct GapsAnswer {
+struct GapsResponse {
     /// Last position that this response covers. The next request continues after it.
     position: u64,
     gaps: Vec<GapRow>,
@@ -48,48 +48,48 @@ struct GapRow {
     ms: u64,
 }
 
-impl GapsAnswer {
+impl GapsResponse {
     fn gaps_ms(&self) -> Vec<u64> {
         self.gaps.iter().map(|gap| gap.ms).collect()
     }
 }
 
-impl Restarts {
+impl Restarter {
     /// Takes one node out of service, restarts it, and measures what its clients saw.
-    pub(super) async fn restart(&self, node: &NodeStatus, others: &Admin) -> Result<NodeRestart, Failure> {
+    pub(super) async fn restart(&self, node: &NodeStatus, others: &AdminClient) -> Result<NodeRestart, Failure> {
         let command = self.command_for(&node.name)?;
-        let (started, mark) = (Instant::now(), mark(others).await?);
+        let (started, position) = (Instant::now(), current_position(others).await?);
         self.drain_and_restart(others, node, &command).await?;
         let had = node.sockets.unwrap_or(0) as u64;
-        let seen = self.moved(others, mark, had).await?;
+        let seen = self.wait_for_sessions(others, position, had).await?;
         let (took_ms, moved) = (started.elapsed().as_millis() as u64, seen.resumed + seen.fresh);
         Ok(NodeRestart::restarted(&node.name, moved, seen.resumed, had.saturating_sub(moved), seen.gaps_ms(), took_ms))
     }
 
     /// Upgrades one node in place, and measures what those of its clients saw that could not be kept.
-    pub(super) async fn upgrade(&self, node: &NodeStatus, others: &Admin) -> Result<NodeRestart, Failure> {
-        let (started, mark) = (Instant::now(), mark(others).await?);
+    pub(super) async fn upgrade(&self, node: &NodeStatus, others: &AdminClient) -> Result<NodeRestart, Failure> {
+        let (started, position) = (Instant::now(), current_position(others).await?);
         let (_, upgraded) = upgrade(others, node).await?;
         let took_ms = started.elapsed().as_millis() as u64;
         let moved = upgraded.closed as u64;
-        let seen = self.moved(others, mark, moved).await?;
+        let seen = self.wait_for_sessions(others, position, moved).await?;
         let away = moved.saturating_sub(seen.resumed + seen.fresh);
         Ok(NodeRestart::restarted(&node.name, moved, seen.resumed, away, seen.gaps_ms(), took_ms).in_place(upgraded))
     }
 
-    async fn drain_and_restart(&self, others: &Admin, node: &NodeStatus, command: &str) -> Result<(), Failure> {
-        let sockets = count(node.sockets.unwrap_or(0) as u64, "socket");
-        self.say(&format!("{}: draining ({sockets})", node.name));
+    async fn drain_and_restart(&self, others: &AdminClient, node: &NodeStatus, command: &str) -> Result<(), Failure> {
+        let sockets = pluralize(node.sockets.unwrap_or(0) as u64, "socket");
+        self.report_progress(&format!("{}: draining ({sockets})", node.name));
         drain(others, &node.name).await?;
-        self.until(others, &node.name, "is not empty", |now| now.sockets == Some(0)).await?;
+        self.wait_for_node(others, &node.name, "is not empty", |now| now.sockets == Some(0)).await?;
 
-        self.say(&format!("{}: restarting", node.name));
-        run(&node.name, command).await?;
-        self.until(others, &node.name, "is not ready and caught up in a later incarnation", |now| {
+        self.report_progress(&format!("{}: restarting", node.name));
+        run_shell_command(&node.name, command).await?;
+        self.wait_for_node(others, &node.name, "is not ready and caught up in a later incarnation", |now| {
             readiness(now).is_ok()
                 && now.lag.is_some_and(|lag| lag < LAG_MAX)
                 // A learner may have become a voter meanwhile.
-                && (now.role == node.role || now.role == VOTER)
+                && (now.role == node.role || now.role == VOTER_ROLE)
                 && now.incarnation > node.incarnation
         })
         .await
@@ -102,61 +102,66 @@ impl Restarts {
         if !name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
             return Err(Failure::Unsafe(format!("the name {name:?} cannot be put into a shell command")));
         }
-        Ok(self.ways.command.as_deref().unwrap_or_default().replace("{name}", name))
+        Ok(self.methods.command.as_deref().unwrap_or_default().replace("{name}", name))
     }
 
     /// Polls the other nodes until `done` is true for `name`. A request without a response is retried, because the
     /// leader may be silent for a moment during a leadership transfer.
-    async fn until(
+    async fn wait_for_node(
         &self,
-        others: &Admin,
+        others: &AdminClient,
         name: &str,
         not_yet: &str,
         done: impl Fn(&NodeStatus) -> bool,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.within;
+        let deadline = Instant::now() + self.timeout;
         loop {
-            let last = match others.cluster().await {
+            let last = match others.cluster_status().await {
                 Ok(cluster) => match cluster.nodes.into_iter().find(|node| node.name == name) {
                     Some(node) if done(&node) => return Ok(()),
                     Some(node) => {
                         readiness(&node).err().unwrap_or(format!("sockets {:?}, lag {:?}", node.sockets, node.lag))
                     }
-                    None => return Err(stopped(name, "it is no longer in the cluster")),
+                    None => return Err(stopped_error(name, "it is no longer in the cluster")),
                 },
                 Err(failure) => failure.to_string(),
             };
             if Instant::now() >= deadline {
-                return Err(stopped(name, &format!("it {not_yet} after {} s ({last})", self.within.as_secs())));
+                return Err(stopped_error(name, &format!("it {not_yet} after {} s ({last})", self.timeout.as_secs())));
             }
-            sleep(POLL_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the sessions that moved since `position`. Waits until there are `expected` of them, but no longer than
     /// `STRAGGLER_TIMEOUT`.
-    async fn moved(&self, others: &Admin, mark: u64, expected: u64) -> Result<GapsAnswer, Failure> {
-        let deadline = Instant::now() + STRAGGLERS_WITHIN;
+    async fn wait_for_sessions(
+        &self,
+        others: &AdminClient,
+        position: u64,
+        expected: u64,
+    ) -> Result<GapsResponse, Failure> {
+        let deadline = Instant::now() + STRAGGLER_TIMEOUT;
         loop {
-            let gaps: GapsAnswer = others.read(&format!("/v1/gaps?after={mark}")).await?;
+            let gaps: GapsResponse = others.get_json(&format!("/v1/gaps?after={position}")).await?;
             if gaps.resumed + gaps.fresh >= expected || Instant::now() >= deadline {
                 return Ok(gaps);
             }
-            sleep(POLL_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Returns the position of the last command. A log index would skip sessions, because it also counts other entries.
-async fn mark(others: &Admin) -> Result<u64, Failure> {
-    Ok(others.read::<GapsAnswer>("/v1/gaps?after=0").await?.position)
+async fn current_position(others: &AdminClient) -> Result<u64, Failure> {
+    Ok(others.get_json::<GapsResponse>("/v1/gaps?after=0").await?.position)
 }
 
-async fn run(name: &str, command: &str) -> Result<(), Failure> {
+async fn run_shell_command(name: &str, command: &str) -> Result<(), Failure> {
     let status = Command::new("sh").arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).status().await;
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(stopped(name, &format!("`{command}` ended with {status}"))),
-        Err(error) => Err(stopped(name, &format!("`{command}` could not be run: {error}"))),
+        Ok(status) => Err(stopped_error(name, &format!("`{command}` ended with {status}"))),
+        Err(error) => Err(stopped_error(name, &format!("`{command}` could not be run: {error}"))),
     }
 }

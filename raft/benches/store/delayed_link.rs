@@ -1,0 +1,60 @@
+//! A link with a delay, as there is between machines. It shows if a write waits for a peer twice, which loopback alone
+//! hides.
+
+use std::{
+    io::{self, Read, Write},
+    net::{Shutdown, TcpListener, TcpStream},
+    sync::mpsc::{self, Receiver},
+    thread,
+    time::{Duration, Instant},
+};
+
+/// Bytes that were read, and the time at which they are forwarded.
+type DelayedChunk = (Instant, Vec<u8>);
+
+/// Starts a proxy to `target` with a delay in each direction, and returns its address. It runs until the process ends.
+/// Returns the address of the target itself if there is no delay.
+pub fn start_delay_proxy(target: String, delay: Duration) -> String {
+    if delay.is_zero() {
+        return target;
+    }
+    let front = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = front.local_addr().expect("it is bound").to_string();
+    thread::spawn(move || {
+        for near in front.incoming().flatten() {
+            // If the target is gone, the caller notices that by itself.
+            _ = TcpStream::connect(&target).and_then(|far| connect_streams(&near, &far, delay));
+        }
+    });
+    address
+}
+
+fn connect_streams(near: &TcpStream, far: &TcpStream, delay: Duration) -> io::Result<()> {
+    for (from, to) in [(near, far), (far, near)] {
+        to.set_nodelay(true)?;
+        let (from, to) = (from.try_clone()?, to.try_clone()?);
+        let (sent, chunks) = mpsc::channel();
+        thread::spawn(move || read_chunks(from, delay, |chunk| sent.send(chunk).is_ok()));
+        thread::spawn(move || write_when_due(&chunks, to));
+    }
+    Ok(())
+}
+
+fn read_chunks(mut from: TcpStream, delay: Duration, send: impl Fn(DelayedChunk) -> bool) {
+    let mut bytes = vec![0; 64 << 10];
+    while let Ok(read @ 1..) = from.read(&mut bytes) {
+        if !send((Instant::now() + delay, bytes[..read].to_vec())) {
+            return;
+        }
+    }
+}
+
+fn write_when_due(chunks: &Receiver<DelayedChunk>, mut to: TcpStream) {
+    for (at, bytes) in chunks {
+        thread::sleep(at.saturating_duration_since(Instant::now()));
+        if to.write_all(&bytes).is_err() {
+            break;
+        }
+    }
+    _ = to.shutdown(Shutdown::Both);
+}

@@ -1,0 +1,280 @@
+//! The durable part of a state: everything but nodes, sessions and what ends with them.
+//!
+//! The rows are read twice, in key order, so memory does not grow with the state. [`DurableRows::scan`] determines
+//! which of them are kept, and their checksum; [`DurableRows::copy_to`] then copies them. Memory only holds the few
+//! rows of the table `meta`, the guests, and the rooms that have no members but a session.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    command::{Position, RoomEntry, Stamp},
+    disk::{
+        kv::{KeyBytes, KvChecksum, ValueBytes},
+        snapshot::{PairSink, SnapshotReader},
+    },
+    error::{Error, Result},
+    keys::{self, Table},
+    level::Level,
+    state::{MemberEventCounts, Predecessor, RoomChanges, RoomRecord, Session, Shifts, decode_value, encode_value},
+};
+
+/// Tables of nodes and sessions. A new table that is not named here is part of each backup.
+const EXCLUDED_TABLES: [Table; 22] = [
+    Table::Nodes,
+    Table::Sessions,
+    Table::Pids,
+    Table::UserSessions,
+    Table::NodeSessions,
+    Table::LostSessions,
+    Table::Takeovers,
+    Table::SessionSilences,
+    Table::SessionNotes,
+    Table::AwaitedEnds,
+    Table::EndedSessions,
+    Table::EnteredSessions,
+    Table::DroppedSpans,
+    Table::SilencedSessions,
+    Table::RejoinRights,
+    Table::SessionRejoins,
+    Table::Presence,
+    Table::Sockets,
+    Table::SocketRooms,
+    Table::Audiences,
+    Table::Broadcasts,
+    Table::AudienceIndex,
+];
+/// Tables whose keys begin with a user, and whose rows end with the session of a guest.
+const USER_TABLES: [Table; 5] =
+    [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
+/// Tables with one record for each room.
+const ROOM_TABLES: [Table; 3] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges];
+/// Rows of the table `meta` that are about nodes and their sessions.
+const NODE_META_KEYS: [&str; 3] = ["drain", "expected", "broadcasts"];
+
+/// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
+/// of the file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupCounts {
+    pub rooms: u64,
+    /// Memberships: a user counts once in each room.
+    pub members: u64,
+    pub messages: u64,
+    pub bans: u64,
+    /// Sessions that the state had, and the backup has not.
+    pub sessions: u64,
+}
+
+/// The durable rows of a state, as a first pass over the state has found them.
+#[derive(Debug, Default)]
+pub struct DurableRows {
+    meta: BTreeMap<KeyBytes, ValueBytes>,
+    /// Guests, as `ns\0user\0`. Their memberships end with their sessions.
+    guests: BTreeSet<Vec<u8>>,
+    /// Number of guests in each room, by `ns\0room\0`.
+    guests_per_room: BTreeMap<Vec<u8>, u64>,
+    /// Rooms in which nothing is left without sessions and guests.
+    empty_rooms: EmptyRooms,
+    sum: KvChecksum,
+    pub counts: BackupCounts,
+}
+
+/// Rooms by `ns\0room\0`.
+type EmptyRooms = BTreeMap<Vec<u8>, EmptyRoom>;
+
+#[derive(Debug)]
+struct EmptyRoom {
+    floor: Position,
+    rows: KvChecksum,
+}
+
+impl DurableRows {
+    /// Scans a whole snapshot: the first pass.
+    ///
+    /// # Errors
+    /// `Refused` when it is damaged.
+    pub fn scan(snapshot: SnapshotReader) -> Result<Self> {
+        let (mut found, mut maybe_empty) = (Self::default(), BTreeMap::new());
+        snapshot.for_each(|key, value| found.scan_row(key, value, &mut maybe_empty))?;
+        found.exclude_empty_rooms(maybe_empty)?;
+        Ok(found)
+    }
+
+    /// Copies the durable rows of the same snapshot, in key order: the second pass.
+    pub fn copy_to(&self, snapshot: SnapshotReader, to: &mut dyn PairSink) -> Result<()> {
+        self.meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
+        snapshot.for_each(|key, value| match self.kept_value(key, value)? {
+            Some(value) => to.push(key, &value),
+            None => Ok(()),
+        })
+    }
+
+    /// Checksum of the rows that [`DurableRows::copy_to`] copies.
+    pub fn sum(&self) -> KvChecksum {
+        let mut sum = self.sum;
+        self.meta.iter().for_each(|(key, value)| sum.add(key, value));
+        sum
+    }
+
+    pub fn position(&self) -> Result<Position> {
+        Ok(self.meta("position")?.unwrap_or_default())
+    }
+
+    /// Time of day of the last command.
+    pub fn last_command_time(&self) -> Result<Stamp> {
+        let (clock, shifts): (Option<Stamp>, Option<Shifts>) = (self.meta("clock")?, self.meta("shifts")?);
+        Ok(clock.unwrap_or_default().saturating_add_signed(shifts.unwrap_or_default().last().ms))
+    }
+
+    pub fn level(&self) -> Result<Option<Level>> {
+        self.meta("level")
+    }
+
+    /// Makes this the first state of a new cluster.
+    pub fn add_predecessor(&mut self, predecessor: Predecessor) -> Result<()> {
+        self.put_meta("position", &predecessor.skipped);
+        let mut predecessors: Vec<Predecessor> = self.meta("predecessors")?.unwrap_or_default();
+        predecessors.push(predecessor);
+        self.put_meta("predecessors", &predecessors);
+        Ok(())
+    }
+
+    fn meta<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        self.meta.get(&keys::meta(name)).map(|value| decode_value(value)).transpose()
+    }
+
+    fn put_meta<T: Serialize>(&mut self, name: &str, value: &T) {
+        self.meta.insert(keys::meta(name), encode_value(value));
+    }
+
+    /// Processes a row of the first pass. The rows that it depends on are in tables before its own, except for empty
+    /// rooms.
+    fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
+        if is_in_table(key, Table::Meta) {
+            if !NODE_META_KEYS.iter().any(|name| *keys::meta(name) == *key) {
+                self.meta.insert(key.into(), value.into());
+            }
+            return Ok(());
+        }
+        if is_in_table(key, Table::Sessions) {
+            let session: Session = decode_value(value)?;
+            self.counts.sessions += 1;
+            if session.guest {
+                self.guests.insert(join_names([session.ns.as_str(), session.user.as_str()]));
+            }
+        }
+        let Some(kept) = self.kept_value(key, value)? else {
+            if is_in_table(key, Table::Members) {
+                *self.guests_per_room.entry(scope_prefix(key)).or_default() += 1;
+            }
+            return Ok(());
+        };
+        self.sum.add(key, &kept);
+        self.count_row(key, &kept, maybe_empty)
+    }
+
+    fn count_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
+        let counts = &mut self.counts;
+        if is_in_table(key, Table::Members) {
+            counts.members += 1;
+        } else if is_in_table(key, Table::Bans) {
+            counts.bans += 1;
+        } else if is_in_table(key, Table::History) {
+            counts.messages += u64::from(decode_value::<RoomEntry>(value)?.what.message().is_some());
+        } else if is_in_table(key, Table::Rooms) {
+            counts.rooms += 1;
+            let record: RoomRecord = decode_value(value)?;
+            if record.members + record.entries == 0 {
+                let mut empty = EmptyRoom { floor: record.floor, rows: KvChecksum::default() };
+                empty.rows.add(key, value);
+                maybe_empty.insert(scope_prefix(key), empty);
+            }
+        } else if is_in_table(key, Table::Conversations) {
+            // A sweep deletes an empty conversation, together with its pair.
+            maybe_empty.remove(&scope_prefix(key));
+        } else if ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
+            && let Some(empty) = maybe_empty.get_mut(&scope_prefix(key))
+        {
+            let entries = match is_in_table(key, Table::RoomChanges) {
+                true => decode_value::<RoomChanges>(value)?.deletions,
+                false => decode_value::<MemberEventCounts>(value)?.entries,
+            };
+            match entries {
+                0 => empty.rows.add(key, value),
+                _ => _ = maybe_empty.remove(&scope_prefix(key)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Excludes empty rooms, as the state deletes a room when the last one has left it: the end of their history is
+    /// remembered in one value.
+    fn exclude_empty_rooms(&mut self, empty: EmptyRooms) -> Result<()> {
+        let mut swept: Position = self.meta("swept")?.unwrap_or_default();
+        for empty in empty.values() {
+            self.sum.pairs = self.sum.pairs.wrapping_sub(empty.rows.pairs);
+            self.sum.hash = self.sum.hash.wrapping_sub(empty.rows.hash);
+            self.counts.rooms -= 1;
+            swept = swept.max(empty.floor);
+        }
+        if swept > Position(0) {
+            self.put_meta("swept", &swept);
+        }
+        self.empty_rooms = empty;
+        Ok(())
+    }
+
+    /// The value with which a row is kept, or `None` if it is excluded. Rows of `meta` are copied separately.
+    fn kept_value<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
+        let is_excluded = is_in_table(key, Table::Meta)
+            || EXCLUDED_TABLES.iter().any(|table| is_in_table(key, *table))
+            || self.is_guest_row(key)
+            || (ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
+                && self.empty_rooms.contains_key(&scope_prefix(key)));
+        if is_excluded {
+            return Ok(None);
+        }
+        if !is_in_table(key, Table::Rooms) {
+            return Ok(Some(value.into()));
+        }
+        let mut record: RoomRecord = decode_value(value)?;
+        let guests = self.guests_per_room.get(&scope_prefix(key)).copied().unwrap_or(0);
+        if record.entered + guests == 0 {
+            return Ok(Some(value.into()));
+        }
+        record.entered = 0;
+        record.members =
+            record.members.checked_sub(guests).ok_or_else(|| Error::refused("a room with too few members"))?;
+        Ok(Some(encode_value(&record).into_vec().into()))
+    }
+
+    /// True if a row ends with the session of a guest.
+    fn is_guest_row(&self, key: &[u8]) -> bool {
+        let owner = match key.split_first() {
+            Some(_) if USER_TABLES.iter().any(|table| is_in_table(key, *table)) => scope_prefix(key),
+            Some((&table, names)) if table == Table::Members as u8 => {
+                let mut texts = names.split_inclusive(|byte| *byte == 0);
+                [texts.next(), texts.nth(1)].into_iter().flatten().collect::<Vec<_>>().concat()
+            }
+            _ => return false,
+        };
+        self.guests.contains(&owner)
+    }
+}
+
+fn is_in_table(key: &[u8], table: Table) -> bool {
+    key.first() == Some(&(table as u8))
+}
+
+/// The first two names of a key: a room or a user, with its namespace.
+fn scope_prefix(key: &[u8]) -> Vec<u8> {
+    key.get(1..).unwrap_or_default().split_inclusive(|byte| *byte == 0).take(2).collect::<Vec<_>>().concat()
+}
+
+fn join_names(names: [&str; 2]) -> Vec<u8> {
+    names.iter().flat_map(|name| [name.as_bytes(), &[0]]).collect::<Vec<_>>().concat()
+}

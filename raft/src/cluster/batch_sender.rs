@@ -1,0 +1,194 @@
+//! The task that sends this node's batches to the leader, one after another. Each is retried until this node has
+//! applied it.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::{
+    clock::Clock,
+    consensus::{Consensus, map_write_error},
+    leader_client::LeaderClient,
+};
+use crate::{
+    codec::{self, Kind},
+    command::{Batch, Command},
+    error::{Error, Result},
+    machine::Replica,
+    net::{CallRequest, CallResponse, ForwardResult, FromLeader, Local, REMOVED_MESSAGE},
+    propose::{BatchProgress, Proposals, Ticket},
+    raft::Payload,
+};
+
+/// Timeout for the leader to append, commit and respond. The batch is retried after it.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before a failed batch is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Delay between the end of an incarnation and the start of the next one.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
+
+/// Interval between two rounds of probes of a removed node, and the timeout of each probe.
+const REMOVAL_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) struct BatchSender {
+    pub local: Arc<Local>,
+    pub leader: LeaderClient,
+    pub clock: Arc<Clock>,
+    pub proposals: Arc<Proposals>,
+    pub replica: Arc<Replica>,
+    pub info: crate::command::NodeInfo,
+    /// True while an incarnation of this node is live.
+    pub started: watch::Sender<bool>,
+}
+
+impl BatchSender {
+    /// Runs one incarnation after another, until the disk fails or the node is removed. Returns the reason.
+    pub async fn run(&self) -> Error {
+        loop {
+            if let Err(e) = self.run_incarnation().await {
+                return e;
+            }
+            let me = self.local.node();
+            if self.replica.read(|state| state.is_removed(me)) {
+                self.started.send_replace(false);
+                self.proposals.refuse("this node was removed from its cluster");
+                return self.wait_for_expulsion().await;
+            }
+            self.started.send_replace(false);
+            self.proposals.refuse("this node was declared down, or has fallen behind the log, and is starting again");
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
+    }
+
+    /// Waits until the others expel this removed node, which it learns by probing them. A removed voter keeps voting
+    /// until Raft does not need it any more, because the change that removes it may need its vote.
+    pub async fn wait_for_expulsion(&self) -> Error {
+        tracing::info!("this node was removed from its cluster. It stops as soon as Raft does not need its vote");
+        let mut expelled = self.local.expelled();
+        let probing = async {
+            loop {
+                for (id, peer) in self.leader.consensus.members().into_iter().filter(|(id, _)| *id != self.local.node())
+                {
+                    _ = self.leader.peers.call(id, &peer.addr, &CallRequest::Probe, REMOVAL_PROBE_INTERVAL).await;
+                }
+                tokio::time::sleep(REMOVAL_PROBE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            _ = expelled.wait_for(|expelled| *expelled) => {}
+            () = probing => {}
+        }
+        Error::refused(REMOVED_MESSAGE)
+    }
+
+    /// Runs one incarnation, from its first command to its end.
+    async fn run_incarnation(&self) -> Result<()> {
+        // The state has caught up by now, so it knows every earlier start of this node.
+        let known = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
+        let incarnation = self.local.identity().next_incarnation(known)?;
+        self.proposals.begin_incarnation(incarnation);
+        tracing::info!(incarnation, "this node starts in its cluster");
+        let started = vec![Command::Started(self.info.clone())];
+        let mut batch =
+            self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::detached()]);
+        let mut progress = self.proposals.progress();
+        loop {
+            let last = self.deliver(&batch).await?;
+            if last.over {
+                return Ok(());
+            }
+            if batch.sequence == 1 {
+                self.proposals.accept();
+                self.started.send_replace(true);
+            }
+            let over = progress.wait_for(|l| l.incarnation == incarnation && l.over);
+            batch = tokio::select! {
+                batch = self.proposals.next_batch(self.local.node(), last) => batch,
+                _ = over => return Ok(()),
+            };
+        }
+    }
+
+    /// Sends a batch until this node has applied it or its incarnation has ended.
+    async fn deliver(&self, batch: &Batch) -> Result<BatchProgress> {
+        let progress = || self.wait_for_batch(batch);
+        loop {
+            let mut leaders = self.leader.consensus.watch_leader();
+            // The leader's id, which is known even if the leader is no member any more and has no address. The batch
+            // waits for the end of its leadership.
+            let leads = leaders.current();
+            tokio::select! {
+                biased;
+                last = progress() => return last,
+                sent = self.send_to_leader(batch) => match sent {
+                    // The batch is committed. It is sent again only if it turns out to have had no effect.
+                    Ok(index) => {
+                        self.proposals.mark_committed();
+                        match self.wait_for_index(index, progress()).await {
+                            Some(last) => return last,
+                            None => tokio::time::sleep(RETRY_DELAY).await,
+                        }
+                    }
+                    Err(Error::Fatal(why)) => return Err(Error::Fatal(why)),
+                    Err(why) => {
+                        tracing::debug!("a batch was not accepted, and is retried: {why}");
+                        tokio::time::sleep(RETRY_DELAY).await;
+                    }
+                },
+                // Stops a call to a leader that is gone as soon as another one is elected.
+                () = leaders.wait_for(|now| *now != leads) => {}
+            }
+        }
+    }
+
+    /// Waits until this node has applied that index. Returns the progress, or `None` if the batch had no effect there.
+    /// There is no timeout: while the player's backpressure delays apply, a retry would only make the log longer.
+    async fn wait_for_index(
+        &self,
+        index: u64,
+        progress: impl Future<Output = Result<BatchProgress>>,
+    ) -> Option<Result<BatchProgress>> {
+        let mut applied = self.replica.applied();
+        tokio::select! {
+            biased;
+            last = progress => Some(last),
+            // This ends early only if the state machine stops, which the other branch reports.
+            Ok(_) = applied.wait_for(|applied| *applied >= index) => None,
+        }
+    }
+
+    async fn wait_for_batch(&self, batch: &Batch) -> Result<BatchProgress> {
+        let mut progress = self.proposals.progress();
+        let here = |l: &BatchProgress| l.incarnation == batch.incarnation && (l.over || l.sequence >= batch.sequence);
+        progress.wait_for(here).await.map(|last| *last).map_err(|_| Error::fatal("the state machine has stopped"))
+    }
+
+    /// Sends a batch to the leader, which appends it. Returns the index at which it was committed.
+    async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
+        let here =
+            async { append_batch(&self.leader.consensus, &self.clock, batch.clone()).await.map(FromLeader::Leader) };
+        let request = || Ok(CallRequest::Forward { batch: codec::encode(Kind::Batch, batch)?.into() });
+        let read = |response| match response {
+            CallResponse::Forwarded(ForwardResult::Accepted { index }) => Some(FromLeader::Leader(index)),
+            CallResponse::Forwarded(ForwardResult::NotLeader { .. }) => Some(FromLeader::not_leader()),
+            _ => None,
+        };
+        self.leader.request(SEND_TIMEOUT, here, request, read).await
+    }
+}
+
+/// Stamps a batch with this node's time and appends it. Returns the index at which it was committed.
+///
+/// # Errors
+/// `Unavailable` when this node does not lead, stops leading meanwhile, or has a full disk. `Fatal` when Raft has
+/// stopped.
+pub(crate) async fn append_batch(consensus: &Consensus, clock: &Clock, mut batch: Batch) -> Result<u64> {
+    consensus.space.check_not_full()?;
+    batch.stamp = clock.stamp();
+    let payload = Payload(Bytes::from(codec::encode(Kind::Batch, &batch)?));
+    match consensus.raft.client_write(payload).await {
+        Ok(written) => Ok(written.log_id.index),
+        Err(e) => Err(map_write_error(e)),
+    }
+}

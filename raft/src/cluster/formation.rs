@@ -1,0 +1,361 @@
+//! Forming a cluster: how empty nodes find each other and become one cluster, once.
+//!
+//! Each node that is in no cluster polls the addresses that it was given. If it finds a formed cluster, it adopts that
+//! cluster's id and requests to join. If enough empty nodes see each other, the one with the lowest id becomes the
+//! *founder*.
+//!
+//! # Why there are never two clusters
+//!
+//! Forming is a two-phase commit whose coordinator is the founder:
+//!
+//! 1. The founder stores its *proposal* (a new cluster id and the members) and sends it to the members.
+//! 2. A member that has accepted nothing else stores the proposal and accepts. It is now bound to this founder, and
+//!    accepts from nobody else.
+//! 3. When all have accepted in one round, the founder stores that the cluster is *settled*, provided that its own
+//!    identity still holds that proposal (checked under one lock). The cluster exists from this moment on.
+//!
+//! Take two founders whose proposals share a node, which is bound to the first. It is released only when a later probe
+//! shows that the first founder no longer holds its proposal; and a founder that gave a proposal up never settles it,
+//! because its next one has a new id. If the shared node is one of the founders, it can only settle the proposal that
+//! it holds, and it holds one. So at most one of two proposals that share a node is settled. Two proposals that share
+//! no node need N ≥ 2 × `expect` of N known nodes. A founder then continues only when it sees all N, so both would have
+//! chosen the same lowest ids. None of this protects nodes that were given different lists, each without the others.
+//!
+//! Crashes: every step is on disk before another node learns of it. A founder that stopped before step 3 sends the same
+//! cluster id again; after step 3 it returns [`FormationOutcome::Found`] again until Raft has been initialised. A
+//! member that stopped is still bound. If a founder loses its disk between steps 1 and 3, its members stay bound. They
+//! report that, and an operator empties their folders, which hold nothing yet. A folder that belonged to a cluster and
+//! is found empty takes no part ([`Identity::check_may_form`]).
+//!
+//! [`Identity::check_may_form`]: crate::disk::identity::Identity::may_form
+
+mod foreign_cluster;
+mod next_step;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::{sync::watch, time::sleep};
+
+pub use self::foreign_cluster::{ForeignCluster, LocalCluster};
+use self::next_step::{FormationStep, ProbeResults, bound_message, next_step};
+use super::clock::wall_clock;
+use crate::{
+    disk::identity::{ClusterBinding, ClusterId, FoundingMembers, Identity, new_cluster_id},
+    error::{Error, Result},
+    net::{CallRequest, CallResponse, Consensus, FromLeader, Local, Peers, ProbeResponse, Remote},
+    raft::NodeId,
+};
+
+/// Timeout of each request. A node that takes longer counts as absent in this round.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Result of forming, for this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FormationOutcome {
+    /// This node is the founder. Raft has to be initialised with these members now.
+    Found { cluster: ClusterId, members: FoundingMembers },
+    /// This node is in the cluster: as one of its first voters, as a learner that was just added, or since an earlier
+    /// start.
+    Member { cluster: ClusterId },
+}
+
+/// This node's part in forming a cluster. It sends requests to other nodes (`run`) and handles theirs (`respond`).
+pub struct Formation {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    consensus: Arc<dyn Consensus>,
+    expect: usize,
+    waiting: watch::Sender<String>,
+    elsewhere: watch::Sender<ForeignCluster>,
+}
+
+impl Formation {
+    /// `expect` is the number of voters with which a cluster is formed.
+    pub fn new(local: Arc<Local>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
+        let (waiting, elsewhere) = (watch::Sender::default(), watch::Sender::default());
+        Self { local, peers, consensus, expect: expect.max(1), waiting, elsewhere }
+    }
+
+    /// Reason why the node waits; empty once it is in a cluster.
+    pub fn waiting(&self) -> watch::Receiver<String> {
+        self.waiting.subscribe()
+    }
+
+    /// Set while this node is alone in its cluster and `--join` leads to a node of another one; empty otherwise.
+    pub fn foreign_cluster(&self) -> watch::Receiver<ForeignCluster> {
+        self.elsewhere.subscribe()
+    }
+
+    /// Runs until this node is in a cluster. May be dropped at any point and run again.
+    ///
+    /// # Errors
+    /// `Refused` when waiting cannot help, because the folder is empty beside a marker and there is nowhere to join.
+    /// `Fatal` when the disk fails.
+    pub async fn run(&self, join: &[String]) -> Result<FormationOutcome> {
+        if join.is_empty() && !self.local.identity().is_settled() {
+            self.check_may_form(&self.local.identity())?;
+        }
+        loop {
+            match self.run_round(join).await {
+                Ok(Some(outcome)) => {
+                    self.waiting.send_replace(String::new());
+                    return Ok(outcome);
+                }
+                Ok(None) => {}
+                Err(Error::Unavailable(why)) => self.set_wait_reason(why),
+                Err(e) => return Err(e),
+            }
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+
+    async fn run_round(&self, join: &[String]) -> Result<Option<FormationOutcome>> {
+        if let Some(outcome) = self.existing_cluster().await? {
+            return Ok(Some(outcome));
+        }
+        let before = self.affiliation();
+        let seen = self.probe(join, &before).await;
+        if let ClusterBinding::Proposed { cluster, founder, .. } = &before
+            && *founder != self.local.node()
+            && !seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
+        {
+            if seen.nodes.get(founder).is_some_and(|founder| founder.cluster.as_ref() != Some(cluster)) {
+                // The founder held this proposal before this node accepted it, and this node probed it later. So the
+                // founder gave it up.
+                self.compare_and_swap(&before, ClusterBinding::Nowhere)?;
+            } else {
+                self.set_wait_reason(bound_message(cluster, *founder, &seen));
+            }
+            return Ok(None);
+        }
+        match next_step(&self.probe_response(), &seen) {
+            FormationStep::Join { cluster } => self.join(&before, cluster, &seen).await,
+            FormationStep::Propose { members } => self.found_cluster(members).await,
+            FormationStep::Wait(why) => {
+                self.set_wait_reason(why);
+                Ok(None)
+            }
+        }
+    }
+
+    /// The result if this node is in a cluster already: Raft knows the cluster, or this node settled it and stopped
+    /// before Raft was initialised.
+    async fn existing_cluster(&self) -> Result<Option<FormationOutcome>> {
+        let initialized = self.consensus.initialized().await?;
+        let belongs = self.affiliation();
+        match belongs.clone() {
+            ClusterBinding::Nowhere if initialized => Err(Error::refused(format!(
+                "the data folder {} has a Raft log but belongs to no cluster: its identity file was replaced. Restore it",
+                self.local.dir().display()
+            ))),
+            ClusterBinding::Proposed { cluster, .. } if initialized => {
+                let settled = self.compare_and_swap(&belongs, settled_in(cluster.clone()))?;
+                Ok(settled.then_some(FormationOutcome::Member { cluster }))
+            }
+            ClusterBinding::Settled { cluster, .. } if initialized => Ok(Some(FormationOutcome::Member { cluster })),
+            ClusterBinding::Settled { cluster, founding: members } if !members.is_empty() => {
+                Ok(Some(FormationOutcome::Found { cluster, members }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Probes all given addresses, and the members of a proposal that this node is bound to.
+    async fn probe(&self, join: &[String], belongs: &ClusterBinding) -> ProbeResults {
+        let mut addrs: BTreeSet<String> = join.iter().cloned().collect();
+        if let ClusterBinding::Proposed { members, .. } = belongs {
+            let others = members.iter().filter(|(id, _)| *id != self.local.node());
+            addrs.extend(others.map(|(_, peer)| peer.addr.clone()));
+        }
+        let responses = join_all(addrs.iter().map(|addr| async move {
+            match self.peers.call_addr(addr, &CallRequest::Probe, REQUEST_TIMEOUT).await {
+                Ok(CallResponse::Probe(probed)) => Ok(probed),
+                Ok(_) => Err(format!("{addr} responds to another request")),
+                Err(Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) => Err(why),
+            }
+        }));
+        let mut seen = ProbeResults::default();
+        for response in responses.await {
+            match response {
+                Ok(probed) if probed.node == self.local.node() => {} // This is ourselves.
+                Ok(probed) => drop(seen.nodes.insert(probed.node, probed)),
+                Err(why) => seen.missing.push(why),
+            }
+        }
+        seen
+    }
+
+    /// Adopts the cluster's id, then sends a join request to each of its nodes until the leader has added this one.
+    async fn join(
+        &self,
+        before: &ClusterBinding,
+        cluster: ClusterId,
+        seen: &ProbeResults,
+    ) -> Result<Option<FormationOutcome>> {
+        if let Some(why) = self.local.identity().lost() {
+            tracing::warn!("{why}. This node joins cluster {cluster} as a new one");
+        }
+        if !matches!(before, ClusterBinding::Settled { .. })
+            && !self.compare_and_swap(before, settled_in(cluster.clone()))?
+        {
+            return Ok(None);
+        }
+        let request = CallRequest::Join { id: self.local.node(), peer: self.local.peer.clone() };
+        let mut why = format!("cluster {cluster} has no leader now");
+        for node in seen.nodes.values().filter(|node| node.formed) {
+            match self.peers.call(node.node, &node.peer.addr, &request, REQUEST_TIMEOUT).await {
+                Ok(CallResponse::Join(FromLeader::Leader(Ok(())))) => {
+                    return Ok(Some(FormationOutcome::Member { cluster }));
+                }
+                Ok(CallResponse::Join(FromLeader::Leader(Err(refused)))) => {
+                    why = format!("cluster {cluster} does not admit this node: {refused}");
+                }
+                Ok(_) => {}
+                Err(e) => why = format!("cluster {cluster}: {e}"),
+            }
+        }
+        self.set_wait_reason(format!("waiting to join: {why}"));
+        Ok(None)
+    }
+
+    async fn found_cluster(&self, members: FoundingMembers) -> Result<Option<FormationOutcome>> {
+        let Some(cluster) = self.store_proposal(&members)? else { return Ok(None) };
+        let request = &CallRequest::Form { cluster: cluster.clone(), members: members.clone() };
+        let others = members.iter().filter(|(id, _)| *id != self.local.node());
+        let responses = join_all(others.map(|(id, peer)| async move {
+            match self.peers.call(*id, &peer.addr, request, REQUEST_TIMEOUT).await {
+                Ok(CallResponse::Form(response)) => response.map_err(|why| format!("{peer}: {why}")),
+                Ok(_) => Err(format!("{peer} responds to another request")),
+                Err(e) => Err(format!("{peer}: {e}")),
+            }
+        }));
+        let refusals: Vec<String> = responses.await.into_iter().filter_map(Result::err).collect();
+        if !refusals.is_empty() {
+            self.set_wait_reason(format!(
+                "waiting for all members to accept cluster {cluster}: {}",
+                refusals.join("; ")
+            ));
+            return Ok(None);
+        }
+        // The cluster exists from here on, unless this node accepted another founder's proposal while it waited for the
+        // responses.
+        let founder = self.local.node();
+        let held = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
+        let exists = self
+            .compare_and_swap(&held, ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() })?;
+        Ok(exists.then_some(FormationOutcome::Found { cluster, members }))
+    }
+
+    /// Stores the proposal. If this node made one before, its cluster id is kept. `None` if the node is bound to
+    /// another founder.
+    fn store_proposal(&self, members: &FoundingMembers) -> Result<Option<ClusterId>> {
+        let mut identity = self.local.identity();
+        self.check_may_form(&identity)?;
+        let founder = self.local.node();
+        let cluster = match identity.binding() {
+            ClusterBinding::Nowhere => new_cluster_id()?,
+            ClusterBinding::Proposed { cluster, founder: by, .. } if *by == founder => cluster.clone(),
+            _ => return Ok(None),
+        };
+        let proposal = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
+        if *identity.binding() != proposal {
+            identity.set_binding(proposal)?;
+        }
+        Ok(Some(cluster))
+    }
+
+    /// Responds to requests about forming a cluster, and returns `None` for all others. `Join` is one of the others,
+    /// because only Raft's leader can serve it.
+    pub async fn respond(&self, from: &Remote, request: &CallRequest) -> Option<CallResponse> {
+        match request {
+            CallRequest::Probe => Some(CallResponse::Probe(self.probe_response())),
+            CallRequest::Form { cluster, members } => Some(CallResponse::Form(
+                self.accept_proposal(from.node, cluster, members).await.map_err(|e| e.to_string()),
+            )),
+            _ => None,
+        }
+    }
+
+    async fn accept_proposal(&self, from: NodeId, cluster: &ClusterId, members: &FoundingMembers) -> Result<()> {
+        let me = self.local.node();
+        if self.consensus.initialized().await? {
+            return Err(Error::refused("this node is in a cluster"));
+        }
+        if members.len() != self.expect {
+            return Err(Error::refused(format!("{} members; this node expects {}", members.len(), self.expect)));
+        }
+        let ids: Vec<NodeId> = members.iter().map(|(id, _)| *id).collect();
+        if !ids.is_sorted_by(|a, b| a < b) || ids.first() != Some(&from) || !ids.contains(&me) {
+            return Err(Error::refused("these members are not the founder, this node and others, by their ids"));
+        }
+        let mut identity = self.local.identity();
+        self.check_may_form(&identity)?;
+        match identity.binding() {
+            ClusterBinding::Nowhere => {}
+            // A founder may give up its own proposal, because nobody else could settle it. This one's id is not the
+            // lowest any more.
+            ClusterBinding::Proposed { founder, .. } if *founder == from || *founder == me => {}
+            ClusterBinding::Proposed { cluster, founder, .. } => {
+                return Err(Error::refused(format!("has agreed to cluster {cluster} of node {founder:016x}")));
+            }
+            ClusterBinding::Settled { cluster, .. } => return Err(Error::refused(format!("is in cluster {cluster}"))),
+        }
+        identity.set_binding(ClusterBinding::Proposed {
+            cluster: cluster.clone(),
+            founder: from,
+            members: members.clone(),
+        })
+    }
+
+    /// Refuses if this node may take no part in forming a cluster.
+    fn check_may_form(&self, identity: &Identity) -> Result<()> {
+        identity.check_may_form()?;
+        self.local.secret.check_strength()
+    }
+
+    fn probe_response(&self) -> ProbeResponse {
+        let identity = self.local.identity();
+        ProbeResponse {
+            node: identity.node(),
+            peer: self.local.peer.clone(),
+            cluster: identity.cluster().cloned(),
+            formed: identity.is_settled(),
+            expect: self.expect as u64,
+            barred: self.check_may_form(&identity).err().map(|e| e.to_string()),
+            clock_ms: wall_clock(),
+        }
+    }
+
+    fn affiliation(&self) -> ClusterBinding {
+        self.local.identity().binding().clone()
+    }
+
+    /// Changes `before` to `after`; false if the identity has changed since `before` was read, because a proposal was
+    /// accepted meanwhile. Every decision that is based on earlier observations is stored this way.
+    fn compare_and_swap(&self, before: &ClusterBinding, after: ClusterBinding) -> Result<bool> {
+        let mut identity = self.local.identity();
+        if identity.binding() != before {
+            return Ok(false);
+        }
+        identity.set_binding(after)?;
+        Ok(true)
+    }
+
+    fn set_wait_reason(&self, why: String) {
+        self.waiting.send_if_modified(|now| {
+            let new = *now != why;
+            if new {
+                tracing::info!("{why}");
+                *now = why;
+            }
+            new
+        });
+    }
+}
+
+fn settled_in(cluster: ClusterId) -> ClusterBinding {
+    ClusterBinding::Settled { cluster, founding: Vec::new() }
+}

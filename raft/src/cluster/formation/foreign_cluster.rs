@@ -1,0 +1,170 @@
+//! A node that is in a cluster, and whose `--join` leads to another one.
+//!
+//! Service files often keep the `--join` of the first start, so in a cluster of several nodes this is only worth a
+//! warning. If the node is alone in its cluster, there may be a split brain: two chats behind one balancer. Then the
+//! node that serves clients stays ready, and the newcomer does not become ready:
+//!
+//! | the lone node | and the other one | then the lone node |
+//! | --- | --- | --- |
+//! | has served clients, and was not refused then | | stays ready, and warns |
+//! | has not | | is not ready until it is no longer alone, or `--join` is corrected |
+//! | began with the data of the other cluster | has a majority there | is not ready: that cluster was not lost |
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::{Formation, REQUEST_TIMEOUT};
+use crate::{
+    disk::identity::{ClusterBinding, ClusterId},
+    error::Error,
+    net::{
+        CallRequest, MAJORITY_SUFFIX, Peers,
+        connect::handshake::{Occupant, identify_occupant},
+    },
+};
+
+/// Interval at which a node that is alone polls the addresses of `--join`.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of polls after which an unreachable address counts as having no node.
+const UNREACHABLE_POLLS_MIN: u32 = 10;
+
+/// Facts about a node's own cluster that decide how it reacts to another one.
+pub struct LocalCluster {
+    pub is_alone: bool,
+    /// Clusters whose data this one began with.
+    pub predecessors: Vec<ClusterId>,
+}
+
+/// Other clusters to which `--join` leads, as this node reacts to them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForeignCluster {
+    /// Reason why this node is not ready; empty if it is.
+    pub gives_way: String,
+    /// Warning of a node that stays ready; empty if there is none.
+    pub warning: String,
+}
+
+/// Result of the check whether this node has served clients while no other node refused it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Seniority {
+    /// Not decided yet. Holds the number of polls so far.
+    Unknown(u32),
+    Served,
+    /// Another node was there first, so this one may be the newcomer.
+    Newcomer,
+}
+
+impl Formation {
+    /// Probes whether these addresses refuse this node: once in a cluster of several nodes, else while it is alone.
+    pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, local_cluster: impl Fn() -> LocalCluster) {
+        let ClusterBinding::Settled { cluster, .. } = self.affiliation() else { return };
+        let has_served = self.local.identity().has_served();
+        let (mut warned, mut seniority) = (false, if has_served { Seniority::Served } else { Seniority::Unknown(0) });
+        loop {
+            let refusals = join_all(join.iter().map(|addr| probe_refusal(&self.peers, addr))).await;
+            let refusals: Vec<String> = refusals.into_iter().flatten().collect();
+            let LocalCluster { is_alone, predecessors } = local_cluster();
+            if !refusals.is_empty() && !warned {
+                tracing::warn!(
+                    "--join leads to a node that refuses this one: {}. This node stays in its cluster {cluster}; to have it \
+                     in another one, start it with an empty data folder, else correct --join",
+                    refusals.join("; ")
+                );
+                warned = true;
+            }
+            let served = seniority == Seniority::Served;
+            let now = if is_alone {
+                resolve_conflict(&cluster, &refusals, served, &predecessors)
+            } else {
+                ForeignCluster::default()
+            };
+            self.elsewhere.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+            if join.is_empty() || !is_alone {
+                return;
+            }
+            if let Seniority::Unknown(polls) = seniority {
+                seniority = self.check_seniority(&join, polls + 1).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Finds out whether this node is the only one at the addresses of `--join`. A refused connection proves that no
+    /// node is there; an unreachable address does so only after several polls.
+    async fn check_seniority(&self, join: &[String], polls: u32) -> Seniority {
+        let (me, responses) = (self.local.node(), join_all(join.iter().map(|addr| identify_occupant(addr))).await);
+        let is_other = |response: &Occupant| match response {
+            Occupant::Node(there) => there.node != me,
+            Occupant::Silent => true,
+            Occupant::Nobody | Occupant::Unreachable => false,
+        };
+        if responses.iter().any(is_other) {
+            return Seniority::Newcomer;
+        }
+        if polls < UNREACHABLE_POLLS_MIN && responses.iter().any(|response| matches!(response, Occupant::Unreachable)) {
+            return Seniority::Unknown(polls);
+        }
+        if let Err(error) = self.local.identity().set_served() {
+            tracing::warn!("{}", error.why());
+        }
+        Seniority::Served
+    }
+}
+
+/// Implements the table above for a node that is alone.
+fn resolve_conflict(cluster: &str, refusals: &[String], served: bool, predecessors: &[ClusterId]) -> ForeignCluster {
+    let lives_on =
+        |why: &&String| why.contains(MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before));
+    let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
+    match (counts, refusals.first()) {
+        (Some(why), _) => ForeignCluster { gives_way: split_brain_message(cluster, why), ..ForeignCluster::default() },
+        (None, Some(why)) => ForeignCluster { warning: newcomer_warning(cluster, why), ..ForeignCluster::default() },
+        (None, None) => ForeignCluster::default(),
+    }
+}
+
+fn split_brain_message(cluster: &str, why: &str) -> String {
+    format!(
+        "this node is alone in its cluster {cluster}, and --join leads to another one ({why}): there would be two chats. Choose \
+         the node whose data you want to keep. Stop the others, move their data folders away and start them again: they join \
+         it. If this node belongs alone, start it without --join"
+    )
+}
+
+fn newcomer_warning(cluster: &str, why: &str) -> String {
+    format!(
+        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Stop that \
+         node, move its data folder away and start it again: then it joins this one"
+    )
+}
+
+/// Reason why the node at that address refuses this one; `None` if it does not, or does not respond.
+async fn probe_refusal(peers: &Peers, addr: &str) -> Option<String> {
+    match peers.call_addr(addr, &CallRequest::Probe, REQUEST_TIMEOUT).await {
+        Err(Error::Refused(why)) => Some(why),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serving_node_stays_ready_unless_its_predecessor_has_a_majority() {
+        let (newcomer, old) = ("b is in clusterb".to_owned(), "b is in clusterx".to_owned());
+        let alive = format!("{old}{MAJORITY_SUFFIX}");
+        let ready = |why: &String, served| {
+            let found = resolve_conflict("clustera", std::slice::from_ref(why), served, &["clusterx".to_owned()]);
+            assert_ne!(found.gives_way.is_empty(), found.warning.is_empty(), "{found:?}");
+            found.gives_way.is_empty()
+        };
+        assert_eq!([&newcomer, &old, &alive].map(|why| ready(why, true)), [true, true, false]);
+        assert_eq!([&newcomer, &old, &alive].map(|why| ready(why, false)), [false; 3]);
+        assert!(ready(&format!("{newcomer}{MAJORITY_SUFFIX}"), true));
+        assert_eq!(resolve_conflict("clustera", &[], false, &[]), ForeignCluster::default());
+    }
+}

@@ -1,0 +1,208 @@
+//! The next step of a node that is in no cluster, decided from what it saw of the others. Pure, so that each case is
+//! one test.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    disk::identity::{ClusterId, FoundingMembers},
+    net::ProbeResponse,
+    raft::NodeId,
+};
+
+/// Result of probing all known addresses once. This node is not included.
+#[derive(Default)]
+pub(super) struct ProbeResults {
+    pub(super) nodes: BTreeMap<NodeId, ProbeResponse>,
+    /// Reasons why the other addresses did not respond.
+    pub(super) missing: Vec<String>,
+}
+
+/// The next step.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum FormationStep {
+    Join { cluster: ClusterId },
+    Propose { members: FoundingMembers },
+    Wait(String),
+}
+
+/// Value of `expect` for a node that was started without one: it only joins.
+const JOIN_ONLY: u64 = usize::MAX as u64;
+
+/// Chooses the next step.
+pub(super) fn next_step(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
+    let clusters: BTreeSet<&ClusterId> =
+        seen.nodes.values().filter(|node| node.formed).filter_map(|node| node.cluster.as_ref()).collect();
+    let mut clusters = clusters.into_iter();
+    match (clusters.next(), clusters.next()) {
+        (Some(one), Some(two)) => {
+            return FormationStep::Wait(format!(
+                "the addresses in --join belong to two clusters, {one} and {two}: give the addresses of one cluster"
+            ));
+        }
+        (Some(cluster), None) if me.formed && me.cluster.as_ref() != Some(cluster) => {
+            return FormationStep::Wait(format!(
+                "this node belongs to another cluster than {cluster}, to which --join leads"
+            ));
+        }
+        (Some(cluster), None) => return FormationStep::Join { cluster: cluster.clone() },
+        (None, _) if me.formed => return FormationStep::Wait(waiting_message("a node of its cluster", seen)),
+        (None, _) => {}
+    }
+    if let Some(why) = &me.barred {
+        return FormationStep::Wait(why.clone());
+    }
+    propose_or_wait(me, seen)
+}
+
+fn propose_or_wait(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
+    let expect = me.expect as usize;
+    if me.expect == JOIN_ONLY {
+        let waiting = waiting_message("a cluster to join", seen);
+        return FormationStep::Wait(format!(
+            "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes"
+        ));
+    }
+    if let Some(other) = seen.nodes.values().find(|node| node.expect == JOIN_ONLY) {
+        return FormationStep::Wait(format!(
+            "{} was started without --expect, this node with --expect {expect}: use the same number on all nodes",
+            other.peer
+        ));
+    }
+    if let Some(other) = seen.nodes.values().find(|node| node.expect != me.expect) {
+        return FormationStep::Wait(format!(
+            "{} was started with --expect {}, this node with --expect {expect}: use the same number on all nodes",
+            other.peer, other.expect
+        ));
+    }
+    if let Some((peer, why)) = seen.nodes.values().find_map(|node| Some((&node.peer, node.barred.as_ref()?))) {
+        return FormationStep::Wait(format!("waiting for {peer}: {why}"));
+    }
+    let mut members: FoundingMembers =
+        seen.nodes.values().chain([me]).map(|node| (node.node, node.peer.clone())).collect();
+    members.sort_by_key(|(id, _)| *id);
+    let found = members.len();
+    let mut names = BTreeMap::new();
+    if let Some((one, other)) = members.iter().find_map(|(_, peer)| Some((names.insert(&peer.name, peer)?, peer))) {
+        return FormationStep::Wait(format!("{one} and {other} have the same name: give each node its own --name"));
+    }
+    if found < expect {
+        return FormationStep::Wait(waiting_message(&format!("{} of {expect} nodes", expect - found), seen));
+    }
+    // If the missing nodes could form a cluster of their own, wait until all nodes are seen: then all of them choose
+    // the same members.
+    let known = found + seen.missing.len();
+    if known >= 2 * expect && !seen.missing.is_empty() {
+        return FormationStep::Wait(waiting_message(
+            &format!("all {known} nodes, because {expect} of them are no majority"),
+            seen,
+        ));
+    }
+    members.truncate(expect);
+    match &members[0] {
+        (id, _) if *id == me.node => FormationStep::Propose { members },
+        (_, founder) => FormationStep::Wait(format!("waiting for {founder} to form the cluster")),
+    }
+}
+
+fn waiting_message(what: &str, seen: &ProbeResults) -> String {
+    match seen.missing.join("; ") {
+        missing if missing.is_empty() => format!("waiting for {what}"),
+        missing => format!("waiting for {what}: {missing}"),
+    }
+}
+
+pub(super) fn bound_message(cluster: &str, founder: NodeId, seen: &ProbeResults) -> String {
+    match seen.nodes.get(&founder) {
+        Some(node) => format!("waiting for {} to form cluster {cluster}", node.peer),
+        None => format!(
+            "{} (this node has agreed to its cluster {cluster}; if the data of that node is permanently lost, empty this node's \
+             data folder, which holds nothing yet)",
+            waiting_message(&format!("the founder, node {founder:016x}"), seen)
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Peer;
+
+    fn node(id: NodeId, expect: u64) -> ProbeResponse {
+        let peer = Peer { name: format!("n{id}"), addr: format!("127.0.0.1:{id}") };
+        ProbeResponse { node: id, peer, cluster: None, formed: false, expect, barred: None, clock_ms: 0 }
+    }
+
+    fn formed_node(id: NodeId, cluster: &str) -> ProbeResponse {
+        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..node(id, 3) }
+    }
+
+    fn step_of(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>, missing: usize) -> FormationStep {
+        let nodes = others.into_iter().map(|node| (node.node, node)).collect();
+        next_step(&me, &ProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] })
+    }
+
+    fn proposed_members(step: FormationStep) -> Vec<NodeId> {
+        let FormationStep::Propose { members } = step else { panic!("{step:?}") };
+        members.iter().map(|(id, _)| *id).collect()
+    }
+
+    fn wait_reason(step: FormationStep) -> String {
+        let FormationStep::Wait(text) = step else { panic!("{step:?}") };
+        text
+    }
+
+    #[test]
+    fn the_node_with_the_lowest_id_proposes_the_lowest_ids() {
+        assert_eq!(proposed_members(step_of(node(1, 3), [node(4, 3), node(2, 3), node(3, 3)], 0)), [1, 2, 3]);
+        assert!(wait_reason(step_of(node(2, 3), [node(1, 3), node(3, 3)], 0)).contains("n1"));
+        assert_eq!(proposed_members(step_of(node(1, 1), [], 0)), [1]);
+    }
+
+    /// The nodes that are not seen could form a cluster at the same moment.
+    #[test]
+    fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
+        assert_eq!(proposed_members(step_of(node(1, 3), [node(2, 3), node(3, 3)], 2)), [1, 2, 3]);
+        assert!(wait_reason(step_of(node(1, 3), [node(2, 3), node(3, 3)], 3)).contains("all 6 nodes"));
+        assert!(wait_reason(step_of(node(1, 1), [], 1)).contains("all 2 nodes"));
+        assert_eq!(proposed_members(step_of(node(1, 1), [node(2, 1)], 0)), [1]);
+    }
+
+    #[test]
+    fn a_missing_expect_flag_is_reported() {
+        let why = wait_reason(step_of(node(1, JOIN_ONLY), [node(2, JOIN_ONLY)], 1));
+        assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
+        let why = wait_reason(step_of(node(1, 3), [node(2, JOIN_ONLY), node(3, 3)], 0));
+        assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
+    }
+
+    #[test]
+    fn duplicate_names_prevent_forming() {
+        let named =
+            |id, name: &str| ProbeResponse { peer: Peer { name: name.to_owned(), ..node(id, 3).peer }, ..node(id, 3) };
+        let why = wait_reason(step_of(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
+        assert_eq!(why, "a@127.0.0.1:1 and a@127.0.0.1:3 have the same name: give each node its own --name");
+    }
+
+    #[test]
+    fn joining_a_cluster_is_preferred_to_forming_one() {
+        let join = FormationStep::Join { cluster: "one".to_owned() };
+        assert_eq!(step_of(node(1, 3), [node(2, 3), node(3, 3), formed_node(4, "one")], 0), join);
+        assert_eq!(step_of(formed_node(1, "one"), [formed_node(4, "one")], 0), join);
+        assert!(
+            wait_reason(step_of(node(1, 3), [formed_node(4, "one"), formed_node(5, "two")], 0))
+                .contains("two clusters")
+        );
+        assert!(wait_reason(step_of(formed_node(1, "one"), [formed_node(4, "two")], 0)).contains("another cluster"));
+        assert!(
+            wait_reason(step_of(formed_node(1, "one"), [node(2, 3), node(3, 3)], 0)).contains("a node of its cluster")
+        );
+    }
+
+    #[test]
+    fn a_barred_node_joins_but_forms_nothing() {
+        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..node(id, 3) };
+        assert_eq!(wait_reason(step_of(barred(1), [node(2, 3), node(3, 3)], 0)), "lost");
+        assert!(wait_reason(step_of(node(1, 3), [barred(2), node(3, 3)], 0)).contains("n2@127.0.0.1:2: lost"));
+        assert_eq!(step_of(barred(1), [formed_node(2, "one")], 0), FormationStep::Join { cluster: "one".to_owned() });
+    }
+}

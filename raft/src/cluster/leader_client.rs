@@ -1,0 +1,45 @@
+//! Requests that only a leader can serve. They are served locally if this node leads, else sent to the leader.
+
+use std::{sync::Arc, time::Duration};
+
+use super::consensus::Consensus;
+use crate::{
+    error::{Error, Result},
+    net::{CallRequest, CallResponse, FromLeader, Peers},
+};
+
+/// Sends requests to whichever node leads. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct LeaderClient {
+    pub consensus: Consensus,
+    pub peers: Arc<Peers>,
+}
+
+impl LeaderClient {
+    /// Makes one request to the leader, without a retry. If this node leads, `local` gives the result. Otherwise
+    /// `request` is sent to the leader, and `read` extracts the result from its response.
+    ///
+    /// # Errors
+    /// `Unavailable` when no leader is known, or the node does not lead any more or does not respond in time; then the
+    /// outcome is unknown. Otherwise the leader's error.
+    pub async fn request<T>(
+        &self,
+        timeout: Duration,
+        local: impl Future<Output = Result<FromLeader<T>>>,
+        request: impl FnOnce() -> Result<CallRequest>,
+        read: impl FnOnce(CallResponse) -> Option<FromLeader<T>>,
+    ) -> Result<T> {
+        let result = match self.consensus.leader() {
+            None => return Err(Error::unavailable("no leader is known")),
+            Some((id, _)) if id == self.consensus.node() => local.await?,
+            Some((id, peer)) => {
+                let response = self.peers.call(id, &peer.addr, &request()?, timeout).await?;
+                read(response).ok_or_else(|| Error::unavailable("a response to another request"))?
+            }
+        };
+        match result {
+            FromLeader::Leader(result) => Ok(result),
+            FromLeader::NotLeader { .. } => Err(Error::unavailable("the leader changes")),
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! The leader's next step in changing the cluster's nodes, and the reasons why it refuses an operator's change. Pure,
+//! so that each case is one test.
+//!
+//! Invariants: each decision is one step, made on one view, and there is no other step while Raft's configuration is
+//! joint; after each step a majority of the remaining voters is up; a dead node is replaced only after `replace_after`,
+//! or at an operator's request.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use crate::{
+    cluster::{
+        limits::{DEAD_NODE_TIMEOUT, LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
+        majority,
+    },
+    net::Change,
+    raft::{NodeId, Peer},
+};
+
+/// The cluster's nodes as its leader sees them.
+#[derive(Clone, Debug)]
+pub(super) struct MembershipView {
+    /// Id of the leader.
+    pub me: NodeId,
+    /// Sets of voters. A joint configuration has two: the old one and the new one.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
+    /// All members, voters and learners.
+    pub members: BTreeMap<NodeId, MemberStatus>,
+    /// Ids that may never be used again. Those of them that are still members have to leave.
+    pub removed: BTreeSet<NodeId>,
+    /// Number of voters up to which learners are promoted automatically.
+    pub expected_voters: Option<u64>,
+    /// Node that is being taken out of service. It still votes, but is about to stop.
+    pub draining: Option<NodeId>,
+    pub replace_after: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct MemberStatus {
+    pub name: String,
+    /// Number of log entries that the node lacks.
+    pub lag: Option<u64>,
+    /// True if the node has been near the end of the log for long enough.
+    pub caught_up: bool,
+    /// True if the node has responded to this leader a moment ago.
+    pub up: bool,
+    /// Time since the node's last response, or since this leader was elected if that is shorter.
+    pub silent_for: Duration,
+    /// True if an incarnation of the node is live.
+    pub started: bool,
+}
+
+/// One change to make.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum MembershipStep {
+    /// Finish a change that has stopped in a joint configuration, perhaps under an earlier leader.
+    LeaveJoint,
+    SetExpected(u64),
+    Promote(NodeId),
+    Remove(NodeId),
+    /// Promote `new` and remove `old` in one change.
+    Replace {
+        old: NodeId,
+        new: NodeId,
+    },
+    /// Store the new name or address of a node.
+    UpdatePeer(NodeId, Peer),
+    /// The change concerns this leader, so another node has to lead first.
+    TransferLeadership,
+}
+
+/// The next automatic step.
+pub(super) fn next_step(view: &MembershipView) -> Option<MembershipStep> {
+    if view.is_joint() {
+        return Some(MembershipStep::LeaveJoint);
+    }
+    if view.expected_voters.is_none() {
+        return Some(MembershipStep::SetExpected(view.voters().len() as u64));
+    }
+    view.finish_removal().or_else(|| view.replace_dead()).or_else(|| view.next_promotion())
+}
+
+/// The step that an operator's change needs; `None` if it is done already.
+///
+/// # Errors
+/// The reason why the change would not be safe, or is not possible now.
+pub(super) fn plan_change(view: &MembershipView, change: &Change) -> Result<Option<MembershipStep>, String> {
+    if view.is_joint() {
+        return Err("another change is half done, and is being finished; try again when it is".to_owned());
+    }
+    match change {
+        Change::Promote { node } => view.plan_promote(*node),
+        Change::Remove { node } => view.plan_remove(*node),
+        Change::Replace { old, new } => view.plan_replace(*old, *new),
+    }
+}
+
+/// Reason why a learner has no vote yet; `None` for a voter.
+pub(super) fn member_note(view: &MembershipView, id: NodeId) -> Option<String> {
+    let seen = view.members.get(&id)?;
+    if view.removed.contains(&id) {
+        return Some("it is being removed".to_owned());
+    }
+    if view.is_voter(id) {
+        return None;
+    }
+    let name = &seen.name;
+    if let Some(voter) = view.voter_with_same_name(id)
+        && view.members[&voter].silent_for < view.replace_after
+    {
+        return Some(match view.is_up(voter) {
+            true => format!(
+                "a voter that is up has the name {name} too (id {voter}): stop one of the two processes, or name it otherwise"
+            ),
+            false => format!(
+                "the name {name} is that of a voter that is down (id {voter}); this node replaces it when it has been \
+                 down for {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was only not \
+                 mounted, stop this node, mount the disk and start it again",
+                view.replace_after.as_secs(),
+                view.members[&voter].silent_for.as_secs()
+            ),
+        });
+    }
+    if let Err(why) = view.check_promotable(id) {
+        return Some(why);
+    }
+    let (voters, expected) = (view.voters().len() as u64, view.expected_voters.unwrap_or(0));
+    Some(match voters < expected || view.voter_with_same_name(id).is_some() {
+        true => "it becomes a voter now".to_owned(),
+        false => format!(
+            "there are {voters} voters and {expected} were expected; \"moim node promote {name}\" makes it one more, and so does \
+             a larger --expect"
+        ),
+    })
+}
+
+/// Checks that no node that is up has this name.
+///
+/// # Errors
+/// Names the other node, and says what to do.
+pub(super) fn check_name_free(view: &MembershipView, id: NodeId, name: &str) -> Result<(), String> {
+    // A node that has not had time to respond to a new leader counts as up.
+    let has_it = |(other, seen): &(&NodeId, &MemberStatus)| {
+        **other != id && seen.name == name && seen.silent_for < NODE_UP_TIMEOUT
+    };
+    match view.members.iter().find(has_it) {
+        Some((other, _)) => Err(format!(
+            "a node that is up has the name {name} (id {other}): stop one of the two, or give this one another --name"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Remark on a node that has lost an entry which it had acknowledged.
+pub(super) fn log_reverted_note(index: u64) -> String {
+    format!(
+        "its log went back: it does not have entry {index} any more, which it had acknowledged. Was an old copy of its data \
+         folder put back? Stop it, and put the newer one back; or move this one aside, start with an empty one, and let the \
+         new node replace the old one (\"moim node replace\")"
+    )
+}
+
+impl MembershipView {
+    fn is_joint(&self) -> bool {
+        self.voter_sets.len() > 1
+    }
+
+    pub(super) fn voters(&self) -> BTreeSet<NodeId> {
+        self.voter_sets.iter().flatten().copied().collect()
+    }
+
+    pub(super) fn is_voter(&self, id: NodeId) -> bool {
+        self.voter_sets.iter().any(|config| config.contains(&id))
+    }
+
+    fn is_up(&self, id: NodeId) -> bool {
+        self.members.get(&id).is_some_and(|seen| seen.up)
+    }
+
+    fn name(&self, id: NodeId) -> &str {
+        self.members.get(&id).map_or("it", |seen| &seen.name)
+    }
+
+    /// Another voter with the same name. Usually it is what the node was before it lost its disk.
+    fn voter_with_same_name(&self, id: NodeId) -> Option<NodeId> {
+        let name = self.name(id);
+        self.voters().into_iter().find(|voter| *voter != id && self.name(*voter) == name)
+    }
+
+    /// Checks whether a learner can become a voter.
+    fn check_promotable(&self, id: NodeId) -> Result<(), String> {
+        let seen = self.members.get(&id).ok_or("it is not a node of this cluster")?;
+        let name = &seen.name;
+        if self.removed.contains(&id) {
+            return Err(format!("{name} was removed"));
+        }
+        if !self.is_up(id) {
+            return Err(format!("{name} has not been heard of for {} s", seen.silent_for.as_secs()));
+        }
+        if !seen.started {
+            return Err(format!("{name} has not started in the cluster yet"));
+        }
+        match seen.lag {
+            _ if seen.caught_up => Ok(()),
+            Some(lag) if lag < LAG_MAX => Err(format!(
+                "{name} has caught up; it can have a vote when it has kept up for {} s",
+                PROMOTION_DELAY.as_secs()
+            )),
+            Some(lag) => Err(format!("{name} is catching up, {lag} entries are missing")),
+            None => Err(format!("{name} is catching up")),
+        }
+    }
+
+    /// Checks that a majority of these voters is up and stays up.
+    fn check_quorum(&self, voters: &BTreeSet<NodeId>, without: NodeId) -> Result<(), String> {
+        let draining = self.draining.filter(|id| voters.contains(id));
+        let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
+        let (up, need) = (voters.iter().filter(stays).count(), majority(voters.len()));
+        if voters.is_empty() {
+            return Err(format!("{} is the only voter: the cluster would end with it", self.name(without)));
+        }
+        if let Some(draining) = draining.filter(|id| up + 1 == need && self.is_up(*id)) {
+            return Err(format!(
+                "without {}, {} would be needed, and it is being drained: restart it, or take it back into service with \
+                 \"moim undrain {1}\", first",
+                self.name(without),
+                self.name(draining)
+            ));
+        }
+        if up < need {
+            return Err(format!(
+                "without {}, {up} of {} voters would be up, and {need} are needed: bring the others back, or remove those \
+                 that are dead, first",
+                self.name(without),
+                voters.len()
+            ));
+        }
+        Ok(())
+    }
+
+    fn learners(&self) -> impl Iterator<Item = NodeId> {
+        self.members.keys().copied().filter(|id| !self.is_voter(*id))
+    }
+
+    /// Completes a removal that was decided, perhaps by an earlier leader.
+    fn finish_removal(&self) -> Option<MembershipStep> {
+        let gone = |id: &&NodeId| self.removed.contains(id);
+        self.members.keys().filter(gone).find_map(|old| {
+            let replacement = self.replacement_for(*old).filter(|_| self.is_voter(*old));
+            let step = replacement.and_then(|new| self.plan_replace(*old, new).ok().flatten());
+            step.or_else(|| self.plan_remove(*old).ok().flatten())
+        })
+    }
+
+    /// The learner that replaces a voter which leaves: one with the same name, or the one that would be promoted next
+    /// anyway. Making both changes in one never leaves the cluster with one voter fewer.
+    fn replacement_for(&self, old: NodeId) -> Option<NodeId> {
+        let fit = |id: &NodeId| self.check_promotable(*id).is_ok();
+        let named = self.learners().filter(fit).find(|id| self.voter_with_same_name(*id) == Some(old));
+        let has_vacancy = (self.voters().len() as u64) <= self.expected_voters.unwrap_or(0);
+        named.or_else(|| self.learners().filter(fit).find(|id| has_vacancy && self.voter_with_same_name(*id).is_none()))
+    }
+
+    /// Replaces a dead node by an empty one with the same name, once it has been silent for `replace_after`.
+    fn replace_dead(&self) -> Option<MembershipStep> {
+        let dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
+        let voters = self.learners().filter(|new| self.check_promotable(*new).is_ok()).find_map(|new| {
+            let old = self.voter_with_same_name(new).filter(dead)?;
+            self.plan_replace(old, new).ok().flatten()
+        });
+        // A learner that lost its disk has no vote to transfer, so it is only removed.
+        let has_replacement = |old: &NodeId| {
+            self.members.keys().any(|id| id != old && self.name(*id) == self.name(*old) && self.is_up(*id))
+        };
+        let is_over = |old: &NodeId| dead(old) && has_replacement(old) || self.is_orphaned_learner(*old);
+        voters.or_else(|| self.learners().find(is_over).map(MembershipStep::Remove))
+    }
+
+    /// True for the leftover of a voter that was once started before its disk was mounted. It joined as a learner then, in
+    /// the folder beneath the disk. Now the voter is back on its disk, and that learner never returns.
+    fn is_orphaned_learner(&self, learner: NodeId) -> bool {
+        let is_gone = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;
+        is_gone
+            && self.voter_with_same_name(learner).is_some_and(|voter| self.is_up(voter) && self.members[&voter].started)
+    }
+
+    fn next_promotion(&self) -> Option<MembershipStep> {
+        let has_vacancy = (self.voters().len() as u64) < self.expected_voters.unwrap_or(0);
+        let fit = |id: &NodeId| self.check_promotable(*id).is_ok() && self.voter_with_same_name(*id).is_none();
+        self.learners().filter(|_| has_vacancy).find(fit).map(MembershipStep::Promote)
+    }
+
+    fn plan_promote(&self, id: NodeId) -> Result<Option<MembershipStep>, String> {
+        if self.is_voter(id) && !self.removed.contains(&id) {
+            return Ok(None);
+        }
+        self.check_promotable(id)?;
+        if let Some(voter) = self.voter_with_same_name(id) {
+            let name = self.name(id);
+            return Err(format!(
+                "a voter has the name {name} too (id {voter}): \"moim node replace {name}\" replaces it by this node"
+            ));
+        }
+        Ok(Some(MembershipStep::Promote(id)))
+    }
+
+    fn plan_remove(&self, id: NodeId) -> Result<Option<MembershipStep>, String> {
+        if !self.members.contains_key(&id) {
+            return if self.removed.contains(&id) { Ok(None) } else { Err("there is no such node".to_owned()) };
+        }
+        if self.is_voter(id) {
+            let mut rest = self.voters();
+            rest.remove(&id);
+            self.check_quorum(&rest, id)?;
+        }
+        Ok(Some(if id == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Remove(id) }))
+    }
+
+    fn plan_replace(&self, old: NodeId, new: NodeId) -> Result<Option<MembershipStep>, String> {
+        if !self.members.contains_key(&old) && self.removed.contains(&old) && self.is_voter(new) {
+            return Ok(None);
+        }
+        if !self.members.contains_key(&old) {
+            return Err("there is no such node to be replaced".to_owned());
+        }
+        if self.is_voter(new) {
+            return Err(format!("{} is a voter already: remove {} instead", self.name(new), self.name(old)));
+        }
+        self.check_promotable(new)?;
+        if !self.is_voter(old) {
+            return Err(format!("{} is no voter: remove it instead", self.name(old)));
+        }
+        let same_name = self.name(old) == self.name(new);
+        if same_name && self.is_up(old) && !self.removed.contains(&old) {
+            return Err(format!(
+                "{} (id {old}) is up: stop one of the two processes of this name first",
+                self.name(old)
+            ));
+        }
+        let mut voters = self.voters();
+        voters.remove(&old);
+        voters.insert(new);
+        self.check_quorum(&voters, old)?;
+        Ok(Some(if old == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Replace { old, new } }))
+    }
+}

@@ -1,0 +1,277 @@
+//! Timers. Every node notices when it is cut off. The leader also declares nodes down and users offline, ends sessions
+//! that have expired, and removes old data where no command would do it.
+//!
+//! All times are measured on the monotonic clock of the node that decides. A leader counts from the moment when it
+//! applied a loss or became the leader, whichever is later. So a change of leader makes a session live longer, never
+//! shorter. Its decisions are fenced: each command names the incarnation, generation or attachment that it is about, so
+//! a command that arrives late changes nothing.
+
+mod expiry;
+mod table_scan;
+
+use std::{future, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, MissedTickBehavior, interval},
+};
+
+use self::{expiry::ExpiryQueue, table_scan::TableScan};
+use super::{
+    clock::Clock,
+    condition_timer::{ConditionTimer, silence_duration},
+    consensus::Consensus,
+    limits::NO_QUORUM_TIMEOUT,
+};
+use crate::{
+    command::{AwayUser, Command, Limits, NodeId, SessionEpoch, User},
+    level,
+    machine::Replica,
+    net::{Local, Network, Peers},
+    propose::{Proposals, Ticket},
+    state::RoomName,
+};
+
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which a leader checks the nodes and the lost sessions.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Divisor of the timeout for a node whose connections have ended, because a process that is gone cannot merely be
+/// slow. So its sessions end no more than 5 s after their lifetime, even with an election in between.
+const GONE_TIMEOUT_DIVISOR: u32 = 3;
+/// Number of lost sessions whose users one check scans, in batches that each take the state's lock once.
+const AWAY_SCAN_MAX: usize = 4 * AWAY_SCAN_BATCH;
+const AWAY_SCAN_BATCH: usize = 1000;
+/// Number of users that one check declares offline. The rest follow at later checks, so that rooms do not get all of
+/// these events at once.
+const OFFLINE_USERS_MAX: usize = 1000;
+
+pub(crate) struct Timers {
+    pub local: Arc<Local>,
+    pub consensus: Consensus,
+    pub clock: Arc<Clock>,
+    pub replica: Arc<Replica>,
+    pub proposals: Arc<Proposals>,
+    pub peers: Arc<Peers>,
+    pub network: Network,
+    pub started: watch::Receiver<bool>,
+    /// Time at which a leader was last known to have a quorum, as far as this node can tell.
+    pub last_contact: watch::Sender<Option<Instant>>,
+    pub node_timeout: Duration,
+    pub session_ttl: Duration,
+    pub presence_grace: Duration,
+    pub limits: Limits,
+}
+
+/// Timers and cursors of a leader. They are dropped when it stops leading.
+struct LeaderTimers {
+    term: u64,
+    since: Instant,
+    lost_sessions: ConditionTimer<SessionEpoch>,
+    away_users: ConditionTimer<AwayUser>,
+    last_check: Instant,
+    /// Last session that was scanned for absent users. The next check continues after it.
+    away_cursor: Option<SessionEpoch>,
+    expiry: ExpiryQueue,
+    /// Scans for rooms with old entries, and for users with old `mid`s.
+    room_scan: TableScan<RoomName>,
+    mid_scan: TableScan<User>,
+}
+
+impl Timers {
+    pub async fn run(mut self) {
+        let mut tick = interval(TICK_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut leading: Option<LeaderTimers> = None;
+        let mut refusing = true;
+        loop {
+            let now = tokio::select! {
+                now = tick.tick() => now,
+                () = wait_for_expiry_batch(leading.as_ref()) => {
+                    if let Some(leading) = &mut leading {
+                        self.expire_sessions(leading);
+                    }
+                    continue;
+                }
+            };
+            self.proposals.time_out(now);
+            let members = self.consensus.members();
+            self.network.set_addrs(members.iter().cloned());
+            self.peers.set_peers(members);
+            let level = self.replica.read(|state| state.level());
+            self.proposals.set_level(level.unwrap_or(level::BASE));
+            // The time from before a change of role counts, because a new leader or follower has had no contact in that
+            // role yet.
+            let contact = self.consensus.last_contact().max(*self.last_contact.borrow());
+            self.last_contact.send_replace(contact);
+            let silent = contact.is_none_or(|at| now.duration_since(at) >= NO_QUORUM_TIMEOUT);
+            // A message adds to the log of every node, whichever node its client is on. So a node with a full disk
+            // refuses proposals only if it leads, or if the leader accepts none either.
+            let leads = self.consensus.leading_term();
+            let full =
+                self.consensus.space.full_reason().filter(|_| leads.is_some() || self.proposals.stuck_for().is_some());
+            let refuse = silent || !*self.started.borrow_and_update() || full.is_some();
+            if let Some(why) = &full {
+                // Repeated at each tick, because the start of an incarnation accepts proposals again.
+                self.proposals.refuse(why);
+            } else if refuse && !refusing {
+                self.proposals.refuse("there is no quorum");
+            } else if refusing && !refuse {
+                self.proposals.accept();
+            }
+            refusing = refuse;
+            match leads.filter(|_| !refuse) {
+                None => leading = None,
+                Some(term) => {
+                    if leading.as_ref().is_none_or(|leading| leading.term != term) {
+                        leading = Some(LeaderTimers::new(term, now));
+                    }
+                    if let Some(leading) = &mut leading {
+                        self.run_leader_timers(leading, now);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
+    fn run_leader_timers(&self, leading: &mut LeaderTimers, now: Instant) {
+        if now.duration_since(leading.last_check) >= CHECK_INTERVAL {
+            leading.last_check = now;
+            self.propose_limits();
+            self.raise_level();
+            self.declare_down(leading, now);
+            let lost = self.replica.read(|state| state.lost_sessions());
+            self.declare_offline(leading, &lost, now);
+            leading.lost_sessions.observe(lost, now);
+            if leading.expiry.is_done() {
+                leading.expiry.set_due(leading.lost_sessions.older_than(self.session_ttl, now));
+            }
+        }
+        if let Some(shift) = self.clock.shift_command() {
+            // The command is idempotent, so it may be proposed repeatedly.
+            self.proposals.push(shift, Ticket::detached());
+        }
+        self.expire_sessions(leading);
+        self.sweep_old_data(leading);
+    }
+
+    /// Stores this leader's limits for the whole cluster, because nodes with different settings must still agree. The
+    /// first leader always stores its own: a state without limits trims nothing.
+    fn propose_limits(&self) {
+        if self.replica.read(|state| *state.limits() != self.limits) {
+            self.proposals.push(Command::SetLimits(self.limits.clone()), Ticket::detached());
+        }
+    }
+
+    /// Raises the cluster's level as soon as all members have announced that they know a higher one.
+    fn raise_level(&self) {
+        let members = self.consensus.members();
+        let (level, common) = self.replica.read(|state| {
+            let announced = |id| state.node(id).filter(|node| !node.removed).map(|node| node.info.levels);
+            (state.level(), level::common(members.iter().map(|(id, _)| announced(*id))))
+        });
+        if let Some(common) = common.filter(|common| level.is_none_or(|level| level < *common)) {
+            tracing::info!(
+                level = common,
+                "all nodes know this level. The cluster uses it from now on, and versions of moim that do not know it can no longer join"
+            );
+            self.proposals.push(Command::SetLevel(common), Ticket::detached());
+        }
+    }
+
+    fn declare_down(&self, leading: &LeaderTimers, now: Instant) {
+        for node in self.replica.read(|state| state.nodes()) {
+            if node.id == self.local.node() || !node.live {
+                continue;
+            }
+            let heard = self.consensus.last_response_of(node.id);
+            let timeout = self.node_timeout / if self.is_gone(node.id, heard, now) { GONE_TIMEOUT_DIVISOR } else { 1 };
+            if silence_duration(heard, leading.since, now) >= timeout {
+                tracing::warn!(
+                    node = %node.info.name,
+                    incarnation = node.incarnation,
+                    "a node does not respond and counts as down. Its clients can continue on other nodes"
+                );
+                let down = Command::Down { node: node.id, incarnation: node.incarnation };
+                self.proposals.push(down, Ticket::detached());
+            }
+        }
+    }
+
+    /// True if a node's connections ended after its last response. Then it was killed or is restarting, and is not
+    /// merely slow.
+    fn is_gone(&self, node: NodeId, heard: Option<Instant>, now: Instant) -> bool {
+        let liveness = self.local.liveness(node);
+        liveness.is_gone() && heard.is_none_or(|at| liveness.gone <= Some(now.saturating_duration_since(at)))
+    }
+
+    /// Declares users offline whose sessions are all lost for long enough. Checking a user costs several reads, so each
+    /// call scans some of the lost sessions and the next one continues. The time counts from when a user was first
+    /// found absent, and the user is checked once more at its end.
+    fn declare_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
+        let begin = lost.partition_point(|epoch| leading.away_cursor.as_ref().is_some_and(|checked| epoch <= checked));
+        let checked = &lost[begin..lost.len().min(begin + AWAY_SCAN_MAX)];
+        leading.away_cursor = checked.last().filter(|last| lost.last() != Some(last)).cloned();
+        for batch in checked.chunks(AWAY_SCAN_BATCH) {
+            let away = self.replica.read(|state| state.away_users(batch));
+            away.into_iter().for_each(|away| leading.away_users.add(away, now));
+        }
+        let mut offline = leading.away_users.older_than(self.presence_grace, now);
+        offline.truncate(OFFLINE_USERS_MAX);
+        for away in &offline {
+            // If this proposal gets lost, a later scan finds the user again.
+            leading.away_users.forget(away);
+        }
+        self.replica.read(|state| offline.retain(|away| state.is_still_away(away)));
+        if !offline.is_empty() {
+            self.proposals.push(Command::Offline(offline), Ticket::detached());
+        }
+    }
+
+    fn expire_sessions(&self, leading: &mut LeaderTimers) {
+        if let Some((expire, ticket)) = leading.expiry.next_batch() {
+            self.proposals.push(expire, ticket);
+        }
+    }
+
+    /// Removes old data that no command would remove. A room is trimmed when it gets a message, and a user's `mid`s
+    /// when the next one comes; this finds the rooms and users that are idle.
+    fn sweep_old_data(&self, leading: &mut LeaderTimers) {
+        leading.room_scan.advance(
+            |after| self.replica.read(|state| state.stale_rooms(after, table_scan::SCAN_BATCH)),
+            |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
+        );
+        if self.proposals.supports(level::MID_EXPIRY) {
+            leading.mid_scan.advance(
+                |after| self.replica.read(|state| state.users_with_old_mids(after, table_scan::SCAN_BATCH)),
+                |users, ticket| self.proposals.push(Command::ForgetMids(users), ticket),
+            );
+        }
+    }
+}
+
+/// Waits until the leader may propose that more sessions expire.
+async fn wait_for_expiry_batch(leading: Option<&LeaderTimers>) {
+    match leading {
+        Some(leading) => leading.expiry.wait_for_batch().await,
+        None => future::pending().await,
+    }
+}
+
+impl LeaderTimers {
+    fn new(term: u64, now: Instant) -> Self {
+        // The first check is made at once, so that the cluster gets its limits immediately.
+        let last_check = now.checked_sub(CHECK_INTERVAL).unwrap_or(now);
+        Self {
+            term,
+            since: now,
+            lost_sessions: ConditionTimer::default(),
+            away_users: ConditionTimer::default(),
+            last_check,
+            away_cursor: None,
+            expiry: ExpiryQueue::default(),
+            room_scan: TableScan::default(),
+            mid_scan: TableScan::default(),
+        }
+    }
+}

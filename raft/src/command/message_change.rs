@@ -1,0 +1,68 @@
+//! Changes of a message after it was sent, and read marks.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Namespace, Position, Room, RoomEntry, User};
+
+/// Longest emoji, in bytes. The emoji of a family has 25.
+pub const EMOJI_BYTES_MAX: usize = 64;
+
+/// A change of a message. It holds the result, not a delta, so it is idempotent: a client may get it twice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MessageChange {
+    Edited {
+        message: RoomEntry,
+        reactions: Reactions,
+    },
+    Reacted {
+        message: Position,
+        reactions: Reactions,
+        /// The reaction that caused the change. `None` if the change combines several, or an operator made it.
+        cause: Option<Reaction>,
+    },
+}
+
+impl MessageChange {
+    /// Size of its text and its emojis.
+    pub fn bytes(&self) -> usize {
+        let (text, reactions) = match self {
+            Self::Edited { message, reactions } => (message.what.message(), reactions),
+            Self::Reacted { reactions, .. } => (None, reactions),
+        };
+        text.map_or(0, |content| content.bytes()) + reactions.counts.iter().map(|(emoji, _)| emoji.len()).sum::<usize>()
+    }
+}
+
+/// Reactions to one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reactions {
+    /// Each emoji with its number of users, in the order of their first use.
+    pub counts: Vec<(String, u64)>,
+    /// Emojis of the user for whom the reactions were read. `None` if there is no such user, or the user names are no
+    /// longer stored.
+    pub mine: Option<Vec<String>>,
+}
+
+/// One user's reaction, or its removal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reaction {
+    pub user: User,
+    pub emoji: String,
+    pub removed: bool,
+}
+
+/// A read mark: the user has read the room up to this message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadMark {
+    pub ns: Namespace,
+    pub user: User,
+    pub room: Room,
+    pub message: Position,
+}
+
+impl ReadMark {
+    /// Rough size in bytes.
+    pub fn bytes(&self) -> usize {
+        self.ns.as_str().len() + self.user.as_str().len() + self.room.as_str().len() + 16
+    }
+}

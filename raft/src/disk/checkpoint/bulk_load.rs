@@ -1,0 +1,141 @@
+//! Bulk load: fills a new directory of sled with the pairs of a snapshot.
+//!
+//! Invariants: memory does not grow with the snapshot. The directory has no readers yet, so it can be flushed, closed
+//! and opened again at any time.
+
+use std::{
+    cell::Cell,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    CallHeartbeat, SledDirectory,
+    directory::{self, BATCH_PAIRS, Db, POINT_KEY, open_db},
+};
+use crate::{
+    codec::{self, Kind},
+    disk::snapshot::SnapshotReader,
+    error::{Error, Result},
+};
+
+/// Bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
+const FLUSH_BYTES: usize = 16 << 20;
+/// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
+const REOPEN_BYTES: usize = 128 << 20;
+
+/// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
+/// them may be there. Progress is reported to `heartbeat`.
+pub fn load_snapshot(path: &Path, reader: SnapshotReader, heartbeat: &CallHeartbeat) -> Result<SledDirectory> {
+    let point = reader.point().clone();
+    let mut loader = BulkLoader::new(path, heartbeat)?;
+    reader.for_each(|key, value| {
+        if key.first().is_none_or(|table| *table == POINT_KEY[0]) {
+            return Err(Error::refused("a snapshot with a key of no table"));
+        }
+        loader.push(key, value)
+    })?;
+    loader.batch.insert(POINT_KEY, codec::encode(Kind::Meta, &point)?);
+    let db = loader.finish()?;
+    Ok(SledDirectory { db, path: path.to_path_buf(), point: Some(point) })
+}
+
+struct BulkLoader {
+    /// `None` only while the files are being opened again.
+    db: Option<Db>,
+    path: PathBuf,
+    heartbeat: CallHeartbeat,
+    batch: sled::Batch,
+    batch_pairs: usize,
+    /// Bytes since the last flush, and since the files were opened.
+    unflushed_bytes: usize,
+    bytes_since_open: usize,
+    /// True once a call of sled has failed.
+    has_failed: Cell<bool>,
+}
+
+impl BulkLoader {
+    fn new(path: &Path, heartbeat: &CallHeartbeat) -> Result<Self> {
+        let db = Some(open_unwatched(path, heartbeat)?);
+        Ok(Self {
+            db,
+            path: path.to_path_buf(),
+            heartbeat: heartbeat.clone(),
+            batch: sled::Batch::default(),
+            batch_pairs: 0,
+            unflushed_bytes: 0,
+            bytes_since_open: 0,
+            has_failed: Cell::default(),
+        })
+    }
+
+    fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.batch.insert(key, value);
+        let bytes = key.len() + value.len();
+        (self.batch_pairs, self.unflushed_bytes, self.bytes_since_open) =
+            (self.batch_pairs + 1, self.unflushed_bytes + bytes, self.bytes_since_open + bytes);
+        if self.batch_pairs == BATCH_PAIRS || self.unflushed_bytes >= FLUSH_BYTES {
+            self.apply_batch()?;
+            self.heartbeat.report_progress();
+        }
+        if self.unflushed_bytes >= FLUSH_BYTES {
+            self.flush()?;
+        }
+        if self.bytes_since_open >= REOPEN_BYTES {
+            self.reopen()?;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Db> {
+        self.apply_batch()?;
+        self.flush()?;
+        self.db.take().ok_or_else(not_reopened_error)
+    }
+
+    fn apply_batch(&mut self) -> Result<()> {
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_pairs = 0;
+        let db = self.db.as_ref().ok_or_else(not_reopened_error)?;
+        db.apply_batch(batch).map_err(|e| self.record_failure(&e))
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        self.unflushed_bytes = 0;
+        let db = self.db.as_ref().ok_or_else(not_reopened_error)?;
+        db.flush().map(|_| ()).map_err(|e| self.record_failure(&e))
+    }
+
+    fn reopen(&mut self) -> Result<()> {
+        self.apply_batch()?;
+        self.flush()?;
+        self.bytes_since_open = 0;
+        // The old handle must be dropped first, because it locks the files.
+        self.db = None;
+        self.db = Some(open_unwatched(&self.path, &self.heartbeat)?);
+        Ok(())
+    }
+
+    fn record_failure(&self, error: &std::io::Error) -> Error {
+        self.has_failed.set(true);
+        directory::sled_error("write", &self.path, error)
+    }
+}
+
+impl Drop for BulkLoader {
+    /// Leaks the handle after a failure. The last handle to be dropped flushes: after a failed flush it would wait
+    /// forever, and if it fails itself, sled aborts the process.
+    fn drop(&mut self) {
+        if self.has_failed.get() || std::thread::panicking() {
+            std::mem::forget(self.db.take());
+        }
+    }
+}
+
+/// Opens sled's files without a timeout, because [`open_db`] waits for every disk of the machine.
+fn open_unwatched(path: &Path, heartbeat: &CallHeartbeat) -> Result<Db> {
+    heartbeat.run_unwatched(|| open_db(path))
+}
+
+fn not_reopened_error() -> Error {
+    Error::fatal("the files of a checkpoint were not opened again")
+}

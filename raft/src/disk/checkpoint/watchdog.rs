@@ -1,0 +1,226 @@
+//! The watchdog that exits the process when sled hangs.
+//!
+//! sled was seen to search damaged files forever for a leaf that does not exist, without an error. The thread that
+//! searches holds locks that all other threads need, and only the end of the process stops it. So a watchdog thread
+//! checks that calls into sled return. If one does not, it logs why, marks the checkpoint as damaged and exits the
+//! process. The next start rebuilds the checkpoint.
+//!
+//! Invariants: a slow machine ends no process. Storage or processors that many nodes share may stall for a minute, and
+//! all of the nodes would end at once, each with an intact checkpoint. So a call is not charged with the time in which
+//! the disk has stalled, the writing thread waits for a processor, or the process is paused.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    mem,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use super::{SledHealth, directory};
+
+/// Timeouts for calls into sled.
+#[derive(Clone, Copy, Debug)]
+pub struct SledTimeouts {
+    /// Timeout for reading one pair. That reads at most one page from the disk, so only a broken disk takes this long.
+    pub read: Duration,
+    /// Timeout for a checkpoint, or for a part of a snapshot.
+    pub write: Duration,
+}
+
+impl Default for SledTimeouts {
+    fn default() -> Self {
+        Self { read: Duration::from_secs(20), write: Duration::from_secs(60) }
+    }
+}
+
+/// A disk that takes longer than this for one small write has stalled.
+const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(1);
+/// File that is written to probe the disk.
+const PROBE_FILE: &str = "scratch";
+
+/// Exit code of a process that is ended because of sled.
+const EXIT_CODE: i32 = 1;
+
+/// Heartbeat of one user of sled: a counter that is odd during a call.
+#[derive(Clone, Debug, Default)]
+pub struct CallHeartbeat(Arc<AtomicU64>);
+
+impl CallHeartbeat {
+    pub fn watch_call<T>(&self, call: impl FnOnce() -> T) -> T {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        let done = call();
+        self.0.fetch_add(1, Ordering::Relaxed);
+        done
+    }
+
+    /// Runs a part of a call that may take any time. The counter is even meanwhile, as it is between two calls.
+    pub fn run_unwatched<T>(&self, part: impl FnOnce() -> T) -> T {
+        self.watch_call(part)
+    }
+
+    /// Reports that a long call makes progress.
+    pub fn report_progress(&self) {
+        self.0.fetch_add(2, Ordering::Relaxed);
+    }
+
+    fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Polls the heartbeats of sled's users until the other end of `closed` is dropped.
+pub fn run(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
+    let poll_interval = timeout.read / 8;
+    let mut calls = [
+        WatchedCall::new(&health.read_heartbeat, timeout.read),
+        WatchedCall::new(&health.write_heartbeat, timeout.write),
+    ];
+    let mut waited = health.cpu_wait.total();
+    while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
+        // Poll intervals are counted instead of reading a clock, which keeps running while the process is paused. The
+        // writer thread's wait is subtracted for readers too, because they may need a lock that it holds.
+        let before = mem::replace(&mut waited, health.cpu_wait.total());
+        let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
+        if let Some(stuck) = find_stuck_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
+            let path = directory::current_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
+            health.report_damage(&path, &format!("sled has not responded for {stuck:?}"));
+            std::process::exit(EXIT_CODE);
+        }
+    }
+}
+
+/// Adds `elapsed` to the calls, and returns the duration of one that has timed out. The disk is probed from half of the
+/// timeout on. If it has stalled, the durations of all calls are reset: so a call that waited for a disk which has just
+/// recovered does not count as stuck.
+fn find_stuck_call(
+    calls: &mut [WatchedCall],
+    elapsed: Duration,
+    probe_disk: impl FnOnce() -> bool,
+) -> Option<Duration> {
+    calls.iter_mut().for_each(|call| call.add_elapsed(elapsed));
+    if calls.iter().any(|call| call.stuck_for >= call.timeout / 2) && !probe_disk() {
+        calls.iter_mut().for_each(|call| call.stuck_for = Duration::ZERO);
+    }
+    // A call may have ended while the disk was probed.
+    calls.iter_mut().for_each(|call| call.add_elapsed(Duration::ZERO));
+    calls.iter().find(|call| call.stuck_for >= call.timeout).map(|call| call.stuck_for)
+}
+
+/// True if the disk completes a small write in time. An error counts as a response.
+fn is_disk_responsive(dir: &Path) -> bool {
+    let (scratch, began) = (dir.join(PROBE_FILE), Instant::now());
+    _ = File::create(&scratch).and_then(|mut file| file.write_all(b"?").and_then(|()| file.sync_all()));
+    _ = fs::remove_file(&scratch);
+    began.elapsed() < DISK_STALL_THRESHOLD
+}
+
+struct WatchedCall {
+    heartbeat: CallHeartbeat,
+    timeout: Duration,
+    last_count: u64,
+    /// Duration of the current call since its last progress.
+    stuck_for: Duration,
+}
+
+impl WatchedCall {
+    fn new(heartbeat: &CallHeartbeat, timeout: Duration) -> Self {
+        Self { heartbeat: heartbeat.clone(), timeout, last_count: heartbeat.count(), stuck_for: Duration::ZERO }
+    }
+
+    /// Adds time to the current call. Its duration is reset if it has made progress or has ended.
+    fn add_elapsed(&mut self, elapsed: Duration) {
+        let now = self.heartbeat.count();
+        let is_waiting = mem::replace(&mut self.last_count, now) == now && !now.is_multiple_of(2);
+        self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::{
+            checkpoint::{AppliedPoint, Checkpoints, LoadedState, directory::BATCH_PAIRS},
+            snapshot::Snapshots,
+        },
+        wire::{WireMembership, WireStoredMembership},
+    };
+
+    const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
+        let heartbeat = CallHeartbeat::default();
+        let mut calls = [WatchedCall::new(&heartbeat, CALL_TIMEOUT)];
+        let mut after = |elapsed| find_stuck_call(&mut calls, elapsed, || true);
+        assert_eq!([after(CALL_TIMEOUT), after(CALL_TIMEOUT)], [None; 2], "there is no call");
+        heartbeat.watch_call(|| {
+            assert_eq!(after(CALL_TIMEOUT), None, "the call has just begun");
+            assert_eq!(after(CALL_TIMEOUT / 2), None);
+            heartbeat.report_progress();
+            assert_eq!(after(CALL_TIMEOUT), None, "the call made progress");
+            heartbeat.run_unwatched(|| {
+                assert_eq!([after(CALL_TIMEOUT), after(CALL_TIMEOUT)], [None; 2], "this part may take any time")
+            });
+            assert_eq!(
+                [after(CALL_TIMEOUT), after(CALL_TIMEOUT / 2), after(CALL_TIMEOUT / 2)],
+                [None, None, Some(CALL_TIMEOUT)]
+            );
+        });
+        assert_eq!(after(CALL_TIMEOUT), None, "the call has ended");
+    }
+
+    #[test]
+    fn a_call_that_waits_for_a_stalled_disk_is_not_stuck() {
+        let heartbeat = CallHeartbeat::default();
+        let mut calls = [WatchedCall::new(&heartbeat, CALL_TIMEOUT), WatchedCall::new(&heartbeat, CALL_TIMEOUT)];
+        heartbeat.watch_call(|| {
+            assert_eq!(find_stuck_call(&mut calls, CALL_TIMEOUT, || true), None, "the calls have just begun");
+            assert_eq!(find_stuck_call(&mut calls, CALL_TIMEOUT, || false), None, "the disk has stalled");
+            let comes_back = || {
+                heartbeat.report_progress();
+                true
+            };
+            assert_eq!(
+                find_stuck_call(&mut calls, CALL_TIMEOUT, comes_back),
+                None,
+                "the calls made progress during the test"
+            );
+            assert_eq!(find_stuck_call(&mut calls, CALL_TIMEOUT, || true), Some(CALL_TIMEOUT));
+        });
+    }
+
+    #[test]
+    fn disk_probe_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(is_disk_responsive(dir.path()));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn checkpoint_reports_progress_with_each_batch() {
+        const BATCHES: u64 = 4;
+        let dir = tempfile::tempdir().unwrap();
+        let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+        let (mut checkpoints, LoadedState { mut kv, .. }) =
+            Checkpoints::open(&dir.path().join("state"), &snapshots).unwrap();
+        let health = checkpoints.health();
+        health.progress.subscribe().wait_for(|progress| progress.verified).await.unwrap();
+        let before = health.write_heartbeat.count();
+        for n in 0..BATCHES * BATCH_PAIRS as u64 {
+            kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), [].into());
+        }
+        let membership =
+            WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+        let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
+        checkpoints.checkpoint(kv.freeze(), point);
+        checkpoints.wait_idle().await.unwrap();
+        assert!(health.write_heartbeat.count() - before >= 2 * BATCHES);
+    }
+}

@@ -1,0 +1,124 @@
+//! The successor node: a new node that replaces whatever its data folder held.
+//!
+//! ```text
+//! DATA/successor.tmp/    staging: being prepared, and may be deleted
+//! DATA/successor/        ready: the next process that opens the folder installs it
+//! ```
+//!
+//! A restored backup and a recovered node are both made in this way. Invariants:
+//!
+//! - A folder holds the old node or the new one, never a mix: renaming `successor.tmp` is the commit point, and each
+//!   step after it is idempotent.
+//! - The marker beside the folder then fences the old node. So a copy of the old folder, if it is put back, is refused.
+//! - Everything happens inside the folder, which may be a mount point.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    identity::{self, ClusterBinding, StoredIdentity, folder::DataFolder},
+    marker::FolderMarker,
+};
+use crate::{
+    codec::{self, Kind},
+    disk,
+    error::{Error, Result},
+};
+
+/// Folder of a complete successor.
+pub(crate) const READY_DIR: &str = "successor";
+/// Staging folder of a successor that is being prepared.
+pub(crate) const STAGING_DIR: &str = "successor.tmp";
+/// Folders of a successor, beside its identity file.
+const SUBFOLDERS: [&str; 3] = ["log", "snapshots", "state"];
+
+/// A successor that is being prepared. If it is dropped before it is installed, its files are deleted.
+pub(crate) struct SuccessorNode<'a> {
+    folder: &'a DataFolder,
+    /// Folder for its files while it is being prepared.
+    pub dir: PathBuf,
+}
+
+impl<'a> SuccessorNode<'a> {
+    /// Makes an empty folder for its files. An unfinished successor is deleted.
+    pub fn prepare(folder: &'a DataFolder) -> Result<Self> {
+        let dir = folder.path.join(STAGING_DIR);
+        remove_if_exists(&dir)?;
+        fs::create_dir(&dir).map_err(|e| disk::io_error("create", &dir, &e))?;
+        Ok(Self { folder, dir })
+    }
+
+    /// Installs the successor as the node of the folder. The old files must not be in use any more.
+    pub fn install(self) -> Result<()> {
+        let ready = self.folder.path.join(READY_DIR);
+        disk::sync_parent(&self.dir.join(identity::IDENTITY_FILE))?;
+        rename(&self.dir, &ready)?;
+        disk::sync_parent(&ready)?;
+        finish_install(&self.folder.path, &self.folder.marker)
+    }
+}
+
+impl Drop for SuccessorNode<'_> {
+    fn drop(&mut self) {
+        // If this fails, the next process that opens the folder deletes it.
+        _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+/// Deletes a successor that was not finished.
+pub(crate) fn discard_staging(dir: &Path) -> Result<()> {
+    remove_if_exists(&dir.join(STAGING_DIR))
+}
+
+/// Completes what [`SuccessorNode::install`] has begun. Does nothing if there is no successor.
+pub(crate) fn finish_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
+    let (ready, old) = (dir.join(READY_DIR), dir.join(identity::IDENTITY_FILE));
+    if !ready.exists() {
+        return Ok(());
+    }
+    if let Some(successor) = read_identity(&ready.join(identity::IDENTITY_FILE))? {
+        let ClusterBinding::Settled { cluster, .. } = &successor.belongs else {
+            return Err(Error::refused(format!("{} is of no cluster: delete it", ready.display())));
+        };
+        // The marker is changed first: if it were not, a copy of the old folder could start again.
+        marker.fence_old_nodes(read_identity(&old).ok().flatten().map(|old| old.node), cluster)?;
+        // Versions that know nothing of a successor refuse a folder without an identity.
+        ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::io_error("remove", &old, &e))?;
+        disk::sync_parent(&old)?;
+        for part in SUBFOLDERS.iter().filter(|part| ready.join(part).exists()) {
+            remove_if_exists(&dir.join(part))?;
+            rename(&ready.join(part), &dir.join(part))?;
+        }
+        disk::sync_parent(&old)?;
+        rename(&ready.join(identity::IDENTITY_FILE), &old)?;
+        disk::sync_parent(&old)?;
+    }
+    remove_if_exists(&ready)?;
+    disk::sync_parent(&ready)
+}
+
+fn read_identity(path: &Path) -> Result<Option<StoredIdentity>> {
+    match fs::read(path) {
+        Ok(bytes) => codec::decode(Kind::Identity, &bytes).map(Some),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(disk::io_error("read", path, &e)),
+    }
+}
+
+fn rename(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(|e| disk::io_error("rename", from, &e))
+}
+
+fn remove_if_exists(path: &Path) -> Result<()> {
+    ignore_not_found(fs::remove_dir_all(path)).map_err(|e| disk::io_error("remove", path, &e))
+}
+
+/// Treats the deletion of a missing file or folder as a success.
+fn ignore_not_found(deleted: io::Result<()>) -> io::Result<()> {
+    match deleted {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        deleted => deleted,
+    }
+}

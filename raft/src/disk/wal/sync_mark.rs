@@ -1,0 +1,118 @@
+//! The sync mark: a small file with a position up to which the log was certainly synced.
+//!
+//! The file has two slots, written alternately and synced each time, so one of them is always intact. The mark is moved
+//! only after the log was synced up to there. It may lag behind the log and is never ahead of it. The open file also
+//! holds the lock that excludes other processes.
+//!
+//! ```text
+//! slot at 0 and at 4096: [u64 sequence][u64 segment][u64 offset][u32 crc32 of these]      integers big-endian
+//! ```
+
+use std::{
+    fs::{File, OpenOptions},
+    io,
+    os::unix::fs::FileExt,
+    path::Path,
+};
+
+use super::{record::WalPosition, refuse_damaged};
+use crate::error::{Error, Result};
+
+const FILE_NAME: &str = "mark";
+const SLOT_BYTES: usize = 28;
+/// Slots never share a block of the disk.
+const SLOT_STRIDE: u64 = 4096;
+
+pub struct SyncMark {
+    file: File,
+    sequence: u64,
+    position: WalPosition,
+}
+
+impl SyncMark {
+    /// Opens the mark in `dir` and locks it. If there is no log yet (`fresh`), the mark may be created. Otherwise it
+    /// must exist and be readable, because without it the log cannot be checked for completeness.
+    pub fn open(dir: &Path, fresh: bool) -> Result<Self> {
+        let path = dir.join(FILE_NAME);
+        let opened = OpenOptions::new().read(true).write(true).create(fresh).truncate(false).open(&path);
+        let file = match opened {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return refuse_damaged(dir, "the mark is missing"),
+            other => other.map_err(|e| Error::fatal(format!("cannot open {}: {e}", path.display())))?,
+        };
+        if file.try_lock().is_err() {
+            return Err(Error::refused(format!("{} is in use by another process", dir.display())));
+        }
+        match newest_slot(&file) {
+            Some((sequence, at)) => Ok(Self { file, sequence, position: at }),
+            None if fresh => Ok(Self { file, sequence: 0, position: WalPosition::default() }),
+            None => refuse_damaged(dir, "the mark is damaged"),
+        }
+    }
+
+    /// Everything before this position was synced. The segment is 0 if there never was a log.
+    pub fn position(&self) -> WalPosition {
+        self.position
+    }
+
+    /// Moves the mark to `at`, which must have been synced, and syncs it.
+    pub fn set(&mut self, at: WalPosition) -> io::Result<()> {
+        if at == self.position && self.sequence > 0 {
+            return Ok(());
+        }
+        self.sequence += 1;
+        self.position = at;
+        let mut slot = Vec::with_capacity(SLOT_BYTES);
+        [self.sequence, at.segment, at.offset].iter().for_each(|number| slot.extend(number.to_be_bytes()));
+        slot.extend(crc32fast::hash(&slot).to_be_bytes());
+        self.file.write_all_at(&slot, self.sequence % 2 * SLOT_STRIDE)?;
+        self.file.sync_data()
+    }
+}
+
+impl Drop for SyncMark {
+    /// Unlocks the log at once. Closing the file alone would not: a process that is just being started holds its parent's
+    /// files until it runs its own program.
+    fn drop(&mut self) {
+        // If unlocking fails, closing the file unlocks the log.
+        let _ = self.file.unlock();
+    }
+}
+
+/// The intact slot with the highest sequence number.
+fn newest_slot(file: &File) -> Option<(u64, WalPosition)> {
+    (0..2).filter_map(|slot| read_slot(file, slot * SLOT_STRIDE)).max()
+}
+
+fn read_slot(file: &File, offset: u64) -> Option<(u64, WalPosition)> {
+    let mut slot = [0; SLOT_BYTES];
+    file.read_exact_at(&mut slot, offset).ok()?;
+    let (numbers, crc) = slot.split_last_chunk::<4>()?;
+    let number = |at: usize| numbers[at * 8..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+    let is_intact = crc32fast::hash(numbers) == u32::from_be_bytes(*crc);
+    is_intact.then_some((number(0)?, WalPosition { segment: number(1)?, offset: number(2)? }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn torn_slot_falls_back_to_the_previous_slot() {
+        let dir = tempfile::tempdir().unwrap();
+        let position = |offset| WalPosition { segment: 1, offset };
+        let mut mark = SyncMark::open(dir.path(), true).unwrap();
+        mark.set(position(10)).unwrap();
+        mark.set(position(20)).unwrap();
+        assert!(SyncMark::open(dir.path(), false).is_err(), "locked");
+        let in_a_started_process = mark.file.try_clone().unwrap();
+        let torn = mark.sequence % 2 * SLOT_STRIDE;
+        mark.file.write_all_at(b"torn", torn).unwrap();
+        drop(mark);
+        let mark = SyncMark::open(dir.path(), false).unwrap();
+        drop(in_a_started_process);
+        assert_eq!(mark.position(), position(10));
+        mark.file.set_len(0).unwrap();
+        drop(mark);
+        assert!(SyncMark::open(dir.path(), false).is_err(), "damaged");
+    }
+}

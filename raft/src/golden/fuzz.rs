@@ -1,0 +1,68 @@
+//! Seeded mutation fuzzing of every sample: bytes from a peer or a disk are decoded or refused, and never make a node
+//! panic.
+//!
+//! `scripts/fuzz.sh` runs it for hours.
+
+use std::{
+    env,
+    fmt::Debug,
+    time::{Duration, Instant},
+};
+
+use super::GoldenCase;
+use crate::error::Result;
+
+/// Time budget and largest number of attempts for each type in an ordinary run.
+const DEFAULT_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000);
+
+/// Bytes that start a multi-byte varint, and boundary values.
+const BOUNDARY_BYTES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
+
+/// The generator xorshift64*: the same numbers for the same seed.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, end: usize) -> usize {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % end.max(1)
+    }
+
+    fn mutate(&mut self, bytes: &mut Vec<u8>) {
+        let (at, other) = (self.below(bytes.len()), self.below(bytes.len()));
+        match self.below(6) {
+            _ if bytes.is_empty() => bytes.push(BOUNDARY_BYTES[self.below(BOUNDARY_BYTES.len())]),
+            0 => bytes[at] ^= 1 << self.below(8),
+            1 => bytes[at] = BOUNDARY_BYTES[self.below(BOUNDARY_BYTES.len())],
+            2 => bytes.truncate(at),
+            3 => bytes.insert(at, BOUNDARY_BYTES[self.below(BOUNDARY_BYTES.len())]),
+            4 => _ = bytes.drain(at.min(other)..at.max(other)),
+            _ => {
+                let part = bytes[at.min(other)..at.max(other)].to_vec();
+                bytes.splice(at..at, part);
+            }
+        }
+    }
+}
+
+impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E, D> {
+    /// Decodes randomly mutated samples. A value that still decodes must survive a round trip.
+    pub(super) fn fuzz_decoder(&self) {
+        let seconds = env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
+        let (time, tries) = seconds.map_or(DEFAULT_BUDGET, |seconds| (Duration::from_secs(seconds), u64::MAX));
+        let samples: Vec<Vec<u8>> = self.samples.iter().map(&self.encode).collect();
+        let begun = Instant::now();
+        for seed in (1..=tries).take_while(|_| begun.elapsed() < time) {
+            let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            let mut bytes = samples[random.below(samples.len())].clone();
+            for _ in 0..=random.below(4) {
+                random.mutate(&mut bytes);
+            }
+            let Ok(value) = (self.decode)(&bytes) else { continue };
+            let again = (self.decode)(&(self.encode)(&value));
+            let again = again.unwrap_or_else(|why| panic!("{}, seed {seed}: {value:?} is refused: {why}", self.name));
+            assert_eq!(format!("{again:?}"), format!("{value:?}"), "{}, seed {seed}", self.name);
+        }
+    }
+}

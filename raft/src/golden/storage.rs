@@ -1,0 +1,401 @@
+//! Samples of everything that is on disks: commands, entries and records of the log, values of the state, small
+//! files.
+
+use std::fs;
+
+use bytes::Bytes;
+
+use super::{GoldenCase, check_body, check_variants};
+use crate::{
+    base::AppliedPoint,
+    codec::{self, Kind},
+    command::{
+        AwayUser, Batch, Broadcast, Command, EntryBody, EntryHead, Limits, Namespace, NodeInfo, Position, Room,
+        RoomEntry, SessionEpoch, Sid, SocketChange, UnseatReason, User,
+    },
+    disk::{
+        identity::{ClusterBinding, StoredIdentity},
+        kv::KvChecksum,
+        snapshot::{SnapshotReader, Snapshots},
+        wal::record::{Record, SaltedOffset, parse},
+    },
+    error::Error,
+    level::Levels,
+    raft::Peer,
+    state::{
+        AudienceRecord, Ban, BroadcastTotals, Deploy, DrainToken, DrainedNode, EndedSession, MemberEventCounts,
+        MembershipSpan, MembershipSpans, MidRecord, MidSummary, NameSet, Node, Predecessor, RoomRecord, Session,
+        Shifts, SilencedRange, StoredBroadcast, clock_shifts::Shift,
+    },
+    wire::{WireEntry, WireLogId, WireMembership, WirePayload, WireSnapshotMeta, WireStoredMembership, WireVote},
+};
+
+pub fn ns() -> Namespace {
+    Namespace::new("/").expect("a name")
+}
+
+pub fn room() -> Room {
+    Room::new("모임").expect("a name")
+}
+
+pub fn user() -> User {
+    User::new("ann").expect("a name")
+}
+
+pub fn session_epoch() -> SessionEpoch {
+    SessionEpoch { sid: Sid::parse("AnnsSession_00000001").expect("a sid"), generation: 2 }
+}
+
+fn node_info() -> NodeInfo {
+    let text = str::to_owned;
+    NodeInfo {
+        name: text("n1"),
+        client: text("10.0.0.1:3000"),
+        admin: text("10.0.0.1:3100"),
+        peer: text("10.0.0.1:3200"),
+        version: text("0.1.0"),
+        levels: Levels { min: 1, max: 1 },
+    }
+}
+
+fn limits() -> Limits {
+    Limits { history_size: 1000, history_ttl_ms: 604_800_000, history_bytes: 4 << 20, ..Limits::default() }
+}
+
+pub fn message_fields() -> String {
+    r#""replyTo":"00000000mk1""#.to_owned()
+}
+
+fn commands() -> Vec<Command> {
+    let (mid, text) = (Some("3f2a".to_owned()), r#"{"hello":"안녕"}"#.to_owned());
+    vec![
+        Command::Started(node_info()),
+        Command::Down { node: 7, incarnation: 3 },
+        Command::Open { sid: session_epoch().sid, ns: ns(), user: user(), guest: true, pid: [0xab; 32] },
+        Command::Resume { read: session_epoch(), ns: ns(), user: user(), pid: [0xab; 32] },
+        Command::Lost(vec![session_epoch()]),
+        Command::Close(session_epoch()),
+        Command::Expire(vec![session_epoch()]),
+        Command::Join { by: session_epoch(), room: room() },
+        Command::Leave { by: session_epoch(), room: room() },
+        Command::Enter { by: session_epoch(), room: room() },
+        Command::Exit { by: session_epoch(), room: room() },
+        Command::Publish { by: session_epoch(), room: room(), text, mid },
+        Command::SetLimits(limits()),
+        Command::TakeDrain { force: true },
+        Command::EndDrain { node: 7 },
+        Command::Removed { node: 7 },
+        Command::Offline(vec![AwayUser { ns: ns(), user: user(), attached: Position(812) }]),
+        Command::SetLevel(2),
+        Command::SetExpected { voters: 3 },
+        Command::Sweep(vec![(ns(), room())]),
+        Command::ForgetMids(vec![user()]),
+        Command::Undrain { node: 7, incarnation: 3 },
+        Command::PublishObject {
+            by: session_epoch(),
+            room: room(),
+            text: "\"hi\"".to_owned(),
+            fields: message_fields(),
+            mid: None,
+        },
+        Command::Note { by: session_epoch(), note: b"let in".to_vec() },
+        Command::Disconnect { user: user() },
+        Command::Ban { user: user(), for_ms: Some(3_600_000), reason: "spam".to_owned() },
+        Command::Unban { user: user() },
+        Command::Grant { ns: ns(), user: user(), room: room() },
+        Command::Revoke { ns: ns(), user: user(), room: room() },
+        Command::Post {
+            ns: ns(),
+            room: room(),
+            user: User::SERVER,
+            text: "\"hi\"".to_owned(),
+            fields: message_fields(),
+            mid: None,
+        },
+        Command::DeleteEntries { ns: ns(), room: room(), entries: vec![Position(812)] },
+        Command::DeleteRoom { ns: ns(), room: room() },
+        Command::DeleteUser { user: user() },
+        Command::AwaitEnd(session_epoch()),
+        Command::TakeEnds(vec![session_epoch().sid]),
+        Command::ForgetEnds(vec![session_epoch().sid]),
+        Command::Keep(session_epoch()),
+        Command::Shift { seen: 1_700_000_000_000, ms: -3_600_000 },
+        Command::ChangeSocket { by: session_epoch(), change: SocketChange::Overflow },
+        Command::Broadcast {
+            ns: Namespace::new("/").expect("a name"),
+            broadcast: Box::new(broadcast()),
+            keep_ms: 165_000,
+        },
+    ]
+    .into_iter()
+    .chain(super::chat::chat_commands())
+    .collect()
+}
+
+fn broadcast() -> Broadcast {
+    let (rooms, except) = (vec!["table".to_owned()], vec!["muted".to_owned()]);
+    Broadcast { rooms, except, json: r#"["moved",1]"#.to_owned(), attachments: vec![vec![7].into()] }
+}
+
+#[test]
+fn golden_sockets() {
+    use SocketChange::{Data, Join, Leave, Overflow};
+    let rooms = || vec!["table".to_owned()];
+    check_variants("socket_change", vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow]);
+    let (position, floor, until) = (Position(812), Position(300), 1_700_000_000_000);
+    check_body("state_socket_room", vec![("table".to_owned(), position)]);
+    check_body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
+    check_body(
+        "state_broadcast",
+        vec![StoredBroadcast { position, until, ns: Namespace::new("/").expect("a name"), broadcast: broadcast() }],
+    );
+    check_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
+}
+
+pub fn log_id(index: u64) -> WireLogId {
+    WireLogId { term: 3, node: 7, index }
+}
+
+pub fn vote() -> WireVote {
+    WireVote { term: 3, node: 7, committed: true }
+}
+
+pub fn peer(name: &str) -> Peer {
+    Peer { name: name.to_owned(), addr: "10.0.0.1:3200".to_owned() }
+}
+
+fn membership() -> WireMembership {
+    WireMembership { voters: vec![vec![1], vec![1, 2]], nodes: vec![(1, peer("n1")), (2, peer("n2")), (3, peer("n3"))] }
+}
+
+fn stored_membership() -> WireStoredMembership {
+    WireStoredMembership { id: Some(log_id(5)), membership: membership() }
+}
+
+pub fn snapshot_meta() -> WireSnapshotMeta {
+    WireSnapshotMeta { last: Some(log_id(812)), membership: stored_membership() }
+}
+
+pub fn log_entries() -> Vec<WireEntry> {
+    let payloads = [
+        WirePayload::Blank,
+        WirePayload::Normal(Bytes::from_static(b"a batch")),
+        WirePayload::Membership(membership()),
+    ];
+    (812..).zip(payloads).map(|(index, payload)| WireEntry { id: log_id(index), payload }).collect()
+}
+
+fn checkpoint_point(hash: u128, pairs: u64) -> AppliedPoint {
+    AppliedPoint { applied: Some(log_id(812)), membership: stored_membership(), hash, pairs }
+}
+
+/// Contents of a snapshot file.
+#[derive(Debug)]
+struct Snapshot {
+    #[allow(dead_code, reason = "shown")]
+    point: AppliedPoint,
+    pairs: Vec<(Bytes, Bytes)>,
+}
+
+/// Checks a type that has its own envelope.
+fn check_enveloped<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(
+    name: &'static str,
+    kind: Kind,
+    samples: Vec<T>,
+) {
+    let encode = |value: &T| codec::encode(kind, value).expect("plain data");
+    GoldenCase { name, samples, encode, decode: |bytes: &[u8]| codec::decode::<T>(kind, bytes) }.check();
+}
+
+#[test]
+fn golden_commands() {
+    check_variants("command", commands());
+}
+
+#[test]
+fn golden_batch() {
+    let batch = Batch { node: 7, incarnation: 3, sequence: 41, stamp: 1_700_000_000_000, commands: commands() };
+    check_enveloped("batch", Kind::Batch, vec![batch]);
+}
+
+#[test]
+fn golden_log() {
+    check_variants("payload", log_entries().into_iter().map(|entry| entry.payload).collect());
+    check_body("entry", log_entries());
+    check_body("vote", vec![vote()]);
+    check_body("log_id", vec![log_id(812)]);
+}
+
+/// All records are framed at one fixed offset, because their checksums depend on it.
+#[test]
+fn golden_records() {
+    const RECORD_LOCATION: SaltedOffset = SaltedOffset { salt: 0x5a17, offset: 4096 };
+    let samples = vec![
+        Record::Entry { index: 812, body: b"entry".into() },
+        Record::Vote(b"vote".into()),
+        Record::Truncate { next: 800 },
+        Record::Purge { first: 700, body: b"id".into() },
+        Record::Committed(b"id".into()),
+    ];
+    let encode = |record: &Record| {
+        let mut out = Vec::new();
+        record.frame(&mut out, RECORD_LOCATION);
+        out
+    };
+    let decode = |bytes: &[u8]| {
+        // A record borrows its bytes, so they are leaked. The test's process ends soon.
+        let (kind, body) =
+            parse(bytes.to_vec().leak(), RECORD_LOCATION).ok_or_else(|| Error::refused("not a whole record"))?;
+        Record::read(kind, body)?.ok_or_else(|| Error::refused("the record in front of a group"))
+    };
+    GoldenCase { name: "record", samples, encode, decode }.check();
+}
+
+#[test]
+fn golden_identity() {
+    let (cluster, members) = ("abcdefghijklmnop".to_owned(), vec![(1, peer("n1")), (7, peer("n2"))]);
+    let belongs = [
+        ClusterBinding::Nowhere,
+        ClusterBinding::Proposed { cluster: cluster.clone(), founder: 1, members: members.clone() },
+        ClusterBinding::Settled { cluster, founding: members },
+    ];
+    check_variants("belongs", belongs.to_vec());
+    let stored = belongs.map(|belongs| StoredIdentity { node: 7, incarnation: 3, belongs });
+    check_enveloped("identity", Kind::Identity, stored.to_vec());
+}
+
+#[test]
+fn golden_point() {
+    check_enveloped("point", Kind::Meta, vec![checkpoint_point(u128::MAX / 3, 812)]);
+}
+
+#[test]
+fn golden_snapshot() {
+    let bytes = Bytes::from_static;
+    let pairs = vec![
+        (bytes(b"a key"), bytes(b"one")),
+        (bytes(b"a key that begins as the one before"), bytes(b"")),
+        (bytes(b"another"), bytes(b"three")),
+    ];
+    let mut sum = KvChecksum::default();
+    pairs.iter().for_each(|(key, value)| sum.add(key, value));
+    let samples = vec![Snapshot { point: checkpoint_point(sum.hash, sum.pairs), pairs }];
+    let dir = tempfile::tempdir().expect("a folder");
+    let snapshots = Snapshots::open(dir.path()).expect("a folder");
+    let encode = |snapshot: &Snapshot| {
+        let path = snapshots.write(snapshot.pairs.iter().cloned().map(Ok), &snapshot.point).expect("a snapshot");
+        fs::read(path).expect("a file")
+    };
+    let decode = |file: &[u8]| {
+        let path = dir.path().join("read");
+        fs::write(&path, file).expect("a file");
+        let reading = SnapshotReader::open(&path)?;
+        let (point, mut pairs) = (reading.point().clone(), Vec::new());
+        reading.for_each(|key, value| {
+            pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            Ok(())
+        })?;
+        Ok(Snapshot { point, pairs })
+    };
+    GoldenCase { name: "snapshot", samples, encode, decode }.check();
+}
+
+/// A stored state value is a format byte followed by these bytes. Both sled and snapshots hold such values.
+#[test]
+fn golden_state() {
+    let message = EntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };
+    let object = EntryBody::Object { text: "\"hi\"".to_owned(), fields: message_fields(), mid: None };
+    let deleted = EntryBody::Deleted { message: Position(811) };
+    let changed = EntryBody::Changed {
+        text: "\"hi\"".to_owned(),
+        fields: message_fields(),
+        mid: None,
+        edited: Some(1_700_000_060_000),
+    };
+    let what = vec![message, EntryBody::Joined, EntryBody::Left, object, deleted, changed];
+    let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: user(), what };
+    for entry in what.iter().cloned().map(entry) {
+        let head: EntryHead = codec::decode_prefix(&super::encode_body(&entry)).expect("each kind of entry has a head");
+        assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
+    }
+    check_body("state_entry", what.iter().cloned().map(entry).collect());
+    check_variants("state_what", what);
+    let incarnation = 3;
+    let node = Node {
+        id: 7,
+        info: node_info(),
+        incarnation,
+        live: true,
+        sequence: 41,
+        ended: vec![(1, 1_600_000_000_000), (2, 1_700_000_000_000)],
+        removed: false,
+    };
+    check_body("state_node", vec![node]);
+    let session = Session {
+        sid: session_epoch().sid,
+        ns: ns(),
+        user: user(),
+        guest: false,
+        pid: [0xab; 32],
+        entered: vec![(room(), Position(700))],
+        exited: vec![(room(), Position(610), Position(620))],
+        forgotten: Position(0),
+        node: 7,
+        incarnation,
+        generation: 2,
+        first: Position(600),
+        lost_at: Some(1_700_000_000_000),
+    };
+    check_body("state_session", vec![session]);
+    let end =
+        |why, taken| EndedSession { sid: session_epoch().sid, ns: ns(), user: user(), rooms: vec![room()], why, taken };
+    let reasons = [UnseatReason::Closed, UnseatReason::Expired, UnseatReason::Evicted, UnseatReason::Disconnected];
+    check_body(
+        "state_end",
+        reasons.map(|why| end(why, Some((7, incarnation)))).into_iter().chain([end(reasons[0], None)]).collect(),
+    );
+    check_body("state_taken", vec![vec![1_700_000_000_000_u64, 1_700_000_003_000]]);
+    let floor = Position(500);
+    check_body(
+        "state_room",
+        vec![RoomRecord { members: 2, entered: 1, entries: 3, bytes: 400, floor, oldest: 1_700_000_000_000 }],
+    );
+    check_body(
+        "state_member_events",
+        vec![MemberEventCounts { entries: 3, bytes: 192, floor, oldest: 1_700_000_000_000 }],
+    );
+    let silence = |until| SilencedRange { room: room(), since: Position(600), until };
+    check_body("state_silences", vec![vec![silence(Some(Position(700))), silence(None)]]);
+    let spans = vec![
+        MembershipSpan { joined: Position(600), left: Some(Position(700)) },
+        MembershipSpan { joined: Position(812), left: None },
+    ];
+    check_body("state_spans", vec![MembershipSpans { spans, dropped: floor }]);
+    check_body("state_mid", vec![MidRecord { position: Position(812), at: 1_700_000_000_000, content: u64::MAX / 3 }]);
+    let summary = MidSummary { count: 3, oldest: Position(700), oldest_at: 1_700_000_000_000 };
+    check_body("state_mids_of", vec![summary]);
+    let mut rooms = NameSet::default();
+    ["lobby", "a", "방"].iter().for_each(|name| rooms.insert(name));
+    check_body("state_names", vec![rooms]);
+    let ban = |until| Ban { until, reason: "spam".to_owned() };
+    check_body("state_ban", vec![ban(None), ban(Some(1_700_000_000_000))]);
+    let before =
+        |is_over| Predecessor::new("abcdefghijklmnop".to_owned(), Position(812), 1_700_000_000_000, 0, is_over);
+    check_body("state_predecessors", vec![vec![before(false), before(true)]]);
+    check_body("state_drain", vec![DrainToken { node: 7, incarnation }]);
+    let drained = |node| DrainedNode { node, incarnation, since: 1_700_000_000_000 };
+    let deploy = Deploy {
+        nodes: vec![drained(7), drained(8)],
+        changed: 1_700_000_038_200,
+        moved: 80,
+        recovered: 78,
+        lost: 1,
+        gaps: [(54, 77), (130, 1)].into(),
+        longest_ms: Some(131),
+    };
+    check_body("state_deploy", vec![Deploy::default(), deploy]);
+    check_body("state_limits", vec![limits()]);
+    let mut shifts = Shifts::default();
+    shifts.add(Shift { since: 1_700_000_000_000, ms: -3_600_000 });
+    check_body("state_shifts", vec![shifts]);
+}

@@ -1,0 +1,131 @@
+//! All changes to a room's messages since a position: for the replay, and for a client with a cache.
+
+use std::ops::Bound;
+
+use super::{RoomChanges, State, decode, read::EntryKind, replay::ReplayBudget};
+use crate::{
+    command::{EntryBody, MessageChange, Namespace, Position, Room, RoomEntry, User},
+    keys::{self, Table},
+};
+
+/// One page of a room's changes since a position.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangesPage {
+    /// New and changed messages, in the order of their last change. All pages together have each of them once.
+    pub messages: Vec<RoomEntry>,
+    pub deleted: Vec<Position>,
+    /// Cursor: the position for the next request.
+    pub next: Position,
+    pub more: bool,
+    /// True if something after the position is no longer stored. `messages` then holds the newest messages.
+    pub trimmed: bool,
+}
+
+/// A row of one of the lists that [`State::changes_since`] merges.
+enum ChangeRow {
+    Entry(RoomEntry),
+    /// An edit of this message, or a reaction to it.
+    Change(Position),
+}
+
+impl State {
+    /// Reads up to `limit` messages, changes and deletions after a position.
+    pub fn changes_since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> ChangesPage {
+        let mut page = ChangesPage { next: self.position, ..ChangesPage::default() };
+        if !self.is_complete_since(ns, room, since) {
+            let (messages, _) = self.history(ns, room, None, None, limit, EntryKind::Message);
+            return ChangesPage { messages, trimmed: true, ..page };
+        }
+        let entries = [Table::History, Table::Deletions].into_iter().flat_map(|table| {
+            let entries = self.rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
+            entries.map(|entry| (entry.position, ChangeRow::Entry(entry)))
+        });
+        let changes = self.change_index_after(ns, room, since).take(limit + 1);
+        let mut rows: Vec<(Position, ChangeRow)> =
+            entries.chain(changes.map(|(at, of)| (at, ChangeRow::Change(of)))).collect();
+        rows.sort_unstable_by_key(|(position, _)| *position);
+        if rows.len() > limit {
+            rows.truncate(limit);
+            (page.next, page.more) = (rows.last().map_or(since, |(position, _)| *position), true);
+        }
+        for (position, row) in rows {
+            match row {
+                ChangeRow::Entry(entry) => match entry.what {
+                    EntryBody::Message { .. } | EntryBody::Object { .. } => page.messages.push(entry),
+                    EntryBody::Deleted { message } => page.deleted.push(message),
+                    // A changed message is returned at its last change.
+                    EntryBody::Changed { .. } | EntryBody::Joined | EntryBody::Left => {}
+                },
+                ChangeRow::Change(message) => {
+                    let changes = self.message_changes(ns, room, message);
+                    let is_last = position == changes.edited.max(changes.reacted);
+                    page.messages.extend(is_last.then(|| self.message(ns, room, message)).flatten());
+                }
+            }
+        }
+        page
+    }
+
+    /// True if all messages, edits and deletions of the room after this position are kept.
+    fn is_complete_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
+        let changes = self.room_changes(ns, room).unwrap_or_default();
+        let floor = self.history_floor(ns, room).max(changes.floor).max(changes.trimmed_edit);
+        // A room of this name may have been deleted since, unless it has an entry from before.
+        let may_be_new = || {
+            let first = self.rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
+            since > Position(0) && first.is_none_or(|first| first.position > since)
+        };
+        let is_known = floor <= since && since <= self.position && !self.is_skipped_position(since);
+        is_known && !(self.last_room_deletion() > since && may_be_new())
+    }
+
+    /// The edits and reactions in `(after, upto]`, as `reader` gets them; `None` if some are missing or exceed the budget.
+    pub(super) fn replay_changes(
+        &self,
+        (ns, room, record): (&Namespace, &Room, &RoomChanges),
+        (after, upto): (Position, Position),
+        reader: &User,
+        budget: &mut ReplayBudget,
+    ) -> Option<Vec<(Position, MessageChange)>> {
+        if record.trimmed_edit > after {
+            return None;
+        }
+        let (mut found, mut remaining) = (Vec::new(), *budget);
+        for (position, message) in
+            self.change_index_after(ns, room, after).take_while(|(position, _)| *position <= upto)
+        {
+            let changes = self.message_changes(ns, room, message);
+            let reactions = changes.reactions(Some(reader));
+            let change = match position == changes.edited {
+                true => MessageChange::Edited { message: self.message(ns, room, message)?, reactions },
+                false => MessageChange::Reacted { message, reactions, cause: None },
+            };
+            remaining.spend(1, change.bytes()).ok()?;
+            found.push((position, change));
+        }
+        *budget = remaining;
+        Some(found)
+    }
+
+    /// Positions of the room's changes after a position, each with its message.
+    fn change_index_after(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> impl Iterator<Item = (Position, Position)> {
+        self.rows_after(Table::ChangeIndex, ns, room, after)
+    }
+
+    /// Values of a room's rows after a position, for tables whose keys end in one.
+    pub(super) fn rows_after<T: serde::de::DeserializeOwned>(
+        &self,
+        table: Table,
+        ns: &Namespace,
+        room: &Room,
+        after: Position,
+    ) -> impl Iterator<Item = T> + use<'_, T> {
+        let (rows, start) = (keys::entries_prefix(table, ns, room), keys::entry(table, ns, room, after));
+        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode(&value))
+    }
+}

@@ -1,0 +1,180 @@
+//! Statistics of the last deploy: what clients noticed during a rolling restart of the nodes. Added in level 3.
+//!
+//! ```text
+//! a node takes the drain token ─▶ its sessions lose their transport ─▶ they are resumed on other nodes ─▶ the next node …
+//! ```
+//!
+//! The record is part of the state, so every node can show it, also after its own restart. It does not depend on a
+//! deploy tool: a node takes the token at every planned stop.
+//!
+//! Invariants:
+//! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
+//!   again in a later incarnation, or at the first drain after it was idle for [`IDLE_TIMEOUT_MS`].
+//! - A session has *moved* if it lost its transport on a draining node. It is *recovered* if it was resumed, and *lost*
+//!   if it ended first. It is *away* until one of the two happens: `moved = recovered + lost + away`. A session that is
+//!   [inherited](crate::command::Command::Keep) in an upgrade in place has not moved.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Proposer, Session, State};
+use crate::{
+    command::{Incarnation, NodeId, Stamp},
+    keys, level,
+};
+
+/// Idle time after which the next drain begins a new deploy.
+const IDLE_TIMEOUT_MS: Stamp = 3_600_000;
+/// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
+const GAP_PRECISION: u64 = 64;
+
+/// The last deploy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deploy {
+    /// Its nodes, in the order in which they were drained.
+    pub nodes: Vec<DrainedNode>,
+    /// Time of the last change of this record.
+    pub changed: Stamp,
+    pub moved: u64,
+    pub recovered: u64,
+    pub lost: u64,
+    /// Histogram of the gaps. The key is the lower bound of a bucket, in milliseconds.
+    pub gaps: BTreeMap<u64, u64>,
+    pub longest_ms: Option<u64>,
+}
+
+/// A node that drained.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainedNode {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    pub since: Stamp,
+}
+
+impl Deploy {
+    /// Percentile of the gaps of the recovered sessions, by nearest rank. It is exact to one part in 64.
+    pub fn gap_ms(&self, percent: u64) -> Option<u64> {
+        let rank = (self.gaps.values().sum::<u64>() * percent).div_ceil(100).max(1);
+        let mut seen = 0;
+        self.gaps.iter().find_map(|(ms, count)| {
+            seen += count;
+            (seen >= rank).then_some(*ms)
+        })
+    }
+
+    /// Number of moved sessions that have neither been resumed nor ended yet.
+    pub fn away_sessions(&self) -> u64 {
+        self.moved.saturating_sub(self.recovered + self.lost)
+    }
+
+    fn is_continued_by(&self, by: Proposer, now: Stamp) -> bool {
+        let again = self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
+        !again && now.saturating_sub(self.changed) < IDLE_TIMEOUT_MS
+    }
+
+    /// True if the session lost its transport while its node was draining.
+    fn has_moved(&self, session: &Session, lost: Stamp) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|at| (at.node, at.incarnation) == (session.node, session.incarnation) && at.since <= lost)
+    }
+
+    fn record_gap(&mut self, ms: u64) {
+        *self.gaps.entry(gap_bucket(ms)).or_default() += 1;
+        self.longest_ms = self.longest_ms.max(Some(ms));
+    }
+}
+
+/// Lower bound of the histogram bucket that contains this gap.
+fn gap_bucket(ms: u64) -> u64 {
+    let step = (ms / GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
+    ms >> step << step
+}
+
+impl State {
+    /// The last deploy. `None` before the first one.
+    pub fn last_deploy(&self) -> Option<Deploy> {
+        self.get(&keys::meta("deploy"))
+    }
+
+    /// Records that a node has taken the drain token.
+    pub(super) fn record_drain_start(&mut self, by: Proposer) {
+        if !self.supports(level::DEPLOY_RECORD) {
+            return;
+        }
+        let mut deploy = self.last_deploy().filter(|deploy| deploy.is_continued_by(by, self.clock)).unwrap_or_default();
+        if !deploy.nodes.iter().any(|drained| drained.node == by.node) {
+            deploy.nodes.push(DrainedNode { node: by.node, incarnation: by.incarnation, since: self.clock });
+        }
+        self.put_deploy(deploy);
+    }
+
+    /// Records that a node has released the drain token.
+    pub(super) fn record_drain_end(&mut self) {
+        if let Some(deploy) = self.last_deploy() {
+            self.put_deploy(deploy);
+        }
+    }
+
+    /// Records the loss of these sessions' transports.
+    pub(super) fn record_deploy_moves(&mut self, lost: &[Session]) {
+        let Some(mut deploy) = self.last_deploy() else { return };
+        let moved = lost.iter().filter(|session| deploy.has_moved(session, self.clock)).count() as u64;
+        if moved > 0 {
+            deploy.moved += moved;
+            self.put_deploy(deploy);
+        }
+    }
+
+    /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
+    /// recorded.
+    pub(super) fn record_deploy_recovery(&mut self, before: &Session, gap_ms: Option<u64>) {
+        self.record_move_outcome(before, |deploy| {
+            deploy.recovered += 1;
+            gap_ms.into_iter().for_each(|ms| deploy.record_gap(ms));
+        });
+    }
+
+    /// Records the end of a session. It counts as lost if it was away.
+    pub(super) fn record_deploy_loss(&mut self, session: &Session) {
+        if !self.is_attached(session) {
+            self.record_move_outcome(session, |deploy| deploy.lost += 1);
+        }
+    }
+
+    fn record_move_outcome(&mut self, session: &Session, record: impl FnOnce(&mut Deploy)) {
+        let Some(mut deploy) = self.last_deploy() else { return };
+        if !deploy.has_moved(session, self.lost_since(session).unwrap_or(self.clock)) {
+            return;
+        }
+        if session.lost_at.is_none() {
+            deploy.moved += 1;
+        }
+        record(&mut deploy);
+        self.put_deploy(deploy);
+    }
+
+    fn put_deploy(&mut self, deploy: Deploy) {
+        self.put(keys::meta("deploy"), &Deploy { changed: self.clock, ..deploy });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gap_histogram_is_exact_to_one_part_in_64() {
+        let mut deploy = Deploy::default();
+        assert_eq!((deploy.gap_ms(50), deploy.longest_ms), (None, None));
+        (1..=100).for_each(|ms| deploy.record_gap(ms));
+        assert_eq!((deploy.gap_ms(50), deploy.gap_ms(99), deploy.gap_ms(100)), (Some(50), Some(98), Some(100)));
+        for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
+            let shortest = gap_bucket(ms);
+            assert!(shortest <= ms && ms - shortest <= ms / GAP_PRECISION, "{ms}: {shortest}");
+        }
+        deploy.record_gap(120_001);
+        assert_eq!(deploy.longest_ms, Some(120_001));
+        assert!(deploy.gaps.len() < 100);
+    }
+}

@@ -1,0 +1,110 @@
+//! The sweep: trims idle rooms by age, and deletes a room with its last entry.
+//!
+//! Invariants since level 6:
+//! - A room keeps its newest message as long as it has a member, so that state which is stored there survives an idle
+//!   period.
+//! - A direct conversation needs both members for that. Otherwise it ends when its last message is too old.
+//! - A room is stale only if a sweep changes it. The leader would otherwise propose the same sweep forever.
+
+use std::ops::Bound;
+
+use super::{RoomName, RoomRecord, State, decode, oldest_entry_cache::EntrySummary};
+use crate::{
+    command::{Effect, Namespace, Refusal, Reply, Room, RoomEntry, Stamp},
+    keys::{self, Table, TableKey},
+    level,
+};
+
+/// Largest number of entries that one sweep removes.
+const SWEEP_BATCH: usize = 1000;
+
+impl State {
+    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`SWEEP_BATCH`]; the next command
+    /// trims the remainder.
+    pub(super) fn sweep_rooms(
+        &mut self,
+        rooms: &[(Namespace, Room)],
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let mut remaining = SWEEP_BATCH;
+        for (ns, room) in rooms {
+            let Some(mut record) = self.room(ns, room) else { continue };
+            let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
+            let is_old = |state: &Self, old: &EntrySummary| state.is_too_old(old.at) && Some(old.position) != kept;
+            let mut swept = self.remove_oldest_while(ns, room, &mut record.counters(), &mut remaining, is_old);
+            if swept {
+                // The record is stored before member events are removed, because the gap that a dropped membership span
+                // leaves depends on the floor.
+                self.put(keys::room(ns, room), &record);
+            }
+            if let Some(mut events) = self.member_event_counts(ns, room)
+                && self.remove_oldest_while(ns, room, &mut events.counters(), &mut remaining, is_old)
+            {
+                self.put(keys::member_event_counts(ns, room), &events);
+                swept = true;
+            }
+            if let Some(mut changes) = self.room_changes(ns, room)
+                && self.remove_oldest_while(ns, room, &mut changes.counters(), &mut remaining, is_old)
+            {
+                self.put_room_changes(ns, room, &changes);
+                swept = true;
+            }
+            if self.is_abandoned(ns, room, &record) {
+                // Each entry needs a position of its own, also when one command writes several.
+                self.position.0 += u64::from(!effects.is_empty());
+                self.delete_room(ns, room, effects)?;
+            } else if swept {
+                self.put_room(ns, room, &record);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn is_too_old(&self, at: Stamp) -> bool {
+        self.list_bounds(Table::History).is_too_old(at)
+    }
+
+    /// Scans the next `limit` rooms after a name. Returns those with entries that are too old, and a cursor if there
+    /// may be more.
+    pub fn stale_rooms(&self, after: Option<&RoomName>, limit: usize) -> (Vec<RoomName>, Option<RoomName>) {
+        let prefix = TableKey::new(Table::Rooms).finish();
+        let from = after.map(|(ns, room)| keys::room(ns, room));
+        let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
+        let (mut stale, mut last, mut seen) = (Vec::new(), None, 0);
+        for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
+            seen += 1;
+            let Some((ns, room)) = keys::two_texts(&key[prefix.len()..]) else { continue };
+            let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
+            let record: RoomRecord = decode(&value);
+            if self.is_stale(&name.0, &name.1, &record) {
+                stale.push(name.clone());
+            }
+            last = Some(name);
+        }
+        (stale, last.filter(|_| seen == limit))
+    }
+
+    fn is_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        let is_old = |entries: u64, oldest: Stamp| entries > 0 && self.is_too_old(oldest);
+        let begins_with_newest = || {
+            let first = || self.rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
+            record.entries == 1 || first().map(|entry| entry.position) == self.newest_message(ns, room)
+        };
+        is_old(record.entries, record.oldest) && !(self.keeps_newest_message(ns, room, record) && begins_with_newest())
+            || self.member_event_counts(ns, room).is_some_and(|events| is_old(events.entries, events.oldest))
+            || self.room_changes(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
+            || self.is_abandoned(ns, room, record)
+    }
+
+    fn keeps_newest_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        self.supports(level::KEEP_NEWEST_MESSAGE) && record.members > u64::from(self.conversation(ns, room).is_some())
+    }
+
+    /// True for a conversation that one of its users has left, and that has neither a message nor a deletion.
+    fn is_abandoned(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        record.members < 2
+            && record.entries == 0
+            && self.conversation(ns, room).is_some()
+            && self.room_changes(ns, room).is_none_or(|changes| changes.deletions == 0)
+    }
+}

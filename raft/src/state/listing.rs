@@ -1,0 +1,342 @@
+//! Listings for operators: names in order, the maps of Socket.IO, and counts.
+//!
+//! Invariants: nothing here reads the whole state while apply waits. Lists are lazy, and long lists are paginated.
+
+use std::{collections::HashMap, ops::Bound};
+
+use super::{NameSet, RoomRecord, Session, State, decode};
+use crate::{
+    command::{Namespace, Room, Sid, User},
+    disk::kv::{KeyBytes, Scan},
+    keys::{self, Table},
+};
+
+/// One page of a list, and a cursor (the name to continue after) if there may be more.
+pub type ListPage<T, Name> = (Vec<T>, Option<Name>);
+
+/// Makes a page of these names. It has a cursor only if it is full, with `limit` names.
+pub fn page_of_names<Name: Clone>(names: Vec<Name>, limit: usize) -> ListPage<Name, Name> {
+    let next = names.last().filter(|_| names.len() == limit).cloned();
+    (names, next)
+}
+
+impl State {
+    /// Rooms of a namespace whose names begin with `prefix`, in name order, after a name.
+    pub fn rooms_after(
+        &self,
+        ns: &Namespace,
+        prefix: &str,
+        after: Option<&Room>,
+    ) -> impl Iterator<Item = (Room, RoomRecord)> {
+        let table = keys::rooms_prefix(ns);
+        let rows = self.names_after(&table, prefix, after.map(Room::as_str));
+        rows.filter_map(move |(key, value)| Some((Room::new(keys::last_text(&table, &key)?)?, decode(&value))))
+    }
+
+    /// Users that have a session in the namespace, or were a member of one of its rooms as far as that is still
+    /// known. Their names begin with `prefix`, and come in order, after a name. The search skips from user to user.
+    pub fn users_after(&self, ns: &Namespace, prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
+        let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations, Table::FormerMembers]
+            .map(|table| keys::namespace_prefix(table, ns));
+        let mut last = after.cloned();
+        std::iter::from_fn(move || {
+            let next = |table: &KeyBytes| {
+                let (key, _) = self.names_after(table, prefix, last.as_ref().map(User::as_str)).next()?;
+                User::new(keys::first_text(table, &key)?)
+            };
+            last = tables.iter().filter_map(next).min();
+            last.clone()
+        })
+    }
+
+    /// Rows of `table` whose key continues with a name that begins with `prefix` and sorts after `after`.
+    fn names_after(&self, table: &[u8], prefix: &str, after: Option<&str>) -> Scan<'_> {
+        let mut begin = KeyBytes::from_slice(table);
+        begin.extend_from_slice(prefix.as_bytes());
+        let from = after.map(|name| keys::key_after_text(table, name)).filter(|from| *from > begin);
+        self.kv.scan_from(&begin, Bound::Included(from.as_ref().unwrap_or(&begin)))
+    }
+
+    /// True if the namespace has no more than `max` users, rooms and memberships together.
+    pub fn is_namespace_small(&self, ns: &Namespace, max: usize) -> bool {
+        let tables = [Table::UserSessions, Table::Rooms, Table::Members, Table::EnteredSessions].into_iter();
+        let rows = tables.flat_map(|table| self.kv.scan(&keys::namespace_prefix(table, ns)));
+        rows.take(max.saturating_add(1)).count() <= max
+    }
+
+    /// Sessions of the next `limit` users, in sid order, each with the rooms in which it receives.
+    pub fn rooms_of_sids(
+        &self,
+        ns: &Namespace,
+        after: Option<&User>,
+        limit: usize,
+    ) -> ListPage<(Sid, Vec<Room>), User> {
+        let table = keys::namespace_prefix(Table::UserSessions, ns);
+        let (mut found, mut next) = (Vec::new(), None);
+        for (nth, (key, sids)) in (1..).zip(self.names_after(&table, "", after.map(User::as_str)).take(limit)) {
+            for sid in decode::<NameSet>(&sids).names().filter_map(Sid::parse) {
+                // Bypass the session cache, because these sessions are not needed again.
+                let session = self.get::<Session>(&keys::session(&sid));
+                found.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
+            }
+            next = keys::last_text(&table, &key).and_then(User::new).filter(|_| nth == limit);
+        }
+        found.sort_unstable();
+        (found, next)
+    }
+
+    /// Sessions of the next `limit` members that receive in the room.
+    pub fn sids_of_members(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Option<&User>,
+        limit: usize,
+    ) -> ListPage<Sid, User> {
+        let (members, next) = page_of_names(self.members(ns, room, after, limit), limit);
+        let sids = members.iter().flat_map(|user| self.sids_of_user(ns, user));
+        (sids.filter(|sid| !self.is_silenced(ns, room, sid)).collect(), next)
+    }
+
+    /// Sessions of a user, in sid order.
+    pub fn sids_of_user(&self, ns: &Namespace, user: &User) -> Vec<Sid> {
+        self.user_sid_set(ns, user).names().filter_map(Sid::parse).collect()
+    }
+
+    /// Up to `limit` sessions that entered the room individually, in sid order, after a sid.
+    pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
+        let table = keys::entered_prefix(ns, room);
+        let rows = self.names_after(&table, "", after.map(Sid::as_str));
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_text(&table, &key)?)).take(limit).collect()
+    }
+
+    /// Counts up to `limit` rooms after a name. Returns the number, and a cursor if there may be more. All counts here
+    /// are paginated like this, so that apply never waits for a whole count.
+    pub fn count_rooms(&self, ns: &Namespace, after: Option<&str>, limit: usize) -> (usize, Option<String>) {
+        self.sum_rows(&keys::rooms_prefix(ns), after, limit, |_, _| 1)
+    }
+
+    /// Counts users that have a session. `on_user` gets the number of sessions of each.
+    pub fn count_users(
+        &self,
+        ns: &Namespace,
+        after: Option<&str>,
+        limit: usize,
+        mut on_user: impl FnMut(usize),
+    ) -> (usize, Option<String>) {
+        self.sum_rows(&keys::namespace_prefix(Table::UserSessions, ns), after, limit, |_, sids| {
+            on_user(decode::<NameSet>(sids).len() as usize);
+            1
+        })
+    }
+
+    /// Counts the sessions of the room's members. `cache` keeps each member's number of sessions for the next room.
+    pub fn count_members_sids(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Option<&str>,
+        limit: usize,
+        cache: &mut SessionCounts,
+    ) -> (usize, Option<String>) {
+        self.sum_rows(&keys::members_prefix(ns, room), after, limit, |name, _| match cache.0.get(name) {
+            Some(sessions) => *sessions,
+            None => {
+                let sessions = User::new(name).map_or(0, |user| self.user_sid_set(ns, &user).len() as usize);
+                if cache.0.len() < CACHED_USERS_MAX {
+                    cache.0.insert(name.to_owned(), sessions);
+                }
+                sessions
+            }
+        })
+    }
+
+    /// Counts sessions of members that receive nothing in the room, because they have silenced it.
+    pub fn count_silenced_sids(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Option<&str>,
+        limit: usize,
+    ) -> (usize, Option<String>) {
+        let is_counted = |session: &Session| self.is_member(ns, &session.user, room);
+        self.count_sids(&keys::silenced_prefix(ns, room), after, limit, is_counted)
+    }
+
+    /// Counts sessions that receive in the room only because they entered it. Members' sessions plus these, minus the
+    /// silenced ones, are as many as [`State::sids_in_room`] returns.
+    pub fn count_entered_sids(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        after: Option<&str>,
+        limit: usize,
+    ) -> (usize, Option<String>) {
+        let is_counted = |session: &Session| !self.is_member(ns, &session.user, room);
+        self.count_sids(&keys::entered_prefix(ns, room), after, limit, is_counted)
+    }
+
+    /// Counts the sessions for which `is_counted` holds, in rows whose keys have a sid after the prefix.
+    fn count_sids(
+        &self,
+        prefix: &[u8],
+        after: Option<&str>,
+        limit: usize,
+        is_counted: impl Fn(&Session) -> bool,
+    ) -> (usize, Option<String>) {
+        self.sum_rows(prefix, after, limit, |sid, _| {
+            let session = Sid::parse(sid).and_then(|sid| self.session(&sid));
+            usize::from(session.as_ref().is_some_and(&is_counted))
+        })
+    }
+
+    /// Sums `count_row` over the next `limit` rows whose keys have one name after the prefix.
+    fn sum_rows(
+        &self,
+        prefix: &[u8],
+        after: Option<&str>,
+        limit: usize,
+        mut count_row: impl FnMut(&str, &[u8]) -> usize,
+    ) -> (usize, Option<String>) {
+        let from = after.map_or_else(|| prefix.into(), |name| keys::key_after_text(prefix, name));
+        let (mut count, mut next) = (0, None);
+        for (nth, (key, value)) in (1..).zip(self.kv.scan_from(prefix, Bound::Included(&from)).take(limit)) {
+            let name = keys::last_text(prefix, &key).unwrap_or_default();
+            count += count_row(name, &value);
+            next = (nth == limit).then(|| name.to_owned());
+        }
+        (count, next)
+    }
+}
+
+/// Cache of the number of sessions per user of a namespace, for some of the users that were counted before.
+#[derive(Default)]
+pub struct SessionCounts(HashMap<String, usize>);
+
+/// Largest number of users in [`SessionCounts`], a few megabytes.
+const CACHED_USERS_MAX: usize = 50_000;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::command::{Batch, Command, NodeInfo, SessionEpoch};
+
+    fn ns() -> Namespace {
+        Namespace::new("/").expect("a name")
+    }
+
+    fn room(name: &str) -> Room {
+        Room::new(name).expect("a name")
+    }
+
+    fn sid(n: u8) -> Sid {
+        Sid::from_random([n; 16])
+    }
+
+    fn open_command(n: u8, ns: Namespace, user: &str) -> Command {
+        let user = User::new(user).expect("a name");
+        Command::Open { sid: sid(n), ns, user, guest: false, pid: [n; 32] }
+    }
+
+    fn epoch(n: u8) -> SessionEpoch {
+        SessionEpoch { sid: sid(n), generation: 1 }
+    }
+
+    fn sum_pages(mut page: impl FnMut(Option<&str>) -> (usize, Option<String>)) -> usize {
+        let (mut count, mut next) = page(None);
+        while let Some(after) = next {
+            let (more, then) = page(Some(&after));
+            (count, next) = (count + more, then);
+        }
+        count
+    }
+
+    /// Two sessions of ann, one of bo, and one in another namespace; joins, a leave, and a room that only one session
+    /// entered.
+    fn sample_state() -> State {
+        let other = Namespace::new("/other").expect("a name");
+        let commands = vec![
+            Command::Started(NodeInfo::default()),
+            open_command(1, ns(), "ann"),
+            open_command(2, ns(), "ann"),
+            open_command(3, ns(), "bo"),
+            open_command(4, other, "ann"),
+            Command::Join { by: epoch(1), room: room("both") },
+            Command::Join { by: epoch(3), room: room("both") },
+            Command::Join { by: epoch(3), room: room("left") },
+            Command::Leave { by: epoch(3), room: room("left") },
+            Command::Enter { by: epoch(2), room: room("alone") },
+            Command::Enter { by: epoch(2), room: room("both") },
+            Command::Join { by: epoch(4), room: room("elsewhere") },
+        ];
+        let mut state = State::default();
+        state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1000, commands });
+        state
+    }
+
+    fn collect_pages<T, Name>(mut page: impl FnMut(Option<&Name>) -> ListPage<T, Name>) -> Vec<T> {
+        let (mut all, mut next) = page(None);
+        while let Some(after) = next {
+            let (more, then) = page(Some(&after));
+            all.extend(more);
+            next = then;
+        }
+        all
+    }
+
+    #[test]
+    fn sid_and_room_maps_are_inverses_and_match_single_reads() {
+        let state = sample_state();
+        for limit in [1, 2, usize::MAX] {
+            let sids: BTreeMap<Sid, Vec<Room>> =
+                collect_pages(|after| state.rooms_of_sids(&ns(), after, limit)).into_iter().collect();
+            assert_eq!(sids.len(), 3, "only sessions of this namespace");
+            assert_eq!(sids[&sid(2)], [room("alone"), room("both")]);
+            for name in ["alone", "both", "left"].map(room) {
+                let mut inside = collect_pages(|after| state.sids_of_members(&ns(), &name, after, limit));
+                inside.extend(collect_pages(|after| {
+                    page_of_names(state.sids_entered(&ns(), &name, after, limit), limit)
+                }));
+                inside.sort();
+                inside.dedup();
+                assert_eq!(inside, state.sids_in_room(&ns(), &name));
+                assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == inside.contains(sid)));
+            }
+        }
+        // Two users with sessions, three rooms, two members of a room, and two sessions that entered one.
+        assert!(state.is_namespace_small(&ns(), 9) && !state.is_namespace_small(&ns(), 8));
+    }
+
+    #[test]
+    fn lists_continue_after_a_cursor_and_stay_in_their_namespace() {
+        let state = sample_state();
+        let rooms = |prefix, after: Option<&str>| -> Vec<String> {
+            state.rooms_after(&ns(), prefix, after.map(room).as_ref()).map(|(room, _)| room.to_string()).collect()
+        };
+        assert_eq!(rooms("", None), ["alone", "both", "left"]);
+        assert_eq!(rooms("", Some("both")), ["left"]);
+        assert_eq!(rooms("", Some("gone")), ["left"], "the name to continue after need not exist");
+        assert_eq!((rooms("b", None), rooms("b", Some("alone"))), (vec!["both".to_owned()], vec!["both".to_owned()]));
+        assert!(rooms("b", Some("both")).is_empty() && rooms("b", Some("left")).is_empty());
+        let users = |prefix, after: Option<&str>| -> Vec<String> {
+            let after = after.and_then(User::new);
+            state.users_after(&ns(), prefix, after.as_ref()).map(|user| user.to_string()).collect()
+        };
+        assert_eq!(users("", None), ["ann", "bo"]);
+        assert_eq!((users("", Some("ann")), users("b", None)), (vec!["bo".to_owned()], vec!["bo".to_owned()]));
+        for limit in 1..5 {
+            let mut sessions = 0;
+            let users = sum_pages(|after| state.count_users(&ns(), after, limit, |of_user| sessions += of_user));
+            let rooms = sum_pages(|after| state.count_rooms(&ns(), after, limit));
+            assert_eq!((sessions, users, rooms), (3, 2, 3), "{limit} at a time");
+            let mut cache = SessionCounts::default();
+            for room in ["both", "alone", "left"].map(room) {
+                let members = sum_pages(|after| state.count_members_sids(&ns(), &room, after, limit, &mut cache));
+                let entered = sum_pages(|after| state.count_entered_sids(&ns(), &room, after, limit));
+                assert_eq!(members + entered, state.sids_in_room(&ns(), &room).len(), "{limit} at a time");
+            }
+        }
+    }
+}

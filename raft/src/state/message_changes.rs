@@ -1,0 +1,160 @@
+//! Edits and deletions of messages, and the rows from which a reconnecting client learns of them. Added in level 6.
+//!
+//! Invariants:
+//! - A changed message keeps its position in the history, as [`EntryBody::Changed`]. Only such an entry has a
+//!   [`MessageChanges`] row, so other messages cost no further read.
+//! - The change index has one row for the last edit of a stored message, and one for its last reaction. A further
+//!   change moves the row forward.
+//! - Deletions are in a separate list, so they never evict a message.
+//! - A change never trims the history.
+
+use serde::{Deserialize, Serialize};
+
+use super::{State, oldest_entry_cache::entry_bytes, reactions::EmojiTally};
+use crate::{
+    command::{
+        Effect, EntryBody, MessageChange, Namespace, Position, Refusal, Reply, Room, RoomEntry, SessionEpoch, Stamp,
+        User,
+    },
+    keys::{self, Table},
+};
+
+/// Changes of one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageChanges {
+    /// Position of the last edit; zero if there was none.
+    pub edited: Position,
+    /// Position of the last change of the reactions; zero if there was none.
+    pub reacted: Position,
+    pub emojis: Vec<EmojiTally>,
+}
+
+/// Counts of a room's deletions and reactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomChanges {
+    pub deletions: u64,
+    pub bytes: u64,
+    /// Position of the last deletion that was trimmed.
+    pub floor: Position,
+    /// Time of the oldest deletion.
+    pub oldest: Stamp,
+    /// Position of the last edit whose message was trimmed.
+    pub trimmed_edit: Position,
+    /// Total size of the user names in all reactions.
+    pub names: u64,
+    /// Newest message that accepts no more reactions, because their user names were dropped.
+    pub closed: Position,
+}
+
+impl State {
+    pub(super) fn edit_message(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        message: Position,
+        (text, fields): (&str, &str),
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.writing_session(by, room)?;
+        let ns = &session.ns;
+        let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
+        let content = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
+        if (content.text, content.fields) == (text, fields) {
+            return Ok(Reply::Edited { message, at: old.what.edited_at().unwrap_or(old.at) });
+        }
+        let (text, fields, mid) = (text.to_owned(), fields.to_owned(), content.mid.map(str::to_owned));
+        let new =
+            RoomEntry { what: EntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
+        let mut record = self.room_or_new(ns, room);
+        let bytes = record.bytes - entry_bytes(&old.what) + entry_bytes(&new.what);
+        if bytes > record.bytes && bytes > self.limits.history_bytes.saturating_mul(2) {
+            return Err(Refusal::TooLarge);
+        }
+        record.bytes = bytes;
+        self.put(keys::room(ns, room), &record);
+        self.replace_entry(ns, room, &new);
+        let mut changes = self.message_changes(ns, room, message);
+        self.reindex_change(ns, room, message, &mut changes.edited);
+        self.put(keys::entry(Table::MessageChanges, ns, room, message), &changes);
+        let change = MessageChange::Edited { reactions: self.reactions(ns, room, &new, None), message: new };
+        effects.push(self.change_effect(ns, room, change));
+        Ok(Reply::Edited { message, at: self.time() })
+    }
+
+    /// Deletes a message of the session's user. This is idempotent, because the client may retry its request: a message
+    /// that is gone counts as deleted.
+    pub(super) fn delete_as_author(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        message: Position,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        let session = self.receiving_session(by, room)?;
+        match self.message(&session.ns, room, message) {
+            Some(entry) if entry.user != session.user => Err(Refusal::NotAuthor),
+            Some(_) => self.delete_entries(&session.ns, room, &[message], effects),
+            None => Ok(Reply::Done),
+        }
+    }
+
+    /// Adds a tombstone to the room's deletions at the current position, and notifies the room.
+    pub(super) fn add_deletion(&mut self, ns: &Namespace, room: &Room, message: Position, effects: &mut Vec<Effect>) {
+        let what = EntryBody::Deleted { message };
+        let entry = RoomEntry { position: self.position, at: self.time(), user: User::SERVER, what };
+        self.put_new(keys::entry(Table::Deletions, ns, room, self.position), &entry);
+        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        record.counters().add(&entry);
+        self.trim_list(ns, room, &mut record.counters());
+        self.put_room_changes(ns, room, &record);
+        effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
+    }
+
+    /// Replaces an entry of the history.
+    pub(super) fn replace_entry(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
+        self.put(keys::entry(Table::History, ns, room, entry.position), entry);
+        self.oldest_cache.invalidate(&keys::entries_prefix(Table::History, ns, room));
+        if self.room_changes(ns, room).is_none() {
+            self.put_room_changes(ns, room, &RoomChanges::default());
+        }
+    }
+
+    /// Moves the index row of a message's last edit or reaction from `last` to the current position.
+    pub(super) fn reindex_change(&mut self, ns: &Namespace, room: &Room, message: Position, last: &mut Position) {
+        self.kv.delete(&keys::entry(Table::ChangeIndex, ns, room, *last));
+        *last = self.position;
+        self.put_new(keys::entry(Table::ChangeIndex, ns, room, *last), &(*last, message));
+    }
+
+    /// Deletes the rows of a changed message that leaves the history.
+    pub(super) fn delete_changes(&mut self, ns: &Namespace, room: &Room, message: Position, is_trimmed: bool) {
+        let changes = self.message_changes(ns, room, message);
+        self.kv.delete(&keys::entry(Table::MessageChanges, ns, room, message));
+        for last in [changes.edited, changes.reacted] {
+            self.kv.delete(&keys::entry(Table::ChangeIndex, ns, room, last));
+        }
+        let mut record = self.room_changes(ns, room).unwrap_or_default();
+        record.names -= changes.name_bytes();
+        if is_trimmed {
+            record.trimmed_edit = record.trimmed_edit.max(changes.edited);
+        }
+        self.put_room_changes(ns, room, &record);
+    }
+
+    pub(super) fn change_effect(&self, ns: &Namespace, room: &Room, change: MessageChange) -> Effect {
+        Effect::Changed { ns: ns.clone(), room: room.clone(), position: self.position, change: Box::new(change) }
+    }
+
+    pub(super) fn message_changes(&self, ns: &Namespace, room: &Room, message: Position) -> MessageChanges {
+        self.get(&keys::entry(Table::MessageChanges, ns, room, message)).unwrap_or_default()
+    }
+
+    /// The record of a room's changes; `None` if no message was changed or deleted.
+    pub(super) fn room_changes(&self, ns: &Namespace, room: &Room) -> Option<RoomChanges> {
+        self.get(&keys::per_room(Table::RoomChanges, ns, room))
+    }
+
+    pub(super) fn put_room_changes(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
+        self.put(keys::per_room(Table::RoomChanges, ns, room), record);
+    }
+}

@@ -1,0 +1,82 @@
+//! Cache of the oldest entries of rooms' lists.
+//!
+//! A new entry in a room whose history is full evicts the oldest one. Searching for that one took as long as all other
+//! work for an entry. Invariants: the cached entries above a list's floor are the first ones of the list. Entries are
+//! only removed at the beginning, which moves the floor, and only added at the end. So a list has to be invalidated
+//! only when it is rewritten.
+
+use std::collections::{HashMap, VecDeque};
+
+use crate::{
+    command::{EntryBody, Position, RoomEntry, Stamp, User},
+    disk::kv::KeyBytes,
+};
+
+/// Number of entries that are read at once: about as many as a scan loads anyway.
+pub const PREFETCH_ENTRIES: usize = 16;
+/// Largest number of cached lists, about 16 MB. The cache is cleared at this size; full lists soon refill it.
+const LISTS_MAX: usize = 16_384;
+/// Bytes counted for an entry in addition to its text.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+/// The part of an entry that is needed to remove it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntrySummary {
+    pub position: Position,
+    pub at: Stamp,
+    pub bytes: u64,
+    /// User who left the room with this entry.
+    pub leaver: Option<User>,
+    /// True for a message that has rows in the tables of message changes.
+    pub is_changed: bool,
+}
+
+impl EntrySummary {
+    pub fn of(entry: &RoomEntry) -> Self {
+        let RoomEntry { position, at, user, what } = entry;
+        let left = matches!(what, EntryBody::Left).then(|| user.clone());
+        Self { position: *position, at: *at, bytes: entry_bytes(what), leaver: left, is_changed: what.is_changed() }
+    }
+}
+
+/// Size of an entry, as counted for `history_bytes`.
+pub fn entry_bytes(what: &EntryBody) -> u64 {
+    ENTRY_OVERHEAD_BYTES + what.message().map_or(0, |content| content.bytes() as u64)
+}
+
+/// First entries of each list, by the prefix of its keys.
+#[derive(Debug, Default)]
+pub struct OldestEntryCache(HashMap<KeyBytes, VecDeque<EntrySummary>>);
+
+impl OldestEntryCache {
+    /// Removes and returns the oldest entry above the floor, with the time of the next one. Entries that are not
+    /// cached come from `read`.
+    pub fn pop_oldest(
+        &mut self,
+        rows: KeyBytes,
+        floor: Position,
+        read: impl Fn() -> VecDeque<EntrySummary>,
+    ) -> Option<(EntrySummary, Stamp)> {
+        if self.0.len() >= LISTS_MAX && !self.0.contains_key(&rows) {
+            self.0.clear();
+        }
+        let cached = self.0.entry(rows).or_default();
+        while cached.front().is_some_and(|old| old.position <= floor) {
+            cached.pop_front();
+        }
+        debug_assert!(
+            cached.iter().zip(read()).all(|(cached, row)| *cached == row),
+            "the cached entries of a list differ from its rows"
+        );
+        if cached.len() < 2 {
+            *cached = read();
+        }
+        let next = cached.get(1)?.at;
+        Some((cached.pop_front()?, next))
+    }
+
+    /// Invalidates a list whose rows were changed other than at its ends.
+    pub fn invalidate(&mut self, rows: &KeyBytes) {
+        self.0.remove(rows);
+    }
+}

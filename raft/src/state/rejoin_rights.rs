@@ -1,0 +1,74 @@
+//! Rejoin rights: a session that made its user leave a granted room may join it again, which restores the grant. A
+//! component that joins, leaves and joins would otherwise lock its user out of a private room. Added in level 6.
+//!
+//! The right ends with the session, when an operator removes the user from the room, and when the room is deleted.
+
+use super::{NameSet, Session, State};
+use crate::{
+    command::{Effect, Namespace, Refusal, Reply, Room, SessionEpoch, Sid},
+    keys::{self, Table},
+    level,
+};
+
+impl State {
+    /// Joins a room that the session's own rights do not cover.
+    pub(super) fn rejoin(
+        &mut self,
+        by: &SessionEpoch,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, Refusal> {
+        match self.may_rejoin(&self.session_at_epoch(by)?, room) {
+            true => self.join(by, room, effects),
+            false => Err(Refusal::Forbidden),
+        }
+    }
+
+    /// True if the session needs no right of its own to join the room.
+    pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
+        let Session { ns, user, .. } = session;
+        self.operator_grants(ns, user).contains(room.as_str())
+            || self.has_rejoin_right(session, room)
+            || self.conversation(ns, room).is_some_and(|conversation| conversation.has_user(user))
+    }
+
+    pub(super) fn has_rejoin_right(&self, session: &Session, room: &Room) -> bool {
+        self.supports(level::REJOIN)
+            && self.kv.has(&keys::sid_in_room(Table::RejoinRights, &session.ns, room, &session.sid))
+    }
+
+    /// Gives the session a rejoin right, if its user is about to leave a granted room.
+    pub(super) fn add_rejoin_right(&mut self, session: &Session, room: &Room) {
+        if !self.supports(level::REJOIN) || !self.operator_grants(&session.ns, &session.user).contains(room.as_str()) {
+            return;
+        }
+        let mut rooms = self.rejoinable_rooms(&session.sid);
+        if !rooms.contains(room.as_str()) && rooms.len() < self.limits.rooms_per_user {
+            rooms.insert(room.as_str());
+            self.put(keys::session_rejoins(&session.sid), &rooms);
+            self.put_marker(keys::sid_in_room(Table::RejoinRights, &session.ns, room, &session.sid));
+        }
+    }
+
+    /// Removes a session's right to rejoin a room. Returns false if it had none.
+    pub(super) fn remove_rejoin_right(&mut self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
+        let had = self.kv.delete(&keys::sid_in_room(Table::RejoinRights, ns, room, sid));
+        if had {
+            let mut rooms = self.rejoinable_rooms(sid);
+            rooms.remove(room.as_str());
+            self.put_or_delete(keys::session_rejoins(sid), &rooms);
+        }
+        had
+    }
+
+    /// Deletes the rejoin rights of a session that ends.
+    pub(super) fn delete_rejoin_rights(&mut self, session: &Session) {
+        for room in self.rejoinable_rooms(&session.sid).names().filter_map(Room::new) {
+            self.remove_rejoin_right(&session.ns, &room, &session.sid);
+        }
+    }
+
+    fn rejoinable_rooms(&self, sid: &Sid) -> NameSet {
+        self.get(&keys::session_rejoins(sid)).unwrap_or_default()
+    }
+}

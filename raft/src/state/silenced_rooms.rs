@@ -1,0 +1,97 @@
+//! Silenced (muted) rooms: rooms that a single session has exited, while its user stays a member.
+//!
+//! Invariants:
+//! - A session that has silenced a room has not entered it, and receives nothing there. The silence ends when the
+//!   session joins or enters the room again, or when the session ends. It does not end when its user leaves and joins
+//!   again.
+//! - There are no silences below level 3.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Session, State};
+use crate::{
+    command::{Effect, Namespace, Position, Refusal, Room, Sid},
+    keys, level,
+};
+
+/// Number of ended silences that are kept for a session. If one is dropped, a replay contains the messages that were
+/// sent during it.
+const ENDED_SILENCES_MAX: usize = 16;
+
+/// Range of positions in which a session receives nothing in a room.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SilencedRange {
+    pub room: Room,
+    pub since: Position,
+    pub until: Option<Position>,
+}
+
+impl State {
+    pub fn is_silenced(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
+        self.supports(level::SESSION_ONLY) && self.kv.has(&keys::silenced_session(ns, room, sid))
+    }
+
+    /// A session's silenced ranges, oldest first.
+    pub(super) fn silenced_ranges(&self, sid: &Sid) -> Vec<SilencedRange> {
+        self.get(&keys::session_silences(sid)).unwrap_or_default()
+    }
+
+    /// Rooms that are currently silenced for the session.
+    pub(super) fn silenced_rooms(&self, sid: &Sid) -> Vec<Room> {
+        let silences = self.silenced_ranges(sid).into_iter();
+        silences.filter(|silence| silence.until.is_none()).map(|silence| silence.room).collect()
+    }
+
+    /// Silences a room of the session's user for this session.
+    pub(super) fn silence_room(
+        &mut self,
+        session: &Session,
+        room: &Room,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let mut silences = self.silenced_ranges(&session.sid);
+        if silences.iter().filter(|silence| silence.until.is_none()).count() as u64 >= self.limits.rooms_per_user {
+            return Err(Refusal::TooManyRooms);
+        }
+        silences.push(SilencedRange { room: room.clone(), since: self.position, until: None });
+        self.put(keys::session_silences(&session.sid), &silences);
+        self.put_marker(keys::silenced_session(&session.ns, room, &session.sid));
+        effects.push(silenced_effect(session, room, true));
+        Ok(())
+    }
+
+    /// Ends the session's silence in a room, if there is one.
+    pub(super) fn unsilence_room(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) {
+        if !self.supports(level::SESSION_ONLY)
+            || !self.kv.delete(&keys::silenced_session(&session.ns, room, &session.sid))
+        {
+            return;
+        }
+        let mut silences = self.silenced_ranges(&session.sid);
+        for silence in silences.iter_mut().filter(|silence| silence.room == *room && silence.until.is_none()) {
+            silence.until = Some(self.position);
+        }
+        if silences.iter().filter(|silence| silence.until.is_some()).count() > ENDED_SILENCES_MAX
+            && let Some(oldest) = silences.iter().position(|silence| silence.until.is_some())
+        {
+            silences.remove(oldest);
+        }
+        self.put(keys::session_silences(&session.sid), &silences);
+        effects.push(silenced_effect(session, room, false));
+    }
+
+    /// Deletes the silences of a session that ends.
+    pub(super) fn delete_silences(&mut self, session: &Session) {
+        if !self.supports(level::SESSION_ONLY) {
+            return;
+        }
+        for room in self.silenced_rooms(&session.sid) {
+            self.kv.delete(&keys::silenced_session(&session.ns, &room, &session.sid));
+        }
+        self.kv.delete(&keys::session_silences(&session.sid));
+    }
+}
+
+fn silenced_effect(session: &Session, room: &Room, silenced: bool) -> Effect {
+    Effect::Silenced { sid: session.sid.clone(), ns: session.ns.clone(), room: room.clone(), silenced }
+}

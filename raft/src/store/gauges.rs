@@ -1,0 +1,37 @@
+//! Gauges for metrics, which are read on request.
+
+use super::Store;
+use crate::disk::DiskCapacity;
+
+/// Sizes on a node's disk, and the number of commands that wait for the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StoreGauges {
+    /// Commands of this node that wait for the log.
+    pub queued_commands: usize,
+    /// Size of the newest snapshot file.
+    pub snapshot_bytes: u64,
+    /// Size of the file system that holds the data folder.
+    pub disk_bytes: u64,
+    /// Bytes of it that this node may still use.
+    pub disk_free_bytes: u64,
+    /// Capacity of the file system in files (inodes). 0 if there is no limit.
+    pub disk_files: u64,
+    /// Number of files that this node may still make.
+    pub disk_free_files: u64,
+}
+
+impl Store {
+    /// Queries the file system, which may take long when the disk hangs.
+    pub fn gauges(&self) -> StoreGauges {
+        let newest = self.0.snapshots.newest_first().into_iter().next();
+        let disk = DiskCapacity::of(self.0.snapshots.dir()).unwrap_or_default();
+        StoreGauges {
+            queued_commands: self.0.proposals.queued(),
+            snapshot_bytes: newest.and_then(|path| path.metadata().ok()).map_or(0, |file| file.len()),
+            disk_bytes: disk.bytes,
+            disk_free_bytes: disk.free_bytes,
+            disk_files: disk.files,
+            disk_free_files: disk.free_files,
+        }
+    }
+}

@@ -1,0 +1,435 @@
+//! A cluster in one process: stores on loopback listeners, data in temporary folders, and a player for each that
+//! records what it plays.
+
+#![allow(dead_code, reason = "each test binary uses a part of it")]
+
+#[path = "../common/ports.rs"]
+pub mod ports;
+#[path = "../common/temp_folder.rs"]
+pub mod temp_folder;
+
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use moim_raft::{
+    Config, Feeds, Play, Result, Secret, Store,
+    command::{Command, Limits, Namespace, NodeInfo, Reply, Room, SessionEpoch, Sid, User},
+    level::{KNOWN, Levels},
+    state::AppliedCommand,
+};
+use tempfile::TempDir;
+use tokio::{
+    net::TcpListener,
+    sync::watch,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+/// Timeout of each wait. It only ends a test that hangs.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Number of entries after which these clusters write a snapshot, and which their logs keep.
+pub const ENTRIES_PER_SNAPSHOT: u64 = 100;
+/// `presence.grace` of these clusters: longer than a restart, and shorter than `session.ttl`.
+pub const PRESENCE_GRACE: Duration = Duration::from_secs(2);
+
+/// Election timeout of these clusters.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
+/// Election timeout, and so the leader's lease, for tests that depend on the current leader: longer than any of their
+/// steps takes on a busy machine.
+const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// `node.replace-after` of these clusters: longer than a restart.
+pub const REPLACE_DELAY: Duration = Duration::from_secs(6);
+
+pub struct Cluster {
+    dir: TempDir,
+    /// Addresses at which the nodes listen.
+    pub listen_addrs: Vec<String>,
+    /// Addresses that the nodes advertise.
+    pub addrs: Vec<String>,
+    pub expected_voters: usize,
+    pub nodes: Vec<Option<Node>>,
+    /// Name of each node, used from its next start on.
+    pub names: Vec<String>,
+    /// Levels that the program of each node knows, used from its next start on.
+    pub levels: Vec<Levels>,
+    pub limits: Limits,
+    /// `node.replace-after` of each node, used from its next start on.
+    pub replace_after: Duration,
+    election_timeout: Duration,
+}
+
+pub struct Node {
+    pub store: Store,
+    pub played: Arc<Mutex<Vec<AppliedCommand>>>,
+    /// True while the player reads its feed.
+    pub playing: watch::Sender<bool>,
+    /// Number of installed snapshots.
+    pub installed_snapshots: Arc<AtomicUsize>,
+    player: JoinHandle<()>,
+}
+
+impl Cluster {
+    pub async fn new(size: usize) -> Self {
+        Self::with_voters(size, size).await
+    }
+
+    /// Starts `size` nodes, of which `expect` are voters when they form a cluster.
+    pub async fn with_voters(size: usize, expect: usize) -> Self {
+        Self::with_levels(KNOWN, size, expect).await
+    }
+
+    /// Like [`Cluster::with_voters`], but the leader stays in office, and may change the configuration, for
+    /// [`LONG_ELECTION_TIMEOUT`] after its last contact with a quorum.
+    pub async fn with_lease(size: usize, expect: usize) -> Self {
+        let (listeners, addrs) = bind_listeners(size).await;
+        Self::start(listeners, addrs, expect, KNOWN, LONG_ELECTION_TIMEOUT).await
+    }
+
+    /// Restarts all nodes, the followers with a lease that outlasts the test, so that only a failover can replace the
+    /// leader. Returns the leader.
+    pub async fn restart_with_endless_lease(&mut self) -> usize {
+        let (leader, size) = (self.leader().await, self.nodes.len());
+        // The leader stops last, so that its log is the longest.
+        for nth in 1..=size {
+            self.stop((leader + nth) % size).await;
+        }
+        for i in 0..size {
+            self.election_timeout = if i == leader { ELECTION_TIMEOUT } else { WAIT_TIMEOUT * 2 };
+            self.reopen(i).await;
+        }
+        self.wait_started().await;
+        leader
+    }
+
+    /// Like [`Cluster::with_voters`], with programs that know these levels.
+    pub async fn with_levels(levels: Levels, size: usize, expect: usize) -> Self {
+        let (listeners, addrs) = bind_listeners(size).await;
+        Self::start(listeners, addrs, expect, levels, ELECTION_TIMEOUT).await
+    }
+
+    /// Starts nodes that advertise other addresses than those at which they listen.
+    pub async fn with_listeners(listeners: Vec<TcpListener>, addrs: Vec<String>, expect: usize) -> Self {
+        Self::start(listeners, addrs, expect, KNOWN, ELECTION_TIMEOUT).await
+    }
+
+    async fn start(
+        listeners: Vec<TcpListener>,
+        addrs: Vec<String>,
+        expect: usize,
+        levels: Levels,
+        election: Duration,
+    ) -> Self {
+        let listens = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
+        temp_folder::disable_sync_command();
+        let dir = temp_folder::temp_dir();
+        let names = (0..addrs.len()).map(|i| format!("n{i}")).collect();
+        let levels = vec![levels; addrs.len()];
+        let limits = Limits::default();
+        let (nodes, replace_after) = (Vec::new(), REPLACE_DELAY);
+        let mut cluster = Self {
+            dir,
+            listen_addrs: listens,
+            addrs,
+            expected_voters: expect,
+            nodes,
+            names,
+            levels,
+            limits,
+            replace_after,
+            election_timeout: election,
+        };
+        for (i, listener) in listeners.into_iter().enumerate() {
+            let node = cluster.open(i, listener).await;
+            cluster.nodes.push(Some(node));
+        }
+        cluster.wait_started().await;
+        cluster
+    }
+
+    pub fn data_dir(&self, i: usize) -> PathBuf {
+        self.dir.path().join(format!("node-{i}"))
+    }
+
+    async fn open(&self, i: usize, listener: TcpListener) -> Node {
+        self.try_open(i, listener).await.expect("the store opens")
+    }
+
+    pub async fn try_open(&self, i: usize, listener: TcpListener) -> Result<Node> {
+        let (name, peer, levels) = (self.names[i].clone(), self.addrs[i].clone(), self.levels[i]);
+        let info = NodeInfo { name, peer, levels, ..NodeInfo::default() };
+        let config = Config {
+            data: self.data_dir(i),
+            info,
+            join: self.addrs.clone(),
+            expect: self.expected_voters,
+            secret: Secret::default(),
+            certificates: Default::default(),
+            limits: self.limits.clone(),
+            // On a busy machine a node may be silent for a second or two. If that got it declared down, its commands
+            // would be refused.
+            node_timeout: Duration::from_secs(5),
+            replace_after: self.replace_after,
+            session_ttl: Duration::from_secs(3),
+            presence_grace: PRESENCE_GRACE,
+            heartbeat: Duration::from_millis(50),
+            election: self.election_timeout,
+            snapshot_every: ENTRIES_PER_SNAPSHOT,
+            disk: Default::default(),
+        };
+        // Boxed, because without optimisation the frame of each caller would contain the future again, and the stack of a
+        // test has 2 MiB.
+        Box::pin(Store::open(config, listener)).await.map(|(store, feeds)| Node::new(store, feeds))
+    }
+
+    pub fn node(&self, i: usize) -> &Node {
+        self.nodes[i].as_ref().expect("it runs")
+    }
+
+    pub fn store(&self, i: usize) -> Store {
+        self.node(i).store.clone()
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().flatten()
+    }
+
+    pub async fn wait_started(&self) {
+        for node in self.running() {
+            let mut started = node.store.started();
+            let done = timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await;
+            assert!(done.is_ok(), "{:?}", node.store.status());
+        }
+    }
+
+    pub async fn stop(&mut self, i: usize) {
+        let node = self.nodes[i].take().expect("it runs");
+        timeout(WAIT_TIMEOUT, node.store.close()).await.expect("closes in time").expect("closes well");
+        drop(node.store);
+        timeout(WAIT_TIMEOUT, node.player).await.expect("the feed ends").unwrap();
+    }
+
+    pub async fn reopen(&mut self, i: usize) {
+        let listener = ports::listen(&self.listen_addrs[i]).await;
+        self.nodes[i] = Some(self.open(i, listener).await);
+    }
+
+    /// Starts stopped nodes at new addresses. Each of them gets all of these in its `join` list.
+    pub async fn reopen_at_new_addrs(&mut self, which: &[usize]) {
+        let mut listeners = Vec::new();
+        for i in which {
+            let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+            self.listen_addrs[*i] = listener.local_addr().unwrap().to_string();
+            self.addrs[*i].clone_from(&self.listen_addrs[*i]);
+            listeners.push((*i, listener));
+        }
+        for (i, listener) in listeners {
+            self.nodes[i] = Some(self.open(i, listener).await);
+        }
+    }
+
+    /// Adds a node with that name.
+    pub async fn add_node(&mut self, name: &str) -> usize {
+        self.names.push(name.to_owned());
+        self.levels.push(KNOWN);
+        self.listen_addrs.push(String::new());
+        self.addrs.push(String::new());
+        self.nodes.push(None);
+        let i = self.nodes.len() - 1;
+        self.reopen_at_new_addrs(&[i]).await;
+        i
+    }
+
+    /// Stops a node, deletes its disk and starts it again: a new node with the old name.
+    pub async fn wipe(&mut self, i: usize) {
+        self.stop(i).await;
+        std::fs::remove_dir_all(self.data_dir(i)).unwrap();
+        self.reopen(i).await;
+    }
+
+    /// Waits until every running node sees exactly these voters.
+    pub async fn wait_for_voters(&self, wanted: impl IntoIterator<Item = u64>) {
+        let wanted = wanted.into_iter().collect();
+        for node in self.running() {
+            let seen = async {
+                while node.store.status().voters != wanted {
+                    sleep(Duration::from_millis(10)).await;
+                }
+            };
+            assert!(timeout(WAIT_TIMEOUT, seen).await.is_ok(), "{wanted:?} should vote: {:?}", node.store.status());
+        }
+    }
+
+    /// Makes another node lead. One leadership transfer does not guarantee that: a target whose disk is slow declines,
+    /// and any node may win the election that follows.
+    pub async fn replace_leader(&self, old: usize) {
+        let replaced = async {
+            while self.leader().await == old {
+                self.store(old).transfer_leadership().await;
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, replaced).await.expect("another node leads");
+    }
+
+    pub async fn leader(&self) -> usize {
+        let found = async {
+            loop {
+                let leads = |node: &Option<Node>| {
+                    node.as_ref().is_some_and(|node| node.store.status().leader == Some(node.store.node()))
+                };
+                if let Some(i) = self.nodes.iter().position(leads) {
+                    return i;
+                }
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, found).await.expect("somebody leads")
+    }
+
+    /// Waits until all nodes have reached the highest applied index among them, and compares their hashes at that
+    /// index.
+    pub async fn assert_converged(&self) {
+        let index = self.running().map(|node| node.store.status().applied).max().unwrap();
+        let mut hashes = Vec::new();
+        for node in self.running() {
+            wait_until(|| node.store.status().applied >= index).await;
+            hashes.push(node.store.hash_at(Some(index)).expect("it is a recent one"));
+        }
+        assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
+    }
+}
+
+impl Node {
+    pub fn new(store: Store, mut feeds: Feeds) -> Self {
+        let played = Arc::new(Mutex::new(Vec::new()));
+        let (playing, mut may_play) = watch::channel(true);
+        let installed = Arc::new(AtomicUsize::new(0));
+        let install_count = installed.clone();
+        let recorded = played.clone();
+        let player = tokio::spawn(async move {
+            loop {
+                if may_play.wait_for(|may_play| *may_play).await.is_err() {
+                    return;
+                }
+                let play = tokio::select! {
+                    play = feeds.plays.recv() => play,
+                    // The loop checks again whether it may play.
+                    _ = may_play.changed() => continue,
+                };
+                match play {
+                    Some(Play::Commands(commands)) => {
+                        for (applied, ticket) in commands {
+                            recorded.lock().unwrap().push(applied.clone());
+                            ticket.resolve(Ok(&applied));
+                        }
+                    }
+                    Some(Play::Led(_)) => {}
+                    Some(Play::Installed) => _ = install_count.fetch_add(1, Ordering::SeqCst),
+                    None => return,
+                }
+            }
+        });
+        Self { store, played, playing, installed_snapshots: installed, player }
+    }
+
+    pub async fn open_session(&self, name: &str, user: &str) -> SessionEpoch {
+        let user = User::new(user).unwrap();
+        let command = Command::Open { sid: sid(name), ns: ns(), user, guest: false, pid: pid(name) };
+        let done = self.call(command).await;
+        assert!(matches!(done.reply, Reply::Seated { .. }), "{done:?}");
+        SessionEpoch { sid: sid(name), generation: 1 }
+    }
+
+    /// The command that resumes a session which was opened here under that name, for the user with the same name.
+    pub fn resume_command(&self, read: &SessionEpoch, name: &str) -> Command {
+        Command::Resume { read: read.clone(), ns: ns(), user: User::new(name).unwrap(), pid: pid(name) }
+    }
+
+    pub async fn open_in_lobby(&self, name: &str) -> SessionEpoch {
+        let by = self.open_session(name, name).await;
+        self.call(Command::Join { by: by.clone(), room: lobby() }).await;
+        by
+    }
+
+    /// Proposes a command until it is accepted.
+    pub async fn call(&self, command: Command) -> AppliedCommand {
+        let called = async {
+            loop {
+                match self.store.execute(command.clone()).await {
+                    Ok(applied) => return applied,
+                    Err(_) => sleep(Duration::from_millis(50)).await,
+                }
+            }
+        };
+        timeout(WAIT_TIMEOUT, called).await.expect("taken in time")
+    }
+
+    /// Writes `count` entries. Each message is proposed when the last one was applied, so that each is an entry of its own.
+    pub async fn write_entries(&self, by: &SessionEpoch, count: u64) {
+        for n in 0..count {
+            self.call(publish(by, format!("{n} {}", "x".repeat(1000)))).await;
+        }
+    }
+
+    pub fn lobby_texts(&self) -> Vec<String> {
+        self.store.read(lobby_texts)
+    }
+}
+
+pub fn lobby_texts(state: &moim_raft::state::State) -> Vec<String> {
+    let (entries, _) = state.history(&ns(), &lobby(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
+    let text = |entry: moim_raft::command::RoomEntry| match entry.what {
+        moim_raft::command::EntryBody::Message { text, .. } => Some(text),
+        _ => None,
+    };
+    entries.into_iter().filter_map(text).collect()
+}
+
+async fn bind_listeners(size: usize) -> (Vec<TcpListener>, Vec<String>) {
+    let mut listeners = Vec::new();
+    for _ in 0..size {
+        listeners.push(TcpListener::bind(ports::reserve_address()).await.unwrap());
+    }
+    let addrs = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
+    (listeners, addrs)
+}
+
+#[track_caller]
+pub fn wait_until(what: impl Fn() -> bool) -> impl Future<Output = ()> {
+    let caller = std::panic::Location::caller();
+    let seen = async move {
+        while !what() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    async move { assert!(timeout(WAIT_TIMEOUT, seen).await.is_ok(), "{caller} waited for too long") }
+}
+
+pub fn publish(by: &SessionEpoch, text: impl Into<String>) -> Command {
+    Command::Publish { by: by.clone(), room: lobby(), text: text.into(), mid: None }
+}
+
+pub fn ns() -> Namespace {
+    Namespace::new("/").unwrap()
+}
+
+pub fn lobby() -> Room {
+    Room::new("lobby").unwrap()
+}
+
+fn pid(name: &str) -> [u8; 32] {
+    let mut pid = [0; 32];
+    pid[..name.len()].copy_from_slice(name.as_bytes());
+    pid
+}
+
+pub fn sid(name: &str) -> Sid {
+    Sid::parse(&format!("{name:_>20}")).unwrap()
+}

@@ -1,0 +1,98 @@
+//! Network partitions of one node. Its links lose nothing: bytes are held back, and arrive when the partition heals.
+
+use std::time::{Duration, Instant};
+
+use moim_raft::{
+    Error, Store, Ticket,
+    command::{Command, Reply, SessionEpoch, User},
+};
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::fault_proxy::LinkMode;
+use crate::harness::{Cluster, WAIT_TIMEOUT, lobby, ns, publish, sid, wait_until};
+use crate::linked_cluster::linked_cluster;
+
+/// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
+const SESSION_TTL: Duration = Duration::from_secs(3);
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Tolerance for a time that is measured on another node, or at the next tick.
+const TIME_TOLERANCE: Duration = Duration::from_millis(200);
+
+fn is_attached(store: &Store, name: &str) -> Option<bool> {
+    store.read(|state| state.session(&sid(name)).map(|session| state.is_attached(&session)))
+}
+
+async fn run_partition_scenario(leads: bool) {
+    let (c, links) = linked_cluster(3).await;
+    let leader = c.leader().await;
+    let (away, connected) = if leads { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
+    let moves = c.node(away).open_in_lobby("moves").await;
+    c.node(away).open_session("stays", "stays").await;
+    c.node(connected).open_session("other", "other").await;
+    let before = c.store(away).incarnation();
+    let cut_at = Instant::now();
+    links.set_all_of(away, LinkMode::Hold);
+
+    let (sender, receiver) = oneshot::channel();
+    let ticket = Ticket::new(move |outcome| _ = sender.send(outcome.map(|applied| applied.position)));
+    c.store(away).propose(publish(&moves, "late"), ticket);
+    wait_until(|| is_attached(&c.store(connected), "stays") == Some(false)).await;
+    let down_at = Instant::now();
+    assert!(cut_at.elapsed() >= NODE_TIMEOUT - TIME_TOLERANCE, "declared down after {:?}", cut_at.elapsed());
+    assert_eq!(is_attached(&c.store(connected), "other"), Some(true));
+
+    let mut pid = [0; 32];
+    pid[..5].copy_from_slice(b"moves");
+    let user = User::new("moves").unwrap();
+    let resumed = c.node(connected).call(Command::Resume { read: moves.clone(), ns: ns(), user, pid }).await;
+    assert!(matches!(resumed.reply, Reply::Seated { generation: 2, .. }), "{resumed:?}");
+    let moved = SessionEpoch { generation: 2, ..moves };
+    c.node(connected).call(publish(&moved, "from here")).await;
+    assert!(c.store(away).linearizable().await.is_err());
+
+    wait_until(|| is_attached(&c.store(connected), "stays").is_none()).await;
+    assert!(down_at.elapsed() >= SESSION_TTL - TIME_TOLERANCE, "expired after {:?}", down_at.elapsed());
+    assert_eq!(is_attached(&c.store(connected), "moves"), Some(true));
+
+    links.heal();
+    let result = timeout(WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
+    assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+    wait_until(|| c.store(away).incarnation() > before).await;
+    c.wait_started().await;
+    c.node(away).open_in_lobby("again").await;
+    c.node(connected).call(publish(&moved, "end")).await;
+    c.assert_converged().await;
+    assert_eq!(c.node(away).lobby_texts(), ["from here", "end"], "its queued command has no effect");
+    assert_eq!(is_attached(&c.store(away), "moves"), Some(true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partitioned_follower_gets_a_new_incarnation_and_its_queued_commands_have_no_effect() {
+    run_partition_scenario(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partitioned_leader_gets_a_new_incarnation_and_its_queued_commands_have_no_effect() {
+    run_partition_scenario(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
+    let mut c = Cluster::new(3).await;
+    let leader = c.leader().await;
+    let other = c.store((leader + 1) % 3);
+    let by = c.node((leader + 1) % 3).open_session("lost", "lost").await;
+    c.node((leader + 1) % 3).call(Command::Lost(vec![by])).await;
+    // Part of the session's lifetime passes under the first leader.
+    tokio::time::sleep(TIME_TOLERANCE * 3).await;
+    let stopped = Instant::now();
+    c.stop(leader).await;
+    wait_until(|| is_attached(&other, "lost").is_none()).await;
+    assert!(
+        stopped.elapsed() >= SESSION_TTL - TIME_TOLERANCE,
+        "expired {:?} after the first leader stopped",
+        stopped.elapsed()
+    );
+    c.assert_converged().await;
+    assert!(other.read(|state| state.sids_in_room(&ns(), &lobby())).is_empty());
+}

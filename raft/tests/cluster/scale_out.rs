@@ -1,0 +1,68 @@
+//! Growth from one node to three, with nodes that were started alone first.
+
+use crate::harness::{Cluster, wait_until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
+    let mut c = Cluster::new(1).await;
+    let by = c.node(0).open_in_lobby("ada").await;
+    c.node(0).write_entries(&by, 3).await;
+    // The first node keeps its old setting. The new nodes expect three voters.
+    c.expected_voters = 3;
+    c.add_node("n1").await;
+    c.add_node("n2").await;
+    let all = c.running().map(|node| node.store.node()).collect::<Vec<_>>();
+    c.wait_for_voters(all).await;
+    c.assert_converged().await;
+    // A smaller number demotes no voter.
+    c.expected_voters = 1;
+    c.stop(2).await;
+    c.reopen(2).await;
+    c.wait_started().await;
+    assert_eq!(c.store(0).read(|state| state.expected_voters()), Some(3));
+    assert_eq!(c.store(0).status().voters.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other() {
+    let (mut kept, mut other) = (Cluster::new(1).await, Cluster::new(1).await);
+    other.names[0] = "m0".to_owned();
+    // Each node gets the address of the other one.
+    let addresses = (kept.addrs[0].clone(), other.addrs[0].clone());
+    let elsewhere = |c: &Cluster| c.store(0).status().elsewhere;
+    for (c, address) in [(&mut kept, addresses.1), (&mut other, addresses.0)] {
+        c.stop(0).await;
+        c.addrs.push(address);
+        c.reopen(0).await;
+        // Both are up now. If the other one were down at the first check, this one would serve.
+        wait_until(|| elsewhere(c).contains("two chats")).await;
+    }
+    assert!(elsewhere(&kept).contains("two chats"), "also after the other was away for a moment");
+    let cluster = kept.store(0).status().cluster;
+    other.wipe(0).await;
+    other.wait_started().await;
+    assert_eq!(other.store(0).status().cluster, cluster);
+    wait_until(|| elsewhere(&kept).is_empty() && elsewhere(&other).is_empty()).await;
+}
+
+/// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues() {
+    let (mut serves, mut newcomer) = (Cluster::new(1).await, Cluster::new(1).await);
+    newcomer.names[0] = "m0".to_owned();
+    newcomer.stop(0).await;
+    serves.addrs.push(newcomer.addrs[0].clone());
+    newcomer.addrs.push(serves.addrs[0].clone());
+    serves.stop(0).await;
+    serves.reopen(0).await;
+    wait_until(|| serves.data_dir(0).join("identity.served").exists()).await;
+    newcomer.reopen(0).await;
+    // The same holds after the serving node restarts, when the newcomer is already up.
+    for _ in 0..2 {
+        let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("goes on"));
+        wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("two chats")).await;
+        assert_eq!(serves.store(0).status().elsewhere, "");
+        serves.stop(0).await;
+        serves.reopen(0).await;
+    }
+}

@@ -1,6 +1,0 @@
-//! Sizes of tests that `scripts/nightly.sh` repeats with more data.
-
-/// Returns `nightly` under `MOIM_TEST_NIGHTLY=1 cargo test …`, and `short` otherwise.
-pub fn size<T>(short: T, nightly: T) -> T {
-    if std::env::var_os("MOIM_TEST_NIGHTLY").is_some() { nightly } else { short }
-}

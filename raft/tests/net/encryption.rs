@@ -1,0 +1,478 @@
+//! Encryption of the connections between nodes, and attacks by a man in the middle. Everything listens on loopback.
+
+mod certificates;
+
+use std::{
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use hmac::{Hmac, Mac};
+use moim_raft::{
+    Error, NodeId, Result,
+    level::{KNOWN, Level, Levels},
+    net::{CallResponse, ClusterView, Lane, Secret, Stream, dial, protocol::frame},
+};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
+};
+use serde::{Deserialize, Serialize};
+use sha2::Sha256;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    task::JoinHandle,
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::ports;
+use crate::support::Node;
+use crate::temp_folder;
+
+const SECRET: &str = "secret";
+/// Timeout of each wait. It only ends a test that hangs.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Levels of the last version without TLS.
+const PRE_TLS_LEVELS: Levels = Levels { min: 1, max: 2 };
+const LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
+
+async fn start_member(dir: &Path, secret: &str) -> Node {
+    Node::start_member(dir, "one", secret).await
+}
+
+/// The applied state of a cluster of which all nodes announced the same levels.
+struct FixedView(Level, Levels);
+
+impl ClusterView for FixedView {
+    fn level(&self) -> Option<Level> {
+        Some(self.0)
+    }
+
+    fn addr_of(&self, _node: NodeId) -> Option<String> {
+        None
+    }
+
+    fn levels_of(&self, _node: NodeId) -> Option<Levels> {
+        Some(self.1)
+    }
+
+    fn is_removed(&self, _node: NodeId) -> bool {
+        false
+    }
+
+    fn members(&self) -> usize {
+        3
+    }
+
+    fn has_quorum(&self) -> bool {
+        true
+    }
+}
+
+fn refusal_reason<T>(result: Result<T>) -> String {
+    match result {
+        Err(Error::Refused(why)) => why,
+        Err(other) => panic!("not refused but {other}"),
+        Ok(_) => panic!("not refused"),
+    }
+}
+
+/// Starts a proxy in front of a node. `handler` gets each pair of streams.
+async fn start_proxy<F>(
+    node: &Node,
+    handler: impl Fn(TcpStream, TcpStream) -> F + Send + 'static,
+) -> (String, JoinHandle<()>)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let (listener, behind) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), node.addr.clone());
+    let addr = listener.local_addr().unwrap().to_string();
+    let task = tokio::spawn(async move {
+        loop {
+            let (dialer, _) = listener.accept().await.unwrap();
+            let node = TcpStream::connect(&behind).await.unwrap();
+            tokio::spawn(handler(dialer, node));
+        }
+    });
+    (addr, task)
+}
+
+#[tokio::test]
+async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
+    let temp = temp_folder::temp_dir();
+    for (secret, encrypted) in [(SECRET, true), ("", false)] {
+        let a = start_member(&temp.path().join(format!("a{encrypted}")), secret).await;
+        let b = start_member(&temp.path().join(format!("b{encrypted}")), secret).await;
+        for lane in LANES {
+            let (stream, remote) = dial(&a.local, &b.addr, lane, Some(b.id)).await.unwrap();
+            assert_eq!((matches!(stream, Stream::Tls(_)), remote.node), (encrypted, b.id), "{lane:?}");
+        }
+    }
+}
+
+/// An eavesdropper finds neither names nor messages.
+#[tokio::test]
+async fn an_eavesdropper_sees_no_plaintext() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) =
+        (start_member(&temp.path().join("alice"), SECRET).await, start_member(&temp.path().join("bob"), SECRET).await);
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let recorded = seen.clone();
+    let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
+        let recorded = recorded.clone();
+        async move {
+            let (mut from, mut to) = (vec![0; 4096], vec![0; 4096]);
+            loop {
+                let (read, bytes, other) = tokio::select! {
+                    read = dialer.read(&mut from) => (read, &from, &mut node),
+                    read = node.read(&mut to) => (read, &to, &mut dialer),
+                };
+                let Ok(read @ 1..) = read else { return };
+                recorded.lock().unwrap().extend_from_slice(&bytes[..read]);
+                other.write_all(&bytes[..read]).await.unwrap();
+            }
+        }
+    })
+    .await;
+    let words = "0 a sentence that nobody else may read";
+    let request = moim_raft::net::CallRequest::Ask(words.as_bytes().to_vec().into());
+    let response = a.peers.call(b.id, &addr, &request, WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(response, CallResponse::Ask(words.as_bytes().to_vec().into()));
+    let seen = seen.lock().unwrap();
+    assert!(seen.len() > 500);
+    for secret in [words, "alice", "bob", "moimpeer", SECRET] {
+        assert!(!seen.windows(secret.len()).any(|window| window == secret.as_bytes()), "{secret}");
+    }
+}
+
+/// One bit is changed on the way, in either direction. The connection ends, and the next one works.
+#[tokio::test]
+async fn an_altered_byte_ends_the_connection() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) =
+        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+    let alter = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
+    let switches = alter.clone();
+    let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
+        let alter = switches.clone();
+        async move {
+            let (mut from, mut to) = (vec![0; 4096], vec![0; 4096]);
+            loop {
+                let (read, bytes, other, direction) = tokio::select! {
+                    read = dialer.read(&mut from) => (read, &mut from, &mut node, 0),
+                    read = node.read(&mut to) => (read, &mut to, &mut dialer, 1),
+                };
+                let Ok(read @ 1..) = read else { return };
+                if alter[direction].swap(false, SeqCst) {
+                    bytes[read - 1] ^= 1;
+                }
+                if other.write_all(&bytes[..read]).await.is_err() {
+                    return;
+                }
+            }
+        }
+    })
+    .await;
+    let call = async |text: &str| {
+        let request = moim_raft::net::CallRequest::Ask(text.as_bytes().to_vec().into());
+        a.peers.call(b.id, &addr, &request, WAIT_TIMEOUT).await
+    };
+    for direction in 0..2 {
+        call("0 before").await.unwrap();
+        alter[direction].store(true, SeqCst);
+        let altered = call("0 altered").await;
+        assert!(matches!(altered, Err(Error::Unavailable(_))), "{altered:?}");
+        assert!(!alter[direction].load(SeqCst));
+    }
+    call("0 after").await.unwrap();
+}
+
+/// The steps of a rotation: the new secret is added last, moved to the front, and the old one is dropped.
+#[tokio::test]
+async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
+    let temp = temp_folder::temp_dir();
+    let [old, new] = ["old", "new"].map(|name| temp.path().join(name));
+    std::fs::write(&old, "the old secret\n").unwrap();
+    std::fs::write(&new, "the new secret\n").unwrap();
+    let steps = [vec![old.clone()], vec![old.clone(), new.clone()], vec![new.clone(), old], vec![new]];
+    let mut nodes = Vec::new();
+    for (step, files) in steps.into_iter().enumerate() {
+        let dir = temp.path().join(format!("n{step}"));
+        nodes.push(
+            Node::start_member_with(&dir, &ports::reserve_address().to_string(), "one", Secret::open(files).unwrap())
+                .await,
+        );
+    }
+    for (i, from) in nodes.iter().enumerate() {
+        for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
+            let dialed = dial(&from.local, &to.addr, Lane::Raft, Some(to.id)).await;
+            match i.abs_diff(j) {
+                1 => drop(dialed.unwrap_or_else(|e| panic!("{i} to {j}: {e}"))),
+                _ => assert!(refusal_reason(dialed).contains("secrets differ"), "{i} to {j}"),
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct TrustingVerifier;
+
+impl ServerCertVerifier for TrustingVerifier {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        crypto_provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[expect(deprecated, reason = "the same provider as the product's")]
+fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// An attacker's TLS server and client, with a self-signed certificate.
+fn impostor_tls() -> (TlsAcceptor, TlsConnector) {
+    let made = rcgen::generate_simple_self_signed(["moim".to_owned()]).unwrap();
+    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+    let server = ServerConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions().unwrap();
+    let server = server.with_no_client_auth().with_single_cert(vec![made.cert.into()], key).unwrap();
+    let client = ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions().unwrap();
+    let client = client.dangerous().with_custom_certificate_verifier(Arc::new(TrustingVerifier)).with_no_client_auth();
+    (TlsAcceptor::from(Arc::new(server)), TlsConnector::from(Arc::new(client)))
+}
+
+/// An attacker terminates TLS on both sides and forwards every byte. Both nodes notice it, although both know the
+/// secret.
+#[tokio::test]
+async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) =
+        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+    let passed = Arc::new(AtomicUsize::new(0));
+    let (counted, (acceptor, connector)) = (passed.clone(), impostor_tls());
+    let (addr, _task) = start_proxy(&b, move |dialer, node| {
+        let (counted, acceptor, connector) = (counted.clone(), acceptor.clone(), connector.clone());
+        async move {
+            let mut dialer = acceptor.accept(dialer).await.unwrap();
+            let mut node = connector.connect("moim".try_into().unwrap(), node).await.unwrap();
+            counted.fetch_add(1, SeqCst);
+            _ = copy_bidirectional(&mut dialer, &mut node).await;
+        }
+    })
+    .await;
+    for lane in LANES {
+        assert!(refusal_reason(dial(&a.local, &addr, lane, Some(b.id)).await).contains("secrets differ"), "{lane:?}");
+    }
+    assert_eq!(passed.load(SeqCst), LANES.len(), "TLS itself has nothing against it");
+    // A proxy that only forwards the bytes does no harm.
+    let (addr, _task) = start_proxy(&b, |mut dialer, mut node| async move {
+        _ = copy_bidirectional(&mut dialer, &mut node).await;
+    })
+    .await;
+    dial(&a.local, &addr, Lane::Raft, Some(b.id)).await.unwrap();
+}
+
+/// An attacker forwards only plain connections, as if the other node were an old one.
+#[tokio::test]
+async fn a_downgrade_to_plaintext_is_refused() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) =
+        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+    let plain = Arc::new(AtomicUsize::new(0));
+    let counted = plain.clone();
+    let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
+        let counted = counted.clone();
+        async move {
+            let mut first = [0];
+            if dialer.peek(&mut first).await.is_ok() && first == *b"m" {
+                counted.fetch_add(1, SeqCst);
+                _ = copy_bidirectional(&mut dialer, &mut node).await;
+            }
+        }
+    })
+    .await;
+    let why = refusal_reason(dial(&a.local, &addr, Lane::Raft, Some(b.id)).await);
+    assert!(why.contains("does not let TLS through"), "{why}");
+    assert_eq!(plain.load(SeqCst), 1, "it was tried");
+
+    // The other end refuses it too, if a dialer continues.
+    let mut old = TcpStream::connect(&b.addr).await.unwrap();
+    let why = old_dialer(&mut old, SECRET, &old_hello(Lane::Raft, KNOWN)).await.unwrap_err();
+    assert!(why.contains("takes encrypted connections only"), "{why}");
+}
+
+/// Hello of the released version's handshake, in the released form.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct OldHello {
+    lane: Lane,
+    cluster: Option<String>,
+    settled: bool,
+    node: NodeId,
+    name: String,
+    wanted: Option<NodeId>,
+    levels: Levels,
+    level: Option<Level>,
+    nonce: [u8; 32],
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum OldHandshakeStep {
+    Hello(OldHello),
+    Proof([u8; 32]),
+    Refuse(String),
+}
+
+const PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
+
+fn old_hello(lane: Lane, levels: Levels) -> OldHello {
+    let (cluster, name) = (Some("one".to_owned()), "old".to_owned());
+    OldHello { lane, cluster, settled: true, node: 7, name, wanted: None, levels, level: Some(2), nonce: [7; 32] }
+}
+
+fn old_proof(secret: &str, role: &str, dialer: &OldHello, listener: &OldHello) -> [u8; 32] {
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
+    mac.update(role.as_bytes());
+    mac.update(&frame::encode(dialer).unwrap());
+    mac.update(&frame::encode(listener).unwrap());
+    mac.finalize().into_bytes().into()
+}
+
+async fn receive_step(stream: &mut TcpStream) -> OldHandshakeStep {
+    frame::read(stream, 4096).await.unwrap().expect("it says something")
+}
+
+/// The released version's handshake on a connection that it made. The error is the reason of a refusal.
+async fn old_dialer(stream: &mut TcpStream, secret: &str, mine: &OldHello) -> Result<OldHello, String> {
+    stream.write_all(PREAMBLE).await.unwrap();
+    stream.write_all(&frame::encode(&OldHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
+    let mut preamble = [0; 12];
+    stream.read_exact(&mut preamble).await.unwrap();
+    assert_eq!(preamble, *PREAMBLE);
+    let OldHandshakeStep::Hello(theirs) = receive_step(stream).await else { panic!() };
+    stream
+        .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(secret, "dialer", mine, &theirs))).unwrap())
+        .await
+        .unwrap();
+    match receive_step(stream).await {
+        OldHandshakeStep::Proof(got) => assert_eq!(got, old_proof(secret, "listener", mine, &theirs)),
+        OldHandshakeStep::Refuse(why) => return Err(why),
+        OldHandshakeStep::Hello(_) => panic!(),
+    }
+    Ok(theirs)
+}
+
+/// The released version's handshake on a connection that it accepted. Records whether it understands the preamble.
+async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
+    let mut preamble = [0; 12];
+    stream.read_exact(&mut preamble).await.unwrap();
+    understood.lock().unwrap().push(preamble == *PREAMBLE);
+    if preamble != *PREAMBLE {
+        return;
+    }
+    stream.write_all(PREAMBLE).await.unwrap();
+    let OldHandshakeStep::Hello(theirs) = receive_step(stream).await else { panic!() };
+    let mine = old_hello(theirs.lane, PRE_TLS_LEVELS);
+    stream.write_all(&frame::encode(&OldHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
+    let OldHandshakeStep::Proof(got) = receive_step(stream).await else { panic!() };
+    assert_eq!(got, old_proof(SECRET, "dialer", &theirs, &mine));
+    stream
+        .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(SECRET, "listener", &theirs, &mine))).unwrap())
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
+    let temp = temp_folder::temp_dir();
+    let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
+    let (before, after) = (start_member(&before, SECRET).await, start_member(&after, SECRET).await);
+    before.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+    after.local.set_view(FixedView(3, KNOWN));
+    let reach = async |node: &Node, secret: &str, lane: Lane| {
+        let mut stream = TcpStream::connect(&node.addr).await.unwrap();
+        old_dialer(&mut stream, secret, &old_hello(lane, PRE_TLS_LEVELS)).await.map(|theirs| theirs.node)
+    };
+    for lane in LANES {
+        assert_eq!(reach(&before, SECRET, lane).await, Ok(before.id));
+        let why = reach(&after, SECRET, lane).await.unwrap_err();
+        assert!(why.contains("needs a newer version"), "{why}");
+        for node in [&before, &after] {
+            assert!(reach(node, "wrong", lane).await.unwrap_err().contains("secrets differ"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
+    let temp = temp_folder::temp_dir();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, understood) = (listener.local_addr().unwrap().to_string(), Arc::new(Mutex::new(Vec::new())));
+    let recorded = understood.clone();
+    let _old = tokio::spawn(async move {
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            old_listener(&mut stream, &recorded).await;
+        }
+    });
+    let tried = async |node: &Node| {
+        let dialed = dial(&node.local, &addr, Lane::Raft, Some(7)).await;
+        (dialed.map(|(stream, _)| matches!(stream, Stream::Tls(_))), std::mem::take(&mut *understood.lock().unwrap()))
+    };
+    let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
+    let (known, unknown, late) =
+        (start_member(&known, SECRET).await, start_member(&unknown, SECRET).await, start_member(&late, SECRET).await);
+    known.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+    let (dialed, understood) = tried(&known).await;
+    assert_eq!((dialed.unwrap(), &understood[..]), (false, &[true][..]));
+    // A node that has announced nothing is tried with TLS first.
+    let (dialed, understood) = tried(&unknown).await;
+    assert_eq!((dialed.unwrap(), &understood[..]), (false, &[false, true][..]));
+    late.local.set_view(FixedView(3, KNOWN));
+    let (dialed, understood) = tried(&late).await;
+    assert!(dialed.is_err_and(|e| e.why().contains("an old version may run there")));
+    assert_eq!(understood, [false]);
+}
+
+/// The log still says that the other node runs an old version.
+#[tokio::test]
+async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) =
+        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+    a.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+    let (stream, _) = dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
+    assert!(matches!(stream, Stream::Tls(_)));
+}

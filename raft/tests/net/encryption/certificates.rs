@@ -1,0 +1,136 @@
+//! Certificates from an operator's authority, which nodes require of each other in addition to the secret.
+
+use std::sync::Arc;
+
+use moim_raft::net::{Lane, dial};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
+use rustls::{RootCertStore, pki_types::PrivateKeyDer, sign::CertifiedKey};
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+use super::{
+    FixedView, LANES, Node, PRE_TLS_LEVELS, SECRET, crypto_provider, old_dialer, old_hello, refusal_reason,
+    start_member,
+};
+
+use crate::temp_folder;
+
+struct Authority(Issuer<'static, KeyPair>, RootCertStore);
+
+impl Authority {
+    fn new() -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().unwrap();
+        let mut store = RootCertStore::empty();
+        store.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
+        Self(Issuer::new(params, key), store)
+    }
+
+    fn sign(&self, until: i32) -> Arc<CertifiedKey> {
+        self.sign_for("a-node", until)
+    }
+
+    fn sign_for(&self, name: &str, until: i32) -> Arc<CertifiedKey> {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params.not_after = date_time_ymd(until, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        let certificate = params.signed_by(&key, &self.0).unwrap();
+        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        Arc::new(CertifiedKey::from_der(vec![certificate.into()], key, &crypto_provider()).unwrap())
+    }
+}
+
+async fn start_nodes<const N: usize>(temp: &TempDir) -> [Node; N] {
+    let mut nodes = Vec::new();
+    for n in 0..N {
+        nodes.push(start_member(&temp.path().join(format!("n{n}")), SECRET).await);
+    }
+    nodes.try_into().unwrap_or_else(|_| unreachable!())
+}
+
+/// The steps in which certificates are introduced: every node gets one, then every node requires one.
+#[tokio::test]
+async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
+    let (temp, authority) = (temp_folder::temp_dir(), Authority::new());
+    let nodes: [Node; 4] = start_nodes(&temp).await;
+    nodes[1].local.certificates.set(Some(authority.sign(2100)), None).unwrap();
+    for demanding in &nodes[2..] {
+        demanding.local.certificates.set(Some(authority.sign(2100)), Some(authority.1.clone())).unwrap();
+    }
+    for (i, from) in nodes.iter().enumerate() {
+        for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
+            for lane in LANES {
+                let dialed = dial(&from.local, &to.addr, lane, Some(to.id)).await;
+                match i.min(j) == 0 && i.max(j) >= 2 {
+                    false => drop(dialed.unwrap_or_else(|e| panic!("{i} to {j} for {lane:?}: {e}"))),
+                    true => {
+                        let why = refusal_reason(dialed);
+                        assert!(why.contains("--peer-tls-cert and --peer-tls-key"), "{i} to {j} for {lane:?}: {why}");
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
+    let (temp, authority) = (temp_folder::temp_dir(), Authority::new());
+    let [a, b]: [Node; 2] = start_nodes(&temp).await;
+    a.local.certificates.set(Some(authority.sign(2100)), Some(authority.1.clone())).unwrap();
+    let cases = [
+        (Authority::new().sign(2100), "is of another authority", Lane::Raft),
+        (authority.sign(2001), "has expired", Lane::Beat),
+    ];
+    // Each case uses another lane, because a node that was refused backs off on that lane.
+    for (shown, why, lane) in cases {
+        b.local.certificates.set(Some(shown), None).unwrap();
+        assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains(why));
+        assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
+    }
+    // A program without TLS has no certificate to present.
+    a.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+    let mut old = TcpStream::connect(&a.addr).await.unwrap();
+    let why = old_dialer(&mut old, SECRET, &old_hello(Lane::Raft, PRE_TLS_LEVELS)).await.unwrap_err();
+    assert!(why.contains("needs a newer version"), "{why}");
+}
+
+/// An authority that signs certificates of other programs too, as that of a company does.
+#[tokio::test]
+async fn where_names_are_listed_a_certificate_needs_one_of_them() {
+    let (temp, authority) = (temp_folder::temp_dir(), Authority::new());
+    let [a, b]: [Node; 2] = start_nodes(&temp).await;
+    let names = ["a.moim.example", "10.0.0.1"].map(|name| name.try_into().unwrap());
+    a.local.certificates.set_names(names.into());
+    let set = |name| a.local.certificates.set(Some(authority.sign_for(name, 2100)), Some(authority.1.clone()));
+    assert!(refusal_reason(set("shop.example")).contains("peer-tls.names"), "no other node would accept it");
+    set("a.moim.example").unwrap();
+    let cases = [("10.0.0.1", Lane::Raft), ("*.moim.example", Lane::Beat), ("shop.example", Lane::Call)];
+    for (name, lane) in cases {
+        b.local.certificates.set(Some(authority.sign_for(name, 2100)), None).unwrap();
+        let dialed = dial(&a.local, &b.addr, lane, Some(b.id)).await;
+        match name {
+            "shop.example" => assert!(refusal_reason(dialed).contains("has none of the names in peer-tls.names")),
+            _ => drop(dialed.unwrap_or_else(|e| panic!("{name}: {e}"))),
+        }
+    }
+}
+
+/// Both authorities are known while the certificates are renewed one by one. No process is restarted.
+#[tokio::test]
+async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_others_refuse() {
+    let (temp, old, new) = (temp_folder::temp_dir(), Authority::new(), Authority::new());
+    let [a, b]: [Node; 2] = start_nodes(&temp).await;
+    let mut both = old.1.clone();
+    both.extend(new.1.roots.iter().cloned());
+    for (first, second) in [(&old, &old), (&new, &old), (&new, &new)] {
+        a.local.certificates.set(Some(first.sign(2100)), Some(both.clone())).unwrap();
+        b.local.certificates.set(Some(second.sign(2100)), Some(both.clone())).unwrap();
+        dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
+        dial(&b.local, &a.addr, Lane::Raft, Some(a.id)).await.unwrap();
+    }
+    let why = refusal_reason(a.local.certificates.set(Some(old.sign(2100)), Some(new.1.clone())));
+    assert!(why.contains("is of another authority"), "{why}");
+    dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
+}

@@ -1,0 +1,149 @@
+//! openraft over this network: three real Rafts with storage in memory, then a fourth that needs a snapshot.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use moim_raft::{
+    error::{Error, Result},
+    identity::{ClusterBinding, Identity},
+    net::{App, CallRequest, CallResponse, LeaderContact, Local, Network, RaftConsensus, Remote, Secret, serve},
+    raft::{NodeId, Payload, Peer, TypeConfig},
+};
+use openraft::{Config, Raft, SnapshotPolicy, async_runtime::WatchReceiver};
+use tempfile::TempDir;
+use tokio::{
+    net::TcpListener,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::memory_storage::{MemoryLog, MemoryMachine};
+use crate::temp_folder;
+
+struct NoopApp;
+
+impl App for NoopApp {
+    fn call(&self, _: Remote, _: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
+        Box::pin(async { Err(Error::refused("not in this test")) })
+    }
+
+    fn bus(&self, _: NodeId, _: Bytes) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
+
+struct RaftNode {
+    id: NodeId,
+    peer: Peer,
+    raft: Raft<TypeConfig, MemoryMachine>,
+    machine: MemoryMachine,
+    leader_contact: LeaderContact,
+    stop: CancellationToken,
+    _tasks: JoinSet<()>,
+}
+
+async fn start_node(temp: &TempDir, name: &str) -> RaftNode {
+    let mut identity = Identity::open(temp.path().join(name)).unwrap();
+    identity.set_binding(ClusterBinding::Settled { cluster: "one".into(), founding: vec![] }).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = Peer { name: name.into(), addr: listener.local_addr().unwrap().to_string() };
+    let machine = MemoryMachine::new(identity.dir().to_owned());
+    let local = Arc::new(Local::new(identity, peer.clone(), Secret::new("secret")));
+    let config = Config {
+        heartbeat_interval: 50,
+        // Nobody stands for election by itself in this test.
+        election_timeout_min: 600_000,
+        election_timeout_max: 1_200_000,
+        enable_pre_vote: Some(true),
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: 0,
+        ..Config::default()
+    };
+    let network = Network::new(Arc::clone(&local));
+    let config = Arc::new(config.validate().unwrap());
+    let raft = Raft::new(local.node(), config, network, MemoryLog::default(), machine.clone()).await.unwrap();
+    let (leader_contact, stop) = (LeaderContact::default(), CancellationToken::new());
+    let consensus = Arc::new(RaftConsensus::new(raft.clone(), leader_contact.clone(), |_, _| Ok(())));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(serve(listener, Arc::clone(&local), consensus, Arc::new(NoopApp), stop.clone()));
+    RaftNode { id: local.node(), peer, raft, machine, leader_contact, stop, _tasks: tasks }
+}
+
+impl RaftNode {
+    async fn write(&self, payload: Bytes) {
+        self.raft.client_write(Payload(payload)).await.unwrap();
+    }
+
+    fn payloads(&self) -> Vec<Bytes> {
+        self.machine.state.lock().unwrap().payloads.clone()
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// Waits for the next request of the leader.
+    async fn wait_for_leader_contact(&self) {
+        let now = Instant::now();
+        wait_until("the leader is heard", || self.leader_contact.last() > Some(now)).await;
+    }
+
+    /// A follower knows the leader from its first request. The leader accepts writes only once a quorum has responded.
+    fn accepts_writes(&self) -> bool {
+        self.leader() == Some(self.id) && self.raft.metrics().borrow_watched().last_quorum_acked.is_some()
+    }
+}
+
+async fn wait_until(what: &str, done: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !done() {
+        assert!(Instant::now() < deadline, "{what}");
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
+    let temp = temp_folder::temp_dir();
+    let nodes = [start_node(&temp, "a").await, start_node(&temp, "b").await, start_node(&temp, "c").await];
+    let members: BTreeMap<NodeId, Peer> = nodes.iter().map(|node| (node.id, node.peer.clone())).collect();
+    assert!(nodes.iter().all(|node| node.leader_contact.last().is_none()));
+    nodes[0].raft.initialize(members).await.unwrap();
+    wait_until("a leads", || nodes.iter().all(|node| node.leader() == Some(nodes[0].id)) && nodes[0].accepts_writes())
+        .await;
+
+    let payloads: Vec<Bytes> = (0..200_u32).map(|n| Bytes::from(vec![n as u8; 1000])).collect();
+    for payload in &payloads {
+        nodes[0].write(payload.clone()).await;
+    }
+    wait_until("all applied", || nodes.iter().all(|node| node.payloads() == payloads)).await;
+    nodes[1].wait_for_leader_contact().await;
+    nodes[2].wait_for_leader_contact().await;
+
+    nodes[0].raft.trigger().transfer_leader(nodes[1].id).await.unwrap();
+    wait_until("b leads", || nodes[1].accepts_writes()).await;
+
+    // The log is purged, so a new node needs a snapshot.
+    nodes[1].write(Bytes::from_static(b"after")).await;
+    let last = nodes[1].raft.metrics().borrow_watched().last_log_index;
+    nodes[1].raft.trigger().snapshot().await.unwrap();
+    wait_until("purged", || nodes[1].raft.metrics().borrow_watched().purged.map(|id| id.index) == last).await;
+    let fourth = start_node(&temp, "d").await;
+    nodes[1].raft.add_learner(fourth.id, fourth.peer.clone(), true).await.unwrap();
+    wait_until("d has all", || fourth.payloads().len() == payloads.len() + 1).await;
+    assert_eq!(fourth.machine.state.lock().unwrap().installed, 1);
+
+    // A follower that is cut off records no contact, whatever openraft's metrics say.
+    nodes[2].stop.cancel();
+    nodes[0].wait_for_leader_contact().await;
+    let last = nodes[2].leader_contact.last();
+    for _ in 0..5 {
+        nodes[0].wait_for_leader_contact().await;
+    }
+    assert_eq!(nodes[2].leader_contact.last(), last);
+    for node in nodes.iter().chain([&fourth]) {
+        node.raft.shutdown().await.unwrap();
+    }
+}

@@ -1,0 +1,214 @@
+//! Snapshots between nodes over links that break. Bytes that have arrived are not sent again, memory does not grow, and
+//! heartbeats are not delayed.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use moim_raft::{
+    net::{Network, SnapshotFile},
+    raft::{Peer, SnapshotMeta, TypeConfig, Vote},
+    wire::WireLogId,
+};
+use openraft::{
+    errors::ReplicationClosed,
+    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
+    raft::AppendEntriesRequest,
+    storage::Snapshot,
+};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::{Instant, timeout},
+};
+
+use crate::support::Node;
+use crate::temp_folder;
+
+const MIB: u64 = 1 << 20;
+/// Timeout of each wait. It only ends a test that hangs.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+type TestSnapshot = Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>;
+
+async fn start_pair(temp: &TempDir) -> (Node, Node) {
+    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = Node::start_member(&temp.path().join("b"), "one", "secret").await;
+    (a, b)
+}
+
+/// A sparse file of this size. Each MiB differs from the others, and the file from those with another mark.
+fn make_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
+    let path = temp.path().join(format!("snapshot-{mark}"));
+    let file = File::create(&path).unwrap();
+    file.set_len(bytes).unwrap();
+    for at in (0..bytes).step_by(MIB as usize) {
+        file.write_all_at(&[mark, (at / MIB) as u8], at).unwrap();
+    }
+    let meta =
+        SnapshotMeta { last_log_id: Some(WireLogId { term: 1, node: 7, index: 812 }.into()), ..Default::default() };
+    Snapshot { meta, snapshot: SnapshotFile { path } }
+}
+
+/// A proxy that counts the bytes to the listener, and breaks the connection after a given number.
+struct BreakingProxy {
+    addr: String,
+    forwarded: Arc<AtomicU64>,
+    breaks_at: Arc<AtomicU64>,
+}
+
+async fn start_proxy(to: &str) -> BreakingProxy {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let (forwarded, breaks_at) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
+    let (counted, limit, to) = (forwarded.clone(), breaks_at.clone(), to.to_owned());
+    tokio::spawn(async move {
+        loop {
+            let (mut dialer, _) = listener.accept().await.unwrap();
+            let mut node = TcpStream::connect(&to).await.unwrap();
+            let (counted, limit) = (counted.clone(), limit.clone());
+            tokio::spawn(async move {
+                let (mut there, mut back) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+                loop {
+                    tokio::select! {
+                        read = dialer.read(&mut there) => match read {
+                            Ok(n @ 1..) if node.write_all(&there[..n]).await.is_ok() => {
+                                let forwarded = counted.fetch_add(n as u64, Ordering::SeqCst) + n as u64;
+                                if forwarded >= limit.load(Ordering::SeqCst) {
+                                    return;
+                                }
+                            }
+                            _ => return,
+                        },
+                        read = node.read(&mut back) => match read {
+                            Ok(n @ 1..) if dialer.write_all(&back[..n]).await.is_ok() => {}
+                            _ => return,
+                        },
+                    }
+                }
+            });
+        }
+    });
+    BreakingProxy { addr, forwarded, breaks_at }
+}
+
+async fn send_snapshot(network: &Network, to: &Node, addr: &str, what: TestSnapshot) -> Result<(), String> {
+    let peer = Peer { name: "peer".into(), addr: addr.to_owned() };
+    let mut client = network.clone().new_snapshot_client(to.id, &peer).await;
+    let never = std::future::pending::<ReplicationClosed>();
+    let sent = client.full_snapshot(Vote::new_committed(4, 7), what, never, RPCOption::new(WAIT_TIMEOUT)).await;
+    sent.map(|_| ()).map_err(|e| e.to_string())
+}
+
+fn take_installed(node: &Node) -> Vec<SnapshotFile> {
+    node.raft.installed.lock().unwrap().drain(..).map(|(_, file)| file).collect()
+}
+
+#[tokio::test]
+async fn a_broken_transfer_resumes_at_its_offset() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let (network, proxy) = (Network::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
+    for break_at in [12 * MIB, 20 * MIB] {
+        proxy.breaks_at.store(break_at, Ordering::SeqCst);
+        send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
+        // The receiver notices the break a little later.
+        assert!(take_installed(&b).is_empty());
+    }
+    proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
+    send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 30 * MIB)).await.unwrap();
+    let files = take_installed(&b);
+    assert_eq!(files.len(), 1);
+    assert!(has_same_content(&files[0].path, &temp.path().join("snapshot-1")));
+    let forwarded = proxy.forwarded.load(Ordering::SeqCst);
+    // The bytes that were in flight at a break are sent twice.
+    assert!((30 * MIB..44 * MIB).contains(&forwarded), "{forwarded} bytes for 30 MiB");
+}
+
+#[tokio::test]
+async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let (network, proxy) = (Network::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
+    proxy.breaks_at.store(5 * MIB, Ordering::SeqCst);
+    send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 10 * MIB)).await.unwrap_err();
+    proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
+    send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 2, 10 * MIB)).await.unwrap();
+    let files = take_installed(&b);
+    assert!(has_same_content(&files[0].path, &temp.path().join("snapshot-2")));
+}
+
+/// Compares files in parts.
+fn has_same_content(one: &Path, other: &Path) -> bool {
+    let [one, other] = [one, other].map(|path| File::open(path).unwrap());
+    let len = one.metadata().unwrap().len();
+    let part = |file: &File, at: u64| {
+        let mut bytes = vec![0; (len - at).min(MIB) as usize];
+        file.read_exact_at(&mut bytes, at).unwrap();
+        bytes
+    };
+    len == other.metadata().unwrap().len()
+        && (0..len).step_by(MIB as usize).all(|at| part(&one, at) == part(&other, at))
+}
+
+fn resident_bytes() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
+}
+
+/// Set in a process that does nothing but the test below, which measures the memory of its whole process.
+const CHILD_PROCESS_VAR: &str = "MOIM_TEST_ALONE";
+
+#[test]
+fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
+    let test = concat!(module_path!(), "::a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats");
+    let test = test.trim_start_matches("net::");
+    if std::env::var_os(CHILD_PROCESS_VAR).is_some() {
+        return tokio::runtime::Runtime::new().unwrap().block_on(send_beside_heartbeats());
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let done = child.args(["--exact", test, "--nocapture"]).env(CHILD_PROCESS_VAR, "1").output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+}
+
+async fn send_beside_heartbeats() {
+    const SNAPSHOT_BYTES: u64 = 150 * MIB;
+    let temp = temp_folder::temp_dir();
+    let (a, b) = start_pair(&temp).await;
+    let network = Network::new(Arc::clone(&a.local));
+    let what = make_snapshot(&temp, 3, SNAPSHOT_BYTES);
+    let before = resident_bytes();
+    let (sending, addr) = (network.clone(), b.addr.clone());
+    let mut client =
+        network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
+    let beats = async {
+        let (mut count, mut most) = (0, 0);
+        // All of them get a response before the end of the snapshot.
+        while count < 20 {
+            let vote = Vote::new_committed(4, 7);
+            let beat = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
+            client.append_entries(beat, RPCOption::new(WAIT_TIMEOUT)).await.expect("it gets a response");
+            (count, most) = (count + 1, resident_bytes().max(most));
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert!(take_installed(&b).is_empty(), "the heartbeats came after the snapshot");
+        most
+    };
+    let began = Instant::now();
+    let (sent, most) = tokio::join!(timeout(WAIT_TIMEOUT, send_snapshot(&sending, &b, &addr, what)), beats);
+    sent.expect("in time").unwrap();
+    let more = most.max(resident_bytes()).saturating_sub(before);
+    assert!(more < 64 * MIB, "{} MiB more than before", more / MIB);
+    assert!(began.elapsed() >= Duration::from_millis(2500), "the bandwidth is bounded: {:?}", began.elapsed());
+    let files = take_installed(&b);
+    assert_eq!(files[0].path.metadata().unwrap().len(), SNAPSHOT_BYTES);
+}

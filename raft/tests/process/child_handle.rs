@@ -1,0 +1,168 @@
+//! Nodes as separate processes, so that they can be killed, paused and cut off like real ones.
+//!
+//! A node is this very program, started again: it runs its test [`ENTRY_TEST`] with [`NODE_ADDR_VAR`] in its
+//! environment.
+//!
+//! Requests and responses are lines on the child's stdin and stdout. See [`child_node`]. Invariants:
+//!
+//! * A node responds only for itself. Its requests come through a pipe that no other process has, it opens its own
+//!   listener, and each start has a higher incarnation than the one before, which [`Fleet`] checks.
+//! * A node exits with its parent, however the parent ends, because its stdin is closed. If the node is paused at that
+//!   moment, the kernel wakes it with a hang-up: it leads a process group that has lost its parent.
+//! * Everything that a node printed before it was killed is read. The pipe is read to its end before
+//!   [`NodeProcess::wait_for_exit`] returns.
+
+use std::{
+    collections::HashMap,
+    process::{ExitStatus, Stdio},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    process::{Child, ChildStdin, Command},
+    sync::oneshot,
+    task::JoinHandle,
+    time::timeout,
+};
+
+use crate::{child_node, temp_folder};
+
+/// Variable that makes a process a node. Its value is the address at which to listen.
+pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";
+/// The test that turns this program into a node.
+pub const ENTRY_TEST: &str = "process_node";
+/// Timeout of each wait. It only ends a test that hangs.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Becomes a node and never returns, if this process was started as one.
+pub fn run_if_child() {
+    if let Ok(listen) = std::env::var(NODE_ADDR_VAR) {
+        child_node::run(&listen);
+    }
+}
+
+/// The parent's handle on one node.
+pub struct NodeProcess {
+    pub pid: u32,
+    /// Address at which the node listens.
+    pub addr: String,
+    child: Child,
+    stdin: tokio::sync::Mutex<ChildStdin>,
+    next_request_id: AtomicU64,
+    pending: PendingRequests,
+    reader: JoinHandle<()>,
+}
+
+type PendingRequests = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>>;
+
+impl NodeProcess {
+    /// Starts a node that listens on `listen` (port 0 for any free port), and waits until it does. Its event lines,
+    /// those that are not responses, go to `boxed_handler`.
+    pub async fn spawn(listen: &str, on_event: impl Fn(&str) + Send + 'static) -> Self {
+        let mut child = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", ENTRY_TEST, "--nocapture"])
+            .env(NODE_ADDR_VAR, listen)
+            .env("PATH", temp_folder::EMPTY_PATH)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .process_group(0)
+            .kill_on_drop(true)
+            .spawn()
+            .expect("this program can be started again");
+        let (listening, address) = oneshot::channel();
+        let pending = PendingRequests::default();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let reader = tokio::spawn(read_output(lines, pending.clone(), listening, on_event));
+        let addr = timeout(WAIT_TIMEOUT, address).await.expect("it starts in time").expect("it listens");
+        let (pid, stdin) = (child.id().unwrap(), tokio::sync::Mutex::new(child.stdin.take().unwrap()));
+        Self { pid, addr, child, stdin, next_request_id: AtomicU64::new(1), pending, reader }
+    }
+
+    /// Sends a request and waits for the response. Fails if the node refuses, is gone, or does not respond in time.
+    pub async fn request(&self, request: &str) -> Result<String, String> {
+        let number = self.next_request_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, receiver) = oneshot::channel();
+        self.pending.lock().unwrap().insert(number, sender);
+        let line = format!("{number} {request}\n");
+        if let Err(e) = self.stdin.lock().await.write_all(line.as_bytes()).await {
+            return Err(format!("it is gone: {e}"));
+        }
+        // When the node exits, its pipe is closed, and the reader drops all pending requests.
+        match timeout(WAIT_TIMEOUT, receiver).await {
+            Ok(response) => response.unwrap_or_else(|_| Err("it is gone".to_owned())),
+            Err(_) => Err(format!("`{request}` got no response in time")),
+        }
+    }
+
+    /// Sends a request without waiting for its response.
+    pub async fn send(&self, request: &str) {
+        let number = self.next_request_id.fetch_add(1, Ordering::Relaxed);
+        // If the node is gone, nothing has to be done.
+        _ = self.stdin.lock().await.write_all(format!("{number} {request}\n").as_bytes()).await;
+    }
+
+    /// Sends a signal: `STOP`, `CONT` or `KILL`.
+    pub fn signal(&self, name: &str) {
+        let sent = std::process::Command::new("kill").args([&format!("-{name}"), &self.pid.to_string()]).status();
+        assert!(sent.is_ok_and(|status| status.success()), "process {} is not there to get {name}", self.pid);
+    }
+
+    /// Kills the node like `kill -9`. Returns when everything that it printed was read.
+    pub async fn kill(mut self) {
+        // The node may have exited by itself meanwhile.
+        _ = self.child.start_kill();
+        self.wait_for_exit().await;
+    }
+
+    /// Waits until the node has exited by itself.
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
+        let status = timeout(WAIT_TIMEOUT, self.child.wait()).await.expect("it ends in time").unwrap();
+        timeout(WAIT_TIMEOUT, &mut self.reader).await.expect("its pipe is closed").unwrap();
+        status
+    }
+
+    pub fn has_exited(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_some()
+    }
+}
+
+async fn read_output(
+    mut lines: tokio::io::Lines<BufReader<tokio::process::ChildStdout>>,
+    pending: PendingRequests,
+    listening: oneshot::Sender<String>,
+    on_event: impl Fn(&str),
+) {
+    let mut listening = Some(listening);
+    while let Ok(Some(line)) = lines.next_line().await {
+        // libtest prints on the same pipe.
+        let Some(line) = line.strip_prefix(child_node::LINE_PREFIX) else { continue };
+        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
+        match word.parse::<u64>() {
+            Ok(number) => {
+                let Some(sender) = pending.lock().unwrap().remove(&number) else { continue };
+                let (verdict, words) = rest.split_once(' ').unwrap_or((rest, ""));
+                _ = sender.send(if verdict == "ok" { Ok(words.to_owned()) } else { Err(words.to_owned()) });
+            }
+            Err(_) if word == "listening" => _ = listening.take().map(|sender| sender.send(rest.to_owned())),
+            Err(_) => on_event(line),
+        }
+    }
+    pending.lock().unwrap().clear();
+}
+
+/// Value of `key=value` among words.
+pub fn field_value<'a>(words: &'a str, key: &str) -> Option<&'a str> {
+    words.split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
+}
+
+/// Parses the value of `key=value`. A missing or malformed one is a bug of the harness.
+#[track_caller]
+pub fn parse_field<T: std::str::FromStr>(words: &str, key: &str) -> T {
+    let found = field_value(words, key).and_then(|value| value.parse().ok());
+    found.unwrap_or_else(|| panic!("no usable `{key}` in `{words}`"))
+}

@@ -1,0 +1,385 @@
+//! The child's side of the harness: one store, controlled by lines on stdin.
+//!
+//! ```text
+//! parent   7 hash 812                    number, request, arguments
+//! child    @7 ok index=812 hash=9f…      the same number, `ok` or `no`, results
+//! child    @ack p0.1.3.0 17 812          or an event, which responds to no request
+//! ```
+//!
+//! | request | arguments | response |
+//! | --- | --- | --- |
+//! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` (milliseconds, entries) | `node=` |
+//! | `status` | | `node= leader= term= committed= applied= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
+//! | `hash` | an index | `index= hash=`, once that much is applied |
+//! | `load` | see [`Load`] | |
+//! | `acked` | | `acked=` of that load, so far |
+//! | `unload` | | see [`crate::load::LoadStats`] |
+//! | `fill` | bytes, bytes of each | messages of that size were written, in a namespace that is not dumped |
+//! | `snapshot` | | `index=` of a new snapshot, which has everything that this node has applied |
+//! | `members` | | `silent=ID:MS,ID:MS`: each node's id, and the milliseconds since the leader's last contact with it |
+//! | `fresh` | | `applied=`, after a linearizable read |
+//! | `write` | | one session was opened, so proposals of this node take effect |
+//! | `transfer` | a node's id, or nothing | leadership was transferred, or this node did not lead |
+//! | `arm` | `POINT NTH kill\|eio\|enospc\|pause` | a failpoint is armed (also before `open`) |
+//! | `go` | | threads that are paused at a failpoint resume |
+//! | `dump` | a path | all messages of all rooms are in that file: `room position text` a line |
+//! | `close` | | the node then exits with 0 |
+//!
+//! Events: `listening ADDR`, `term T LEADER` (whenever either changes), `ack`, `unknown` and `refused` of its load,
+//! `hit POINT`; `fatal WHY` and `answered` (or `hanging`, if a caller got no response) before it exits with 1.
+
+use std::{
+    fmt::Display,
+    io::{BufRead, Write},
+    path::PathBuf,
+    process::exit,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use moim_raft::{
+    Config, Feeds, Play, Secret, Store,
+    command::{Command, EntryBody, Limits, Namespace, NodeInfo, Sid, User},
+    state::AppliedCommand,
+};
+use tokio::{
+    net::TcpListener,
+    sync::mpsc,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    bulk_writer,
+    child_handle::{field_value, parse_field},
+    load::{Load, RunningLoad},
+};
+
+/// True once the request `go` has ended all pauses at failpoints.
+static FAILPOINTS_RESUMED: AtomicBool = AtomicBool::new(false);
+
+/// First character of every line that a node prints.
+pub const LINE_PREFIX: char = '@';
+
+/// Interval of polling, such as for a new term or leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Timeout for closing a store that has failed, and for responding to its callers.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Prints one line. It is a single write to a pipe and shorter than a page, so it arrives completely or not at all.
+pub fn print_line(line: impl Display) {
+    let line = format!("{LINE_PREFIX}{line}\n");
+    let mut out = std::io::stdout().lock();
+    if out.write_all(line.as_bytes()).and_then(|()| out.flush()).is_err() {
+        exit(3);
+    }
+}
+
+/// Runs as a node until the parent sends `close` or exits.
+pub fn run(listen: &str) -> ! {
+    // libtest may have printed half a line.
+    println!();
+    let (sender, requests) = mpsc::unbounded_channel();
+    std::thread::spawn(move || {
+        for line in std::io::stdin().lock().lines() {
+            let Ok(line) = line else { break };
+            _ = sender.send(line);
+        }
+        exit(3);
+    });
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    runtime.block_on(serve(listen, requests));
+    exit(0);
+}
+
+async fn serve(listen: &str, mut requests: mpsc::UnboundedReceiver<String>) {
+    let listener = TcpListener::bind(listen).await.expect("the address is free");
+    print_line(format_args!("listening {}", listener.local_addr().unwrap()));
+    let mut listener = Some(listener);
+    let mut node: Option<Arc<ChildNode>> = None;
+    while let Some(line) = requests.recv().await {
+        let (number, request) = line.split_once(' ').expect("number and request");
+        let (verb, words) = request.split_once(' ').unwrap_or((request, ""));
+        match (verb, &node) {
+            ("open", None) => match open(words, listener.take().expect("opened once")).await {
+                Ok(opened) => {
+                    print_line(format_args!("{number} ok node={}", opened.store.node()));
+                    node = Some(Arc::new(opened));
+                }
+                Err(e) => {
+                    print_line(format_args!("{number} no {e}"));
+                    exit(1);
+                }
+            },
+            #[cfg(debug_assertions)]
+            ("arm", _) => {
+                arm_failpoint(words);
+                print_line(format_args!("{number} ok"));
+            }
+            (_, Some(node)) => {
+                let (node, number, request) = (node.clone(), number.to_owned(), request.to_owned());
+                // A request may take long, and others must not wait for it.
+                tokio::spawn(async move {
+                    let completed = timeout(REQUEST_TIMEOUT, node.handle_request(&request)).await;
+                    match completed.unwrap_or_else(|_| Err("it took too long".to_owned())) {
+                        Ok(words) => print_line(format_args!("{number} ok {words}")),
+                        Err(why) => print_line(format_args!("{number} no {}", why.replace('\n', " "))),
+                    }
+                    if request == "close" {
+                        exit(0);
+                    }
+                });
+            }
+            _ => print_line(format_args!("{number} no it is not open")),
+        }
+    }
+}
+
+/// Arms a failpoint. The arguments are `POINT NTH kill|eio|enospc|pause`.
+#[cfg(debug_assertions)]
+fn arm_failpoint(words: &str) {
+    let [point, nth, what] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{words}") };
+    let errno = match what {
+        "pause" | "kill" => None,
+        "eio" => Some(5),
+        "enospc" => Some(28),
+        _ => panic!("{words}"),
+    };
+    let (reported, pauses) = (format!("hit {point}"), what == "pause");
+    moim_raft::fail::arm(point, nth.parse().unwrap(), move || {
+        print_line(reported);
+        match errno {
+            Some(errno) => Err(std::io::Error::from_raw_os_error(errno)),
+            None if pauses => {
+                while !FAILPOINTS_RESUMED.load(Ordering::SeqCst) {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                Ok(())
+            }
+            // Like `kill -9`: nothing is unwound or flushed.
+            None => std::process::abort(),
+        }
+    });
+}
+
+struct ChildNode {
+    store: Store,
+    name: String,
+    load: Arc<Mutex<Option<RunningLoad>>>,
+    writes: AtomicU64,
+    /// Waits for a fatal error of the store.
+    fatal_watcher: JoinHandle<()>,
+}
+
+async fn open(words: &str, listener: TcpListener) -> moim_raft::Result<ChildNode> {
+    let ms = |key| Duration::from_millis(parse_field(words, key));
+    let (name, at): (String, String) = (parse_field(words, "name"), parse_field(words, "at"));
+    let config = Config {
+        data: parse_field::<PathBuf>(words, "data"),
+        info: NodeInfo { name: name.clone(), peer: at, ..NodeInfo::default() },
+        join: field_value(words, "join").unwrap_or_default().split(',').map(str::to_owned).collect(),
+        expect: parse_field(words, "expect"),
+        secret: Secret::default(),
+        certificates: Default::default(),
+        // Histories are not trimmed, because acknowledged messages are counted at the end.
+        limits: Limits::UNBOUNDED,
+        node_timeout: Duration::from_secs(2),
+        session_ttl: Duration::from_secs(3600),
+        presence_grace: Duration::from_secs(60),
+        replace_after: ms("replace"),
+        heartbeat: ms("heartbeat"),
+        election: ms("election"),
+        snapshot_every: parse_field(words, "snapshot"),
+        disk: Default::default(),
+    };
+    let (store, feeds) = Store::open(config, listener).await?;
+    tokio::spawn(run_player(feeds));
+    tokio::spawn(report_leader_changes(store.clone()));
+    let load = Arc::<Mutex<Option<RunningLoad>>>::default();
+    let (failing, ended) = (store.clone(), load.clone());
+    let guard = tokio::spawn(async move {
+        let why = failing.wait_for_fatal().await.to_string();
+        print_line(format_args!("fatal {}", why.replace('\n', " ")));
+        // As in the server, callers get their responses, and then the process exits.
+        _ = timeout(CLOSE_TIMEOUT, failing.close()).await;
+        let running = ended.lock().unwrap().take();
+        let completed = match running {
+            Some(running) => timeout(CLOSE_TIMEOUT, running.stop()).await.is_ok(),
+            None => true,
+        };
+        print_line(if completed { "answered" } else { "hanging" });
+        exit(1);
+    });
+    // A node with the same name on another disk counts its incarnations from 1 again.
+    let name = format!("{name}.{:x}", store.node());
+    Ok(ChildNode { store, name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
+}
+
+/// Completes the tickets of all commands, and does nothing else.
+async fn run_player(mut feeds: Feeds) {
+    while let Some(play) = feeds.plays.recv().await {
+        if let Play::Commands(commands) = play {
+            commands.into_iter().for_each(|(applied, ticket)| ticket.resolve(Ok(&applied)));
+        }
+    }
+}
+
+async fn report_leader_changes(store: Store) {
+    let mut reported = (0, None);
+    loop {
+        let status = store.status();
+        let now = (status.term, status.leader);
+        if now != reported {
+            if let Some(leader) = status.leader {
+                print_line(format_args!("term {} {leader}", status.term));
+            }
+            reported = now;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl ChildNode {
+    async fn handle_request(&self, request: &str) -> Result<String, String> {
+        let (verb, words) = request.split_once(' ').unwrap_or((request, ""));
+        match verb {
+            "status" => Ok(self.status()),
+            "hash" => self.hash(words.parse().map_err(|_| "no index")?).await,
+            "load" => {
+                let running = RunningLoad::start(self.store.clone(), self.name.clone(), Load::parse(words));
+                let before = self.load.lock().unwrap().replace(running);
+                if before.is_some() { Err("there was a load".to_owned()) } else { Ok(String::new()) }
+            }
+            "acked" => {
+                let running = self.load.lock().unwrap();
+                Ok(format!("acked={}", running.as_ref().map_or(0, RunningLoad::acked)))
+            }
+            "unload" => {
+                let running = self.load.lock().unwrap().take().ok_or("there is no load")?;
+                Ok(running.stop().await.to_string())
+            }
+            "fill" => {
+                let (bytes, each) = words.split_once(' ').ok_or("fill BYTES EACH")?;
+                let (bytes, each) = (bytes.parse().map_err(|_| "no bytes")?, each.parse().map_err(|_| "no bytes")?);
+                bulk_writer::fill_state(&self.store, self.name(), bytes, each)
+                    .await
+                    .map(|()| String::new())
+                    .map_err(|e| e.to_string())
+            }
+            "snapshot" => {
+                let (index, _) = self.store.snapshot().await.map_err(|e| e.to_string())?;
+                Ok(format!("index={index}"))
+            }
+            "members" => {
+                let members = self.store.members().await.map_err(|e| e.to_string())?;
+                let silent = members.iter().map(|member| format!("{}:{}", member.node, member.silent_ms));
+                Ok(format!("silent={}", silent.collect::<Vec<_>>().join(",")))
+            }
+            "fresh" => {
+                self.store.linearizable().await.map_err(|e| e.to_string())?;
+                Ok(format!("applied={}", self.store.read_at(|_, index| index)))
+            }
+            "go" => {
+                FAILPOINTS_RESUMED.store(true, Ordering::SeqCst);
+                Ok(String::new())
+            }
+            "write" => self.write().await,
+            "transfer" => {
+                match words.parse() {
+                    Ok(id) => self.store.transfer_leadership_to(id).await,
+                    Err(_) => self.store.transfer_leadership().await,
+                }
+                Ok(String::new())
+            }
+            "dump" => {
+                std::fs::write(words, self.dump()).map_err(|e| e.to_string())?;
+                Ok(String::new())
+            }
+            "close" => {
+                // A Raft that was shut down has not failed.
+                self.fatal_watcher.abort();
+                self.store.close().await.map(|()| String::new()).map_err(|e| e.to_string())
+            }
+            _ => Err(format!("unknown: {request}")),
+        }
+    }
+
+    fn status(&self) -> String {
+        let s = self.store.status();
+        format!(
+            "node={} leader={} term={} committed={} applied={} incarnation={} started={} voters={} silent={}",
+            s.node,
+            s.leader.unwrap_or(0),
+            s.term,
+            s.committed,
+            s.applied,
+            self.store.incarnation(),
+            s.started,
+            s.voters.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
+            s.silent_for.map_or(u64::MAX, |silent| silent.as_millis() as u64),
+        )
+    }
+
+    async fn hash(&self, index: u64) -> Result<String, String> {
+        while self.store.status().applied < index {
+            sleep(POLL_INTERVAL).await;
+        }
+        let (index, hash) = self.store.hash_at(Some(index)).map_err(|known| format!("known are {known:?}"))?;
+        Ok(format!("index={index} hash={hash:032x}"))
+    }
+
+    /// A name that was not used yet.
+    fn name(&self) -> String {
+        let n = self.writes.fetch_add(1, Ordering::Relaxed);
+        format!("w.{}.{}.{n}", self.name, self.store.incarnation())
+    }
+
+    async fn write(&self) -> Result<String, String> {
+        open_session(&self.store, &self.name()).await.map(|_| String::new()).map_err(|e| e.to_string())
+    }
+
+    fn dump(&self) -> String {
+        self.store.read(|state| {
+            let (ns, mut out) = (ns(), String::new());
+            for (room, _) in state.rooms_after(&ns, "", None) {
+                let (entries, _) =
+                    state.history(&ns, &room, None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
+                for entry in entries {
+                    if let EntryBody::Message { text, .. } = entry.what {
+                        out += &format!("{room} {} {text}\n", entry.position.0);
+                    }
+                }
+            }
+            out
+        })
+    }
+}
+
+pub fn ns() -> Namespace {
+    Namespace::new("/").unwrap()
+}
+
+/// Opens a session for a user with that name, which must be new.
+pub async fn open_session(store: &Store, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {
+    open_session_in(store, ns(), name).await
+}
+
+pub async fn open_session_in(store: &Store, ns: Namespace, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {
+    let user = User::new(name).expect("a short name");
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    let mut pid = [0; 32];
+    for (i, byte) in pid.iter_mut().enumerate() {
+        for b in name.bytes().chain([i as u8]) {
+            hash = (hash ^ u64::from(b)).wrapping_mul(0x100_0000_01b3);
+        }
+        *byte = (hash >> 32) as u8;
+    }
+    let sid = Sid::from_random(*pid.first_chunk().expect("it is longer"));
+    let applied = store.execute(Command::Open { sid: sid.clone(), ns, user, guest: false, pid }).await?;
+    Ok((sid, applied))
+}

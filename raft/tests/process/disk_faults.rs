@@ -1,0 +1,227 @@
+//! Disk faults. A node whose disk fails or is full reports that and exits. Its callers get responses, the other nodes
+//! continue, and nothing that was acknowledged is lost. A slow disk has no noticeable effect.
+
+use std::time::{Duration, Instant};
+
+use crate::{
+    child_handle::{NodeProcess, WAIT_TIMEOUT},
+    fleet::{Fleet, FleetOptions},
+    load::Load,
+    mount::{self, Mount},
+    random::Random,
+};
+
+fn fleet_options() -> FleetOptions {
+    let load = Load { proposers: 2, pause_ms: 30, ..Load::default() };
+    FleetOptions { load, snapshot_every: 50, ..FleetOptions::default() }
+}
+
+/// Checks that the node has exited with one line that gives the reason, after it had responded to all callers.
+async fn assert_failed(fleet: &mut Fleet, victim: usize, why: &str) {
+    let status = fleet.wait_for_exit(victim).await;
+    let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
+    assert_eq!(status.code(), Some(1), "{reported:?}");
+    let [(who, line)] = &reported[..] else { panic!("one line, not {reported:?}") };
+    assert!(*who == victim && line.contains(why), "{reported:?}, not {why}");
+    let completed = std::mem::take(&mut fleet.ledger.lock().unwrap().completed);
+    assert_eq!(completed, [victim], "all of its callers got responses");
+}
+
+/// Waits until the node has accepted a write, which a node with a failed log never does. Returns false if it has
+/// exited.
+async fn wait_for_write(fleet: &mut Fleet, i: usize) -> bool {
+    let began = Instant::now();
+    loop {
+        let Err(why) = fleet.node(i).request("write").await else { return true };
+        if fleet.nodes[i].as_mut().is_some_and(NodeProcess::has_exited) {
+            return false;
+        }
+        assert!(began.elapsed() < WAIT_TIMEOUT, "it neither writes nor ends: {why}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// One random write or sync fails, and no other. A retry would succeed, and this test would notice it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
+    let mut fleet = Fleet::new(fleet_options()).await;
+    let mut random = Random::new(0);
+    for (point, what, within) in [
+        // The errors come before the write, and between it and the sync, as if the sync had failed.
+        ("log-before-write", "enospc", 60),
+        ("log-before-write", "eio", 60),
+        ("log-after-write", "eio", 60),
+        ("vote-before-save", "eio", 1),
+        ("checkpoint-before-batch", "enospc", 1),
+        ("checkpoint-after-flush", "eio", 1),
+        ("snapshot-before-rename", "eio", 1),
+    ] {
+        fleet.start_all_loads().await;
+        fleet.wait_for_acks(20).await;
+        let leader = fleet.leader().await;
+        // The leader or a follower fails, at random. A vote is saved by the node that stands for election.
+        let is_vote = point.starts_with("vote");
+        let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
+        let nth = 1 + random.below(within);
+        fleet.node(victim).request(&format!("arm {point} {nth} {what}")).await.unwrap();
+        if is_vote {
+            let to = fleet.ids[victim];
+            _ = fleet.node(leader).request(&format!("transfer {to}")).await;
+        }
+        assert_failed(&mut fleet, victim, if what == "eio" { "os error 5" } else { "os error 28" }).await;
+        let hits = std::mem::take(&mut fleet.ledger.lock().unwrap().failpoint_hits);
+        assert_eq!(hits, [(victim, point.to_owned())]);
+        fleet.wait_for_acks(50).await;
+        fleet.start(victim).await.unwrap_or_else(|why| panic!("{point} {what}: does not start: {why}"));
+        let healed = fleet.wait_started().await;
+        fleet.stop_all_loads().await;
+        fleet.assert_converged().await;
+        let role = if victim == leader { "leader" } else { "follower" };
+        eprintln!("{point} {what}, {role}, time {nth}: recovered after {healed:?}");
+    }
+    fleet.close().await;
+}
+
+/// The snapshot would only have shortened the log, so the node continues.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
+    let mut fleet = Fleet::new(fleet_options()).await;
+    let victim = fleet.leader().await;
+    fleet.node(victim).request("arm snapshot-before-rename 1 enospc").await.unwrap();
+    fleet.start_all_loads().await;
+    let began = Instant::now();
+    while fleet.ledger.lock().unwrap().failpoint_hits.is_empty() {
+        assert!(began.elapsed() < WAIT_TIMEOUT, "no snapshot is written");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    fleet.wait_for_acks(50).await;
+    assert!(wait_for_write(&mut fleet, victim).await, "it has ended");
+    let left: Vec<_> = std::fs::read_dir(fleet.data_dirs[victim].join("snapshots")).unwrap().collect();
+    assert!(left.is_empty(), "{left:?}");
+    fleet.stop_all_loads().await;
+    fleet.assert_converged().await;
+    let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
+    assert!(reported.is_empty(), "{reported:?}");
+    fleet.ledger.lock().unwrap().failpoint_hits.clear();
+    fleet.close().await;
+}
+
+/// All three nodes write a checkpoint at the same moment, to disks that stall.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_concurrent_checkpoints_block_no_commit() {
+    let mut fleet = Fleet::new(FleetOptions { snapshot_every: 1 << 30, ..fleet_options() }).await;
+    fleet.start_all_loads().await;
+    for i in 0..3 {
+        fleet.node(i).request("arm checkpoint-before-batch 1 pause").await.unwrap();
+    }
+    let began = Instant::now();
+    while fleet.ledger.lock().unwrap().failpoint_hits.len() < 3 {
+        assert!(began.elapsed() < WAIT_TIMEOUT, "not all of them write a checkpoint");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    fleet.wait_for_acks(200).await;
+    for i in 0..3 {
+        fleet.node(i).request("go").await.unwrap();
+    }
+    fleet.ledger.lock().unwrap().failpoint_hits.clear();
+    fleet.stop_all_loads().await;
+    fleet.assert_converged().await;
+    fleet.close().await;
+}
+
+/// A disk fills up slowly. Nothing is lost, no node exits, and the operator only has to free some space.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_there_is_space() {
+    if let Some(why) = mount::skip_reason() {
+        return eprintln!("{why}");
+    }
+    for nodes in [3, 1] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
+        let data = (0..nodes).map(|i| if i == 0 { disk.path.join("data") } else { dir.path().join(format!("n{i}")) });
+        let mut fleet = Fleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..fleet_options() }).await;
+        fleet.make_leader(0).await;
+        fleet.start_all_loads().await;
+        fleet.wait_for_acks(50).await;
+
+        let ballast = disk.path.join("ballast");
+        std::fs::write(&ballast, vec![1; 242 << 20]).unwrap();
+        let began = Instant::now();
+        if nodes > 1 {
+            while fleet.is_leader(0).await {
+                assert!(began.elapsed() < WAIT_TIMEOUT, "it still leads");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            fleet.wait_for_acks(50).await;
+            // The clients of the full node are served: the log grows by their messages whichever node they are on.
+            fleet.poll_until(0, "write", |_| true, Instant::now()).await;
+        } else {
+            let full = loop {
+                match fleet.node(0).request("write").await {
+                    Err(why) if why.contains("full") => break why,
+                    reported => assert!(began.elapsed() < WAIT_TIMEOUT, "{reported:?}"),
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            };
+            assert!(
+                full.contains("unavailable") && full.contains("more than 90 % full") && full.contains("make room"),
+                "{full}"
+            );
+        }
+        std::fs::remove_file(&ballast).unwrap();
+        fleet.poll_until(0, "write", |_| true, Instant::now()).await;
+        fleet.make_leader(0).await;
+        fleet.wait_for_acks(50).await;
+        fleet.stop_all_loads().await;
+        fleet.assert_converged().await;
+        assert!(fleet.ledger.lock().unwrap().fatal.is_empty());
+        fleet.close().await;
+        drop(disk);
+    }
+}
+
+/// A disk of 64 MiB is filled at once by another program, and no space is left for the log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
+    if let Some(why) = mount::skip_reason() {
+        return eprintln!("{why}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
+    let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
+    let mut fleet = Fleet::new(FleetOptions { data_dirs: Some(data), ..fleet_options() }).await;
+    for leads in [true, false] {
+        disk.resize("64m");
+        fleet.start_all_loads().await;
+        fleet.wait_for_acks(50).await;
+        fleet.make_leader(if leads { 0 } else { 1 }).await;
+
+        let ballast = disk.path.join("ballast");
+        let filled = std::process::Command::new("dd")
+            .args(["if=/dev/zero", &format!("of={}", ballast.display()), "bs=4k"])
+            .stderr(std::process::Stdio::null())
+            .status();
+        assert!(!filled.unwrap().success(), "dd writes until the disk is full");
+        assert_failed(&mut fleet, 0, "os error 28").await;
+        fleet.wait_for_acks(50).await;
+
+        // The node starts on its reserve, or reports why it cannot. When there is free space again it continues by
+        // itself, unless the reserve was used up before; then it has exited as above.
+        let started = fleet.start(0).await;
+        std::fs::remove_file(&ballast).unwrap();
+        disk.resize("128m");
+        if let Err(why) = started {
+            assert!(why.contains("os error 28"), "{why}");
+            fleet.start(0).await.expect("there is free space");
+        } else if !wait_for_write(&mut fleet, 0).await {
+            assert_failed(&mut fleet, 0, "os error 28").await;
+            fleet.start(0).await.expect("there is free space");
+        }
+        fleet.wait_started().await;
+        fleet.stop_all_loads().await;
+        fleet.assert_converged().await;
+        eprintln!("full, {}: caught up", if leads { "leader" } else { "follower" });
+    }
+    fleet.close().await;
+    drop(disk);
+}

@@ -1,0 +1,314 @@
+//! A TCP proxy that injects faults: links between nodes can be held, cut and reset, in each direction separately.
+//!
+//! There is one listener in front of each node, and the node advertises that listener's address. The first bytes of a
+//! connection, its hello, identify the node that has connected. So the sender and receiver of each byte are known,
+//! whichever connection it uses: requests and heartbeats from A to B, and A's responses to B, are one link. Connections
+//! of unknown nodes pass.
+//!
+//! A link can have a bandwidth limit, which its connections share as on a wire. It can also have a delay, which applies
+//! to each byte.
+
+#![allow(dead_code, reason = "each test binary uses a part of it")]
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{
+        TcpListener, TcpStream,
+        tcp::{OwnedReadHalf, OwnedWriteHalf},
+    },
+    sync::{mpsc, watch},
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
+
+/// Treatment of the bytes on a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LinkMode {
+    #[default]
+    Pass,
+    /// Nothing is lost, but nothing arrives until the link passes again.
+    Hold,
+    /// Bytes are dropped. Once the link passes again, connections that have lost bytes are closed.
+    Drop,
+    /// All connections end at once, and so do new ones.
+    Reset,
+    /// Ends the connections that the sender has made. Its bytes on connections of the other side pass. Some firewalls
+    /// do that.
+    Refuse,
+}
+
+#[derive(Clone, Default)]
+struct LinkTable {
+    modes: Vec<Vec<LinkMode>>,
+    bandwidths: Vec<Vec<Option<Arc<BandwidthLimit>>>>,
+    delays: Vec<Vec<Duration>>,
+    /// Ids of the nodes, as a hello contains them.
+    ids: Vec<Option<[u8; 8]>>,
+    /// Addresses at which the nodes really listen.
+    targets: Vec<String>,
+}
+
+/// Bytes per second, and the time until which that bandwidth is used up.
+struct BandwidthLimit(u64, Mutex<Option<Instant>>);
+
+impl BandwidthLimit {
+    /// Waits until this many bytes may pass.
+    async fn throttle(&self, bytes: usize) {
+        let at = {
+            let (mut taken, now) = (self.1.lock().unwrap(), Instant::now());
+            let at = taken.map_or(now, |taken| taken.max(now));
+            *taken = Some(at + Duration::from_secs_f64(bytes as f64 / self.0 as f64));
+            at
+        };
+        sleep_until(at).await;
+    }
+}
+
+pub struct Links {
+    table: watch::Sender<LinkTable>,
+    /// Addresses at which the nodes are reached.
+    pub addrs: Vec<String>,
+    _listeners: JoinSet<()>,
+}
+
+impl Links {
+    pub async fn new(nodes: usize) -> Self {
+        let table = LinkTable {
+            modes: vec![vec![LinkMode::Pass; nodes]; nodes],
+            bandwidths: vec![vec![None; nodes]; nodes],
+            delays: vec![vec![Duration::ZERO; nodes]; nodes],
+            ids: vec![None; nodes],
+            targets: vec![String::new(); nodes],
+        };
+        let (table, _) = watch::channel(table);
+        let (mut addrs, mut listeners) = (Vec::new(), JoinSet::new());
+        for to in 0..nodes {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            addrs.push(listener.local_addr().unwrap().to_string());
+            listeners.spawn(accept_connections(listener, to, table.subscribe()));
+        }
+        Self { table, addrs, _listeners: listeners }
+    }
+
+    /// Sets the address at which node `i` listens.
+    pub fn set_target(&self, i: usize, addr: &str) {
+        self.table.send_modify(|table| table.targets[i] = addr.to_owned());
+    }
+
+    /// Sets the id of node `i`.
+    pub fn set_node_id(&self, i: usize, id: u64) {
+        self.table.send_modify(|table| table.ids[i] = Some(id.to_be_bytes()));
+    }
+
+    /// Sets the treatment of everything that `from` sends to `to`.
+    pub fn set(&self, from: usize, to: usize, mode: LinkMode) {
+        self.table.send_modify(|table| table.modes[from][to] = mode);
+    }
+
+    pub fn set_both(&self, a: usize, b: usize, mode: LinkMode) {
+        self.set(a, b, mode);
+        self.set(b, a, mode);
+    }
+
+    /// Sets the mode of all links of one node.
+    pub fn set_all_of(&self, i: usize, mode: LinkMode) {
+        (0..self.addrs.len()).filter(|other| *other != i).for_each(|other| self.set_both(i, other, mode));
+    }
+
+    /// Limits the bytes per second that `from` sends to `to`, over all connections; `None` removes the limit.
+    pub fn set_bandwidth(&self, from: usize, to: usize, bytes_per_second: Option<u64>) {
+        let bandwidth = bytes_per_second.map(|bytes| Arc::new(BandwidthLimit(bytes, Mutex::default())));
+        self.table.send_modify(|table| table.bandwidths[from][to] = bandwidth);
+    }
+
+    /// Sets the time that a byte takes from one node to the other, in each direction.
+    pub fn set_delay(&self, a: usize, b: usize, delay: Duration) {
+        self.table.send_modify(|table| (table.delays[a][b], table.delays[b][a]) = (delay, delay));
+    }
+
+    pub fn heal(&self) {
+        self.table.send_modify(|table| table.modes.iter_mut().flatten().for_each(|mode| *mode = LinkMode::Pass));
+    }
+}
+
+async fn accept_connections(listener: TcpListener, to: usize, table: watch::Receiver<LinkTable>) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => if let Ok((dialer, _)) = accepted {
+                connections.spawn(forward_connection(dialer, to, table.clone()));
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+}
+
+/// A connection to the node `to`. Its dialer is not known at first.
+struct Connection {
+    to: usize,
+    hello: Mutex<Hello>,
+    table: watch::Receiver<LinkTable>,
+    /// True for each direction in which bytes were dropped.
+    dropped: watch::Sender<[bool; 2]>,
+}
+
+#[derive(Default)]
+struct Hello {
+    first_bytes: Vec<u8>,
+    from: Option<usize>,
+}
+
+/// Largest number of chunks in flight in one direction of a connection.
+const IN_FLIGHT_CHUNKS_MAX: usize = 16;
+
+const FROM_DIALER: usize = 0;
+const TO_DIALER: usize = 1;
+
+async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver<LinkTable>) {
+    let target = table.borrow().targets[to].clone();
+    let Ok(node) = TcpStream::connect(target).await else { return };
+    _ = (dialer.set_nodelay(true), node.set_nodelay(true));
+    let connection = Arc::new(Connection { to, hello: Mutex::default(), table, dropped: watch::channel([false; 2]).0 });
+    let ((from_dialer, to_dialer), (from_node, to_node)) = (dialer.into_split(), node.into_split());
+    let both = async {
+        tokio::join!(
+            connection.pump(FROM_DIALER, from_dialer, to_node),
+            connection.pump(TO_DIALER, from_node, to_dialer)
+        )
+    };
+    tokio::select! {
+        _ = both => {}
+        () = connection.wait_for_reset() => {}
+    }
+}
+
+impl Connection {
+    /// Sender and receiver of one direction, once they are known.
+    fn endpoints(&self, direction: usize) -> Option<(usize, usize)> {
+        let from = self.hello.lock().unwrap().from?;
+        Some(if direction == FROM_DIALER { (from, self.to) } else { (self.to, from) })
+    }
+
+    fn mode(&self, table: &LinkTable, direction: usize) -> LinkMode {
+        self.endpoints(direction).map_or(LinkMode::Pass, |(from, to)| table.modes[from][to])
+    }
+
+    /// Waits until the bandwidth limit and the delay of the link let these bytes arrive. They were sent at `at`.
+    async fn wait_for_transit(&self, direction: usize, bytes: usize, at: Instant) {
+        let Some((from, to)) = self.endpoints(direction) else { return };
+        let (bandwidth, delay) = {
+            let table = self.table.borrow();
+            (table.bandwidths[from][to].clone(), table.delays[from][to])
+        };
+        if let Some(bandwidth) = bandwidth {
+            bandwidth.throttle(bytes).await;
+        }
+        sleep_until(at + delay).await;
+    }
+
+    /// Waits until the connection has to end: its link is reset, or passes again after dropping bytes.
+    async fn wait_for_reset(&self) {
+        let (mut table, mut holes) = (self.table.clone(), self.dropped.subscribe());
+        let ends = |direction: usize, hole: bool| match self.mode(&self.table.borrow(), direction) {
+            LinkMode::Reset => true,
+            LinkMode::Refuse => direction == FROM_DIALER,
+            LinkMode::Drop => false,
+            LinkMode::Pass | LinkMode::Hold => hole,
+        };
+        loop {
+            let hole = *holes.borrow_and_update();
+            if ends(FROM_DIALER, hole[FROM_DIALER]) || ends(TO_DIALER, hole[TO_DIALER]) {
+                return;
+            }
+            tokio::select! {
+                changed = table.changed() => if changed.is_err() { return },
+                _ = holes.changed() => {}
+            }
+        }
+    }
+
+    async fn pump(&self, direction: usize, from: OwnedReadHalf, to: OwnedWriteHalf) {
+        let (sender, receiver) = mpsc::channel(IN_FLIGHT_CHUNKS_MAX);
+        let listening = async {
+            self.read_chunks(direction, from, sender).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = self.deliver_chunks(direction, receiver, to) => {}
+            () = listening => {}
+        }
+    }
+
+    async fn read_chunks(&self, direction: usize, mut from: OwnedReadHalf, sender: mpsc::Sender<(Instant, Vec<u8>)>) {
+        let mut bytes = vec![0; 64 << 10];
+        loop {
+            // The end of a connection is forwarded, or held back, like any byte.
+            let read = from.read(&mut bytes).await.unwrap_or(0);
+            if direction == FROM_DIALER && self.identify_dialer(&bytes[..read]) {
+                // Wakes the tasks that wait for a change of the connection's state.
+                self.dropped.send_modify(|_| {});
+            }
+            if sender.send((Instant::now(), bytes[..read].to_vec())).await.is_err() || read == 0 {
+                return;
+            }
+        }
+    }
+
+    async fn deliver_chunks(
+        &self,
+        direction: usize,
+        mut receiver: mpsc::Receiver<(Instant, Vec<u8>)>,
+        mut to: OwnedWriteHalf,
+    ) {
+        let mut table = self.table.clone();
+        while let Some((at, bytes)) = receiver.recv().await {
+            self.wait_for_transit(direction, bytes.len(), at).await;
+            let moves = |table: &LinkTable| self.mode(table, direction) != LinkMode::Hold;
+            let dropped = match table.wait_for(moves).await {
+                Ok(table) => self.mode(&table, direction) == LinkMode::Drop,
+                Err(_) => return,
+            };
+            if dropped {
+                self.dropped.send_modify(|holes| holes[direction] = true);
+            } else if self.dropped.borrow()[direction] || to.write_all(&bytes).await.is_err() {
+                // Nothing may follow after dropped bytes.
+                return;
+            }
+            if bytes.is_empty() {
+                match dropped {
+                    true => std::future::pending().await,
+                    false => _ = to.shutdown().await,
+                }
+            }
+        }
+    }
+
+    /// Collects the first bytes of the connection. Returns true if they have just identified the dialer.
+    fn identify_dialer(&self, bytes: &[u8]) -> bool {
+        // The table is always locked before the hello, which avoids a deadlock.
+        let table = self.table.borrow();
+        let mut hello = self.hello.lock().unwrap();
+        if hello.from.is_some() {
+            return false;
+        }
+        let take_len = 256_usize.saturating_sub(hello.first_bytes.len()).min(bytes.len());
+        hello.first_bytes.extend(&bytes[..take_len]);
+        let named = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
+        // A hello names its sender, and often the node that it wants.
+        let from = (0..table.ids.len()).find(|i| *i != self.to && named(&table.ids[*i]));
+        hello.from = from;
+        from.is_some()
+    }
+}
+
+/// True if the hello contains this id. The hello is a prelude of twelve bytes, then a frame whose length begins at its
+/// third byte. Bytes after that frame are not searched, because they may name any node.
+fn hello_contains_id(first: &[u8], id: &[u8; 8]) -> bool {
+    let length = first.get(14..18).map_or(0, |length| u32::from_be_bytes(length.try_into().unwrap()) as usize);
+    first[..first.len().min(12 + 10 + length)].windows(8).any(|eight| eight == id)
+}

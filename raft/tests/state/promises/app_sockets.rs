@@ -1,0 +1,113 @@
+//! Rooms, data and stored events of application handlers.
+
+use moim_raft::command::{Broadcast, SocketChange};
+
+use super::*;
+
+/// First byte of the first table of sockets and broadcasts.
+const FIRST_SOCKET_TABLE: u8 = 0x70;
+const ZERO_OFFSET: Position = Position(0);
+
+fn to_strings(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+impl StateDriver {
+    fn change_socket(&mut self, by: &SessionEpoch, change: SocketChange) -> Reply {
+        self.reply(Command::ChangeSocket { by: by.clone(), change })
+    }
+
+    fn open_in_rooms(&mut self, name: &str, rooms: &[&str]) -> SessionEpoch {
+        let by = self.open(name, name);
+        self.change_socket(&by, SocketChange::Join(to_strings(rooms)));
+        by
+    }
+
+    fn emit(&mut self, rooms: &[&str], except: &[&str], json: &str) -> Position {
+        let broadcast = Broadcast {
+            rooms: to_strings(rooms),
+            except: to_strings(except),
+            json: json.into(),
+            attachments: Vec::new(),
+        };
+        self.run(Command::Broadcast { ns: ns(), broadcast: Box::new(broadcast), keep_ms: HOUR_MS }).position
+    }
+
+    fn events_since(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayFailure> {
+        let replay =
+            self.state.replay(&self.state.session(&by.sid).unwrap(), offset, self.state.position(), LARGE_LIMIT)?;
+        Ok(replay.broadcasts.into_iter().map(|(_, broadcast)| broadcast.json).collect())
+    }
+}
+
+#[test]
+fn rooms_and_data_come_back_with_the_session() {
+    let mut s = StateDriver::new();
+    let ada = s.open_in_rooms("ada", &["", "a\0b", "left"]);
+    s.change_socket(&ada, SocketChange::Data("{\"team\":1}".into()));
+    s.change_socket(&ada, SocketChange::Leave(to_strings(&["left", "never joined"])));
+    s.proposer = 2;
+    let resumed = s.run(Command::Resume { read: ada.clone(), ns: ns(), user: user("ada"), pid: pid("ada") });
+    let rooms = Effect::SocketRooms { sid: sid("ada"), rooms: to_strings(&["", "a\0b"]), joined: true };
+    assert_eq!(resumed.effects.last(), Some(&rooms));
+    assert_eq!(s.change_socket(&ada, SocketChange::Data("{}".into())), Reply::Refused(Refusal::Moved));
+    assert_eq!(s.state.socket_data(&ada.sid).unwrap(), "{\"team\":1}");
+}
+
+#[test]
+fn a_replay_has_exactly_the_events_that_were_due() {
+    let mut s = StateDriver::new();
+    s.open_in_rooms("bob", &["oak", "elm", "ash"]);
+    s.emit(&[], &[], "before the session");
+    let ada = s.open_in_rooms("ada", &["oak"]);
+    s.emit(&["elm"], &[], "before the join");
+    let first = s.emit(&["oak"], &["elm"], "not yet excepted");
+    s.change_socket(&ada, SocketChange::Join(to_strings(&["elm", "oak"])));
+    s.emit(&["oak", "elm"], &[], "two rooms");
+    s.emit(&["oak"], &["elm"], "excepted");
+    s.emit(&[], &[ada.sid.as_str()], "her own");
+    s.emit(&["ash"], &[], "another room");
+    s.emit(&[], &[], "all");
+    s.emit(&[ada.sid.as_str()], &[], "by id");
+    assert_eq!(s.events_since(&ada, ZERO_OFFSET).unwrap(), ["not yet excepted", "two rooms", "all", "by id"]);
+    assert_eq!(s.events_since(&ada, first).unwrap(), ["two rooms", "all", "by id"]);
+}
+
+#[test]
+fn a_replay_that_would_lack_an_event_is_refused() {
+    let mut s = StateDriver::new();
+    let [ada, bob, eve] = ["ada", "bob", "eve"].map(|name| s.open_in_rooms(name, &[name]));
+    let last = s.emit(&["ada"], &[], "game over");
+    s.change_socket(&ada, SocketChange::Leave(to_strings(&["ada"])));
+    assert_eq!(s.events_since(&ada, ZERO_OFFSET), Err(ReplayFailure::Trimmed), "the room was left");
+    assert_eq!(s.events_since(&ada, last), Ok(Vec::new()));
+
+    let old = s.emit(&["bob"], &[], "old");
+    s.stamp += HOUR_MS + 1;
+    let new = s.emit(&["bob"], &[], "new");
+    assert_eq!(s.events_since(&bob, ZERO_OFFSET), Err(ReplayFailure::Trimmed), "its time is over");
+    assert_eq!(s.events_since(&bob, old).unwrap(), ["new"]);
+    let large = "x".repeat(1 << 20);
+    (0..9).for_each(|_| _ = s.emit(&["bob"], &[], &large));
+    assert_eq!(s.events_since(&bob, new), Err(ReplayFailure::TooLong));
+    (9..64).for_each(|_| _ = s.emit(&["bob"], &[], &large));
+    assert_eq!(s.events_since(&bob, new), Err(ReplayFailure::Trimmed), "64 MiB are kept");
+
+    assert_eq!(s.events_since(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");
+    s.change_socket(&eve, SocketChange::Overflow);
+    assert_eq!(s.events_since(&eve, s.state.position()), Err(ReplayFailure::Trimmed));
+}
+
+#[test]
+fn no_row_outlives_the_sessions() {
+    let mut s = StateDriver::new();
+    let ada = s.open_in_rooms("ada", &["oak"]);
+    let bob = s.open_in_rooms("bob", &["oak", ada.sid.as_str()]);
+    for rooms in [&["oak", "empty"][..], &[], &[ada.sid.as_str()], &[bob.sid.as_str()]] {
+        s.emit(rooms, &[], "1");
+    }
+    s.run(Command::Close(bob));
+    s.stamp += HOUR_MS + 1;
+    s.run(Command::Close(ada));
+    assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_TABLE).count(), 0);
+}

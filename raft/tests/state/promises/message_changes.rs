@@ -1,0 +1,195 @@
+//! Edits, reactions and deletions: their bounds, and how a client that was away learns of them.
+
+use std::collections::BTreeMap;
+
+use moim_raft::command::MessageChange;
+
+use super::*;
+
+impl StateDriver {
+    pub(super) fn edit(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
+        let (text, fields) = (text.to_owned(), String::new());
+        self.reply(Command::Edit { by: by.clone(), room: room(name), message, text, fields })
+    }
+
+    pub(super) fn react(&mut self, by: &SessionEpoch, name: &str, message: Position, emoji: &str) -> Reply {
+        self.reply(Command::React { by: by.clone(), room: room(name), message, emoji: emoji.to_owned(), remove: false })
+    }
+
+    pub(super) fn delete(&mut self, by: &SessionEpoch, name: &str, message: Position) -> Reply {
+        self.reply(Command::Delete { by: by.clone(), room: room(name), message })
+    }
+
+    /// Opens a session of this user, and joins the room `r`.
+    pub(super) fn open_member(&mut self, name: &str, who: &str) -> SessionEpoch {
+        let by = self.open(name, who);
+        self.join(&by, "r");
+        by
+    }
+}
+
+/// A client's cache of a room, which it keeps up to date with `since`.
+#[derive(Default)]
+pub(super) struct ClientCache {
+    pub since: Position,
+    pub messages: BTreeMap<Position, String>,
+}
+
+impl ClientCache {
+    /// Returns true if the cache was too old.
+    pub fn update(&mut self, state: &State, of: &Room, limit: usize) -> bool {
+        let (mut was_trimmed, mut seen) = (false, Vec::new());
+        loop {
+            let page = state.changes_since(&ns(), of, self.since, limit);
+            if page.trimmed {
+                self.messages.clear();
+                was_trimmed = true;
+            }
+            for message in &page.messages {
+                assert!(!seen.contains(&message.position), "each message comes once");
+                seen.push(message.position);
+                self.messages.insert(message.position, format_message(state, of, message));
+            }
+            page.deleted.iter().for_each(|id| _ = self.messages.remove(id));
+            self.since = page.next;
+            if !page.more {
+                return was_trimmed;
+            }
+        }
+    }
+}
+
+/// Formats a message's text and its reactions.
+pub(super) fn format_message(state: &State, of: &Room, message: &RoomEntry) -> String {
+    format!("{} {:?}", summarize_entry(message), state.reactions(&ns(), of, message, None).counts)
+}
+
+#[test]
+fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
+    let mut s = StateDriver::at_newest_level(|limits| limits.history_size = 2);
+    let ann = s.open_member("ann", "ann");
+    let plan = s.publish(&ann, "r", "the plan").position;
+    let rows = |s: &StateDriver| s.state.pairs().filter(|(key, _)| (0x33..=0x36).contains(&key[0])).count();
+    for n in 0..1000 {
+        let by = s.open(&n.to_string(), &n.to_string());
+        s.enter(&by, "r");
+        assert_eq!(s.react(&by, "r", plan, "+1"), Reply::Reacted(vec![("+1".to_owned(), n + 1)]));
+    }
+    assert_eq!((s.history_texts("r"), rows(&s)), (vec!["+ann".to_owned(), "the plan".to_owned()], 3));
+    let session = s.state.session(&ann.sid).unwrap();
+    let replay = s.state.replay(&session, plan, s.state.position(), ReplayLimit { entries: 1, bytes: 100 }).unwrap();
+    let [(_, _, MessageChange::Reacted { reactions, .. })] = &replay.changes[..] else { panic!("{replay:?}") };
+    assert_eq!((reactions.counts[0].1, reactions.mine.clone()), (1000, Some(Vec::new())));
+}
+
+#[test]
+fn reactions_are_bounded_for_a_message_and_for_a_room() {
+    let too_many = Reply::Refused(Refusal::TooManyReactions);
+    let mut s = StateDriver::at_newest_level(|_| {});
+    let users: Vec<SessionEpoch> = (0..26).map(|n| s.open_member(&n.to_string(), &format!("{n:0>127}"))).collect();
+    let messages: Vec<Position> = (0..18).map(|_| s.publish(&users[0], "r", "m").position).collect();
+    for message in &messages[..17] {
+        // 512 names of 128 bytes fill a message.
+        for (by, emoji) in users.iter().flat_map(|by| (0..20).map(move |emoji| (by, emoji))).take(512) {
+            assert_ne!(s.react(by, "r", *message, &emoji.to_string()), too_many);
+        }
+        assert_eq!(s.react(&users[25], "r", *message, "19"), too_many);
+    }
+    let reactions = |s: &StateDriver, nth: usize| {
+        let message = s.state.message(&ns(), &room("r"), messages[nth]).unwrap();
+        s.state.reactions(&ns(), &room("r"), &message, Some(&user(&"0".repeat(127))))
+    };
+    assert_eq!(reactions(&s, 0).counts, reactions(&s, 1).counts, "the oldest message keeps its counts");
+    assert_eq!([0, 1].map(|nth| reactions(&s, nth).mine.is_some()), [false, true]);
+    assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "it does not know who has reacted");
+    (0..20).for_each(|emoji| assert_ne!(s.react(&users[0], "r", messages[17], &emoji.to_string()), too_many));
+    assert_eq!(s.react(&users[0], "r", messages[17], "one more"), too_many);
+}
+
+#[test]
+fn an_edit_trims_nothing_and_the_room_may_grow_to_twice_its_size() {
+    let mut s = StateDriver::at_newest_level(|limits| limits.history_bytes = 1000);
+    let ann = s.open_member("ann", "ann");
+    let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
+    assert!(matches!(s.edit(&ann, "r", second, &"x".repeat(1800)), Reply::Edited { .. }));
+    assert_eq!(s.edit(&ann, "r", first, &"x".repeat(100)), Reply::Refused(Refusal::TooLarge));
+    assert!(matches!(s.edit(&ann, "r", first, "c"), Reply::Edited { .. }));
+    assert_eq!(s.history_texts("r").len(), 3);
+    s.publish(&ann, "r", "next");
+    assert_eq!(s.history_texts("r"), ["+ann", "next"]);
+}
+
+#[test]
+fn changes_that_cannot_be_replayed_name_their_room() {
+    let mut s = StateDriver::at_newest_level(|limits| limits.history_size = 3);
+    let ann = s.open_member("ann", "ann");
+    let [first, second, offset] = ["a", "b", "c"].map(|text| s.publish(&ann, "r", text).position);
+    [first, second].into_iter().for_each(|id| _ = s.edit(&ann, "r", id, "edited"));
+    let replay = |s: &StateDriver, entries| {
+        let (session, limit) = (s.state.session(&ann.sid).unwrap(), ReplayLimit { entries, ..LARGE_LIMIT });
+        s.state.replay(&session, offset, s.state.position(), limit).map(|it| (it.changes.len(), it.missed))
+    };
+    assert_eq!((replay(&s, 2), replay(&s, 1)), (Ok((2, vec![])), Ok((0, vec![room("r")]))));
+    s.publish(&ann, "r", "d");
+    assert_eq!(replay(&s, 9), Ok((0, vec![room("r")])), "an edited message was trimmed");
+}
+
+#[test]
+fn deletions_evict_no_message_and_a_client_that_missed_too_many_is_notified() {
+    let mut s = StateDriver::at_newest_level(|limits| limits.history_size = 2);
+    let ann = s.open_member("ann", "ann");
+    let kept = s.publish(&ann, "r", "kept").position;
+    let mut cache = ClientCache::default();
+    cache.update(&s.state, &room("r"), 10);
+    let delete_one = |s: &mut StateDriver| {
+        let id = s.publish(&ann, "r", "gone").position;
+        assert_eq!(s.delete(&ann, "r", id), Reply::Done);
+    };
+    (0..1000).for_each(|_| delete_one(&mut s));
+    assert_eq!(s.replay("ann", kept).map(|events| events.len()), Ok(1000));
+    assert!(!s.state.changes_since(&ns(), &room("r"), cache.since, 10).trimmed);
+    delete_one(&mut s);
+    assert_eq!(s.replay("ann", kept), Err(ReplayFailure::Trimmed));
+    assert!(cache.update(&s.state, &room("r"), 10) && !cache.update(&s.state, &room("r"), 10));
+    assert_eq!(cache.messages.into_keys().collect::<Vec<_>>(), [kept]);
+}
+
+#[test]
+fn a_cache_learns_of_an_older_deletion_and_of_a_deleted_room() {
+    let mut s = StateDriver::new();
+    s.run(Command::SetLevel(3));
+    let ann = s.open_member("ann", "ann");
+    let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
+    let mut cache = ClientCache::default();
+    cache.update(&s.state, &room("r"), 10);
+    s.run(Command::DeleteEntries { ns: ns(), room: room("r"), entries: vec![first] });
+    s.run(Command::SetLevel(6));
+    assert!(!cache.update(&s.state, &room("r"), 10));
+    assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&second]);
+
+    s.run(Command::DeleteRoom { ns: ns(), room: room("r") });
+    s.join(&ann, "r");
+    let new = s.publish(&ann, "r", "c").position;
+    assert!(cache.update(&s.state, &room("r"), 10));
+    assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&new]);
+    cache.since = Position(u64::MAX);
+    assert!(cache.update(&s.state, &room("r"), 10), "an id of another cluster");
+}
+
+#[test]
+fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
+    let written = |readers: usize| {
+        let mut s = StateDriver::at_newest_level(|limits| limits.presence_limit = 0);
+        let ann = s.open_member("ann", "ann");
+        let message = s.publish(&ann, "r", "first").position;
+        for n in 0..readers {
+            s.open_member(&n.to_string(), &n.to_string());
+            s.run(Command::Read(vec![ReadMark { ns: ns(), user: user(&n.to_string()), room: room("r"), message }]));
+        }
+        s.state.kv_mut().freeze();
+        s.publish(&ann, "r", "second");
+        assert_eq!(s.state.unread_count(&ns(), &user("0"), &room("r")), readers.min(1));
+        s.state.kv().changed_keys()
+    };
+    assert_eq!(written(10_000), written(0));
+}

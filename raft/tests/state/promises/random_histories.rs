@@ -1,0 +1,178 @@
+//! Seeded histories of all commands of level 6. Caches and replays must agree with the state, a reloaded state must
+//! behave in the same way, and no row may be left when all users have gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_raft::command::MessageChange;
+
+use super::{
+    message_changes::{ClientCache, format_message},
+    *,
+};
+use crate::{model::Rng, test_size::test_size};
+
+const USER_NAMES: [&str; 4] = ["ann", "bob", "cy", "guest"];
+const STEP_COUNT: usize = 300;
+
+struct RandomRun {
+    driver: StateDriver,
+    rng: Rng,
+    sessions: Vec<SessionEpoch>,
+    /// Ids of all messages, also of those that are gone.
+    message_ids: Vec<(Room, Position)>,
+}
+
+impl RandomRun {
+    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+        all[self.rng.below(all.len() as u64) as usize].clone()
+    }
+
+    fn open_session(&mut self, nth: usize) -> SessionEpoch {
+        let name = format!("s{}", self.driver.state.position().0);
+        self.driver.open_as(&name, USER_NAMES[nth], USER_NAMES[nth] == "guest").unwrap()
+    }
+
+    fn rooms(&self) -> Vec<Room> {
+        let known = self.driver.state.rooms_after(&ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
+        known.into_iter().chain([room("r"), room("q")]).collect()
+    }
+
+    fn apply_random_command(&mut self) {
+        let nth = self.rng.below(USER_NAMES.len() as u64) as usize;
+        if self.driver.state.session(&self.sessions[nth].sid).is_none() {
+            self.sessions[nth] = self.open_session(nth);
+        }
+        let (by, other, any) = (self.sessions[nth].clone(), self.pick(&USER_NAMES), self.pick(&self.rooms()));
+        let recent = self.message_ids[self.message_ids.len().saturating_sub(8)..].to_vec();
+        let (of, message) = self.pick(&recent);
+        let (text, remove) = (self.rng.below(1000).to_string(), self.rng.below(3) == 0);
+        let command = match self.rng.below(40) {
+            0..6 => Command::Join { by, room: any },
+            6 => Command::Leave { by, room: any },
+            7..16 => Command::Publish { by, room: any, text, mid: None },
+            16..19 => {
+                let sent = self.driver.send_direct(&by, other, &text).ok();
+                return self.message_ids.extend(sent.map(|room| (room, self.driver.state.position())));
+            }
+            19..24 => Command::Edit { by, room: of, message, text, fields: String::new() },
+            24..30 => Command::React { by, room: of, message, emoji: self.pick(&["a", "b"]).to_owned(), remove },
+            30..32 => Command::Delete { by, room: of, message },
+            32..34 => Command::Read(vec![ReadMark { ns: ns(), user: user(USER_NAMES[nth]), room: of, message }]),
+            34 => Command::Block { by, user: user(other), remove: !remove },
+            35 => Command::Describe { by, info: Some(text) },
+            36 => Command::Grant { ns: ns(), user: user(USER_NAMES[nth]), room: any },
+            37 => Command::DeleteReactions { ns: ns(), room: of, messages: vec![message], user: user(other) },
+            38 if remove => Command::DeleteRoom { ns: ns(), room: any },
+            38 => Command::Close(by),
+            _ => {
+                self.driver.stamp += 3 * DAY_MS;
+                self.driver.run_all(Vec::new());
+                Command::Sweep(self.driver.state.stale_rooms(None, 100).0)
+            }
+        };
+        self.apply_and_compare(command);
+    }
+
+    /// Applies a command to the state, and to a copy of it that has no caches.
+    fn apply_and_compare(&mut self, command: Command) {
+        let mut copy = State::load(self.driver.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
+        let batch = self.driver.next_batch(1, vec![command.clone()]);
+        let outcome = self.driver.state.apply(&batch);
+        assert_eq!((&copy.apply(&batch), copy.hash()), (&outcome, self.driver.state.hash()), "{command:?}");
+        match (command, outcome) {
+            (Command::Publish { room, .. }, BatchOutcome::Applied(done)) if done[0].is_new_message() => {
+                self.message_ids.push((room, done[0].position));
+            }
+            (Command::Sweep(_), _) => assert_eq!(self.driver.state.stale_rooms(None, 100).0, []),
+            _ => {}
+        }
+    }
+
+    fn kept_messages(&self, of: &Room) -> BTreeMap<Position, String> {
+        let (messages, _) = self.driver.state.history(&ns(), of, None, None, 100, EntryKind::Message);
+        messages.iter().map(|message| (message.position, format_message(&self.driver.state, of, message))).collect()
+    }
+
+    /// Checks that a cache has exactly the kept messages, from its oldest one on.
+    fn assert_cache(&self, of: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
+        let floor = self.driver.state.room(&ns(), of).map_or(Position(u64::MAX), |record| record.floor);
+        let mut kept = self.kept_messages(of);
+        kept.retain(|id, _| !may_lack_older || cached.keys().next().is_some_and(|first| first <= id));
+        let above: BTreeMap<_, _> = cached.clone().into_iter().filter(|(id, _)| *id > floor).collect();
+        assert_eq!(above, kept, "{of}");
+    }
+
+    /// The messages of `r` at a client that had `before` at `offset` and then gets a replay. `None` if the client has
+    /// to fetch them again.
+    fn messages_after_replay(
+        &self,
+        session: &SessionEpoch,
+        offset: Position,
+        before: &BTreeMap<Position, String>,
+    ) -> Option<BTreeMap<Position, String>> {
+        let (state, mut messages) = (&self.driver.state, before.clone());
+        let session = state
+            .session(&session.sid)
+            .filter(|_| state.joined_at(&ns(), &user("ann"), &room("r")).is_some_and(|at| at < offset))?;
+        let replay = state
+            .replay(&session, offset, state.position(), LARGE_LIMIT)
+            .ok()
+            .filter(|replay| replay.missed.is_empty())?;
+        for (_, entry) in replay.entries.iter().filter(|(of, _)| *of == room("r")) {
+            match entry.what {
+                EntryBody::Deleted { message } => _ = messages.remove(&message),
+                EntryBody::Joined | EntryBody::Left => {}
+                _ => _ = messages.insert(entry.position, format!("{} []", summarize_entry(entry))),
+            }
+        }
+        for (.., change) in replay.changes.iter().filter(|(of, ..)| *of == room("r")) {
+            let (id, text, reactions) = match change {
+                MessageChange::Edited { message, reactions } => (message.position, summarize_entry(message), reactions),
+                MessageChange::Reacted { message, reactions, .. } => {
+                    (*message, messages[message].split(' ').next()?.to_owned(), reactions)
+                }
+            };
+            messages.insert(id, format!("{text} {:?}", reactions.counts));
+        }
+        Some(messages)
+    }
+}
+
+/// Runs one history. Returns the numbers of caches that were too old, of those that were not, and of replays.
+fn run_history(seed: u64) -> [usize; 3] {
+    let driver = StateDriver::at_newest_level(|limits| limits.history_size = 6);
+    let (rng, ids) = (Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(room("r"), Position(1))]);
+    let mut run = RandomRun { driver, rng, sessions: Vec::new(), message_ids: ids };
+    run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();
+    let (mut caches, mut counts) = (BTreeMap::<Room, ClientCache>::new(), [0; 3]);
+    for _ in 0..STEP_COUNT / 15 {
+        let (session, offset, before) =
+            (run.sessions[0].clone(), run.driver.state.position(), run.kept_messages(&room("r")));
+        (0..15).for_each(|_| run.apply_random_command());
+        if let Some(messages) = run.messages_after_replay(&session, offset, &before) {
+            run.assert_cache(&room("r"), &messages, false);
+            counts[2] += 1;
+        }
+        for of in run.rooms() {
+            let (cache, limit) = (caches.entry(of.clone()).or_default(), 1 + run.rng.below(8) as usize);
+            let was_trimmed = cache.update(&run.driver.state, &of, limit);
+            run.assert_cache(&of, &cache.messages, was_trimmed);
+            counts[usize::from(!was_trimmed)] += 1;
+            // A client reads older messages with `before`.
+            cache.messages.extend(run.kept_messages(&of));
+        }
+    }
+    USER_NAMES.into_iter().for_each(|name| run.apply_and_compare(Command::DeleteUser { user: user(name) }));
+    run.driver.stamp += 8 * DAY_MS;
+    run.apply_and_compare(Command::Sweep(run.rooms().into_iter().map(|room| (ns(), room)).collect()));
+    let tables: BTreeSet<u8> = run.driver.state.pairs().map(|(key, _)| key[0]).collect();
+    assert_eq!(tables, [0x01, 0x02].into(), "seed {seed}: only single values and nodes are left");
+    counts
+}
+
+#[test]
+fn random_changes_reach_caches_and_replays_and_leave_no_rows() {
+    let counts =
+        (1..=test_size(20, 400)).map(run_history).reduce(|sum, more| [0, 1, 2].map(|nth| sum[nth] + more[nth]));
+    assert!(counts.is_some_and(|counts| counts.iter().all(|count| *count > 20)), "{counts:?}");
+}

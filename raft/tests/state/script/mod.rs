@@ -1,6 +1,0 @@
-//! Runners of the golden scripts, one for each script language.
-
-pub mod keys;
-pub mod snapshot;
-pub mod state;
-pub mod words;

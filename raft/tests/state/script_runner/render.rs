@@ -1,0 +1,124 @@
+//! Replies, effects and entries as text, for the output of the scripts.
+
+use moim_raft::command::{
+    AttachedSession, Effect, EntryBody, MessageChange, Reply, Room, RoomEntry, SessionEpoch, Sid, Stamp,
+};
+
+/// Time at which every script begins.
+pub const START_TIME: Stamp = 1_700_000_000_000;
+
+pub fn format_time(at: Stamp) -> String {
+    format!("{}s", (at.saturating_sub(START_TIME)) as f64 / 1000.0)
+}
+
+pub fn session_name(sid: &Sid) -> &str {
+    sid.as_str().trim_end_matches('_')
+}
+
+pub fn format_epoch(epoch: &SessionEpoch) -> String {
+    format!("{}#{}", session_name(&epoch.sid), epoch.generation)
+}
+
+pub fn format_rooms(rooms: &[Room]) -> String {
+    format!("[{}]", rooms.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+}
+
+pub fn format_reply(reply: &Reply) -> String {
+    match reply {
+        Reply::Done => "done".to_owned(),
+        Reply::Refused(why) => format!("refused: {why:?}"),
+        Reply::Seated { generation, first } => format!("generation {generation}, first position {}", first.0),
+        Reply::Joined { count } => format!("{count} members"),
+        Reply::Published { position, at } => format!("id {}, at {}", position.0, format_time(*at)),
+        Reply::Unfinished => "unfinished".to_owned(),
+        Reply::Direct { room, position, .. } => format!("id {}, in {}", position.0, format_rooms(room.as_slice())),
+        Reply::Edited { message, at } => format!("id {}, edited at {}", message.0, format_time(*at)),
+        Reply::Reacted(counts) => format!("{counts:?}"),
+    }
+}
+
+pub fn format_entry(entry: &RoomEntry) -> String {
+    let (position, user) = (entry.position.0, entry.user.name().unwrap_or("the server"));
+    match &entry.what {
+        EntryBody::Message { text, mid: None } => format!("{position} {user}: {text}"),
+        EntryBody::Message { text, mid: Some(mid) } => format!("{position} {user}: {text} (mid {mid})"),
+        EntryBody::Joined => format!("{position} {user} joined"),
+        EntryBody::Left => format!("{position} {user} left"),
+        EntryBody::Object { text, fields, .. } => format!("{position} {user}: {text} with {fields}"),
+        EntryBody::Deleted { message } => format!("{position} message {} is deleted", message.0),
+        EntryBody::Changed { text, edited: None, .. } => format!("{position} {user}: {text}"),
+        EntryBody::Changed { text, edited: Some(at), .. } => {
+            format!("{position} {user}: {text} (edited at {})", format_time(*at))
+        }
+    }
+}
+
+pub fn format_change(change: &MessageChange) -> String {
+    match change {
+        MessageChange::Edited { message, .. } => format_entry(message),
+        MessageChange::Reacted { message, reactions, .. } => {
+            format!("message {} has {:?}, own: {:?}", message.0, reactions.counts, reactions.mine)
+        }
+    }
+}
+
+pub fn format_effect(effect: &Effect) -> String {
+    match effect {
+        Effect::Seated(attached) => format_seated(attached),
+        Effect::Unseated { holder: whose, why, .. } => format!("{} has no seat any more: {why:?}", format_epoch(whose)),
+        Effect::Member { user, room, joined: true, .. } => format!("{user}'s sessions receive in {room}"),
+        Effect::Member { user, room, joined: false, .. } => format!("{user}'s sessions receive no longer in {room}"),
+        Effect::Granted { user, room, .. } => format!("{user}'s sessions need no right in {room}"),
+        Effect::Entered { sid, room, entered: true, .. } => format!("{} alone receives in {room}", session_name(sid)),
+        Effect::Entered { sid, room, entered: false, .. } => {
+            format!("{} alone receives no longer in {room}", session_name(sid))
+        }
+        Effect::Silenced { sid, room, silenced: true, .. } => {
+            format!("{} alone receives no longer in {room}, where its user stays", session_name(sid))
+        }
+        Effect::Silenced { sid, room, silenced: false, .. } => {
+            format!("{} receives in {room} again", session_name(sid))
+        }
+        Effect::Entry { room, entry: what, .. } => format!("to {room}: {}", format_entry(what)),
+        Effect::RoomDeleted { room, entry: what, .. } => {
+            format!("to {}'s sessions in {room}: {}", what.user, format_entry(what))
+        }
+        Effect::Changed { room, change: what, .. } => format!("to {room}: {}", format_change(what)),
+        Effect::Marked { mark, .. } => {
+            format!("to {}'s sessions: {} is read up to {}", mark.user, mark.room, mark.message.0)
+        }
+        Effect::Down { node, incarnation } => format!("n{node}/{incarnation} is down"),
+        Effect::Up { node, incarnation } => format!("n{node}/{incarnation} is up"),
+        Effect::SocketRooms { .. } | Effect::Broadcast { .. } => format!("{effect:?}"),
+        Effect::Draining { node, draining: true } => format!("n{node} drains"),
+        Effect::Draining { node, draining: false } => format!("n{node} drains no longer"),
+        Effect::Presence { user, rooms: notified, online, .. } => {
+            format!("to {}: {user} is {}", format_rooms(notified), if *online { "online" } else { "offline" })
+        }
+        #[allow(unreachable_patterns, reason = "effects that no script of today has")]
+        other => format!("{other:?}"),
+    }
+}
+
+fn format_seated(attached: &AttachedSession) -> String {
+    let AttachedSession { holder: whose, node, incarnation, user, rooms: joined, entered, silenced, granted, .. } =
+        attached;
+    let mut text =
+        format!("{} of {user} gets a seat on n{node}/{incarnation}, in {}", format_epoch(whose), format_rooms(joined));
+    if !entered.is_empty() {
+        text += &format!(", entered {}", format_rooms(entered));
+    }
+    if !silenced.is_empty() {
+        text += &format!(", silent in {}", format_rooms(silenced));
+    }
+    if !granted.is_empty() {
+        text += &format!(", without a right in {}", format_rooms(granted));
+    }
+    if let Some(gap) = attached.gap_ms {
+        text += &format!(", after {} s", gap as f64 / 1000.0);
+    }
+    if attached.is_kept {
+        text += ", with its connection";
+    }
+    text
+}

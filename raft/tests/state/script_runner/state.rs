@@ -1,0 +1,398 @@
+//! The language of the state machine's scripts.
+//!
+//! Each command is a batch of its own. The node that holds the session proposes it, or the one given by `from=N`. The output has
+//! its position and reply, then its effects (`»`), then the keys that were added (`+`), changed (`~`) and deleted (`-`).
+//!
+//! `away` lists the users that are away, and `offline late` proposes `Offline` for those that the last `away` has
+//! found.
+
+mod chat;
+
+use std::{collections::BTreeMap, error::Error};
+
+use goldenscript::{ArgumentConsumer, Command as Line, Runner};
+use moim_raft::{
+    command::{
+        AwayUser, Batch, Command, Generation, Limits, Namespace, NodeInfo, Position, Room, RoomEntry, SessionEpoch,
+        Sid, User,
+    },
+    state::{Ban, BatchOutcome, EndedSession, State, read::EntryKind, replay::ReplayLimit},
+};
+
+use super::{keys, render};
+
+pub struct StateScript {
+    state: State,
+    stamp: u64,
+    /// Incarnation and last sequence of each node.
+    nodes: BTreeMap<u64, (u64, u64)>,
+    last_batch: Option<Batch>,
+    /// Users that `away` has found.
+    away: Vec<AwayUser>,
+}
+
+impl Default for StateScript {
+    fn default() -> Self {
+        Self {
+            state: State::default(),
+            stamp: render::START_TIME,
+            nodes: BTreeMap::new(),
+            last_batch: None,
+            away: Vec::new(),
+        }
+    }
+}
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Arguments of a line.
+struct Arguments<'a>(ArgumentConsumer<'a>);
+
+impl Arguments<'_> {
+    fn next(&mut self, what: &str) -> Result<String> {
+        Ok(self.0.next_pos().ok_or_else(|| format!("{what} is missing"))?.value.clone())
+    }
+
+    fn number(&mut self, what: &str) -> Result<u64> {
+        Ok(self.next(what)?.parse()?)
+    }
+
+    fn node(&mut self) -> Result<u64> {
+        Ok(self.next("a node")?.trim_start_matches('n').parse()?)
+    }
+
+    fn room(&mut self) -> Result<Room> {
+        Ok(Room::new(self.next("a room")?).ok_or("not a room")?)
+    }
+
+    fn user(&mut self) -> Result<User> {
+        user(&self.next("a user")?)
+    }
+
+    fn flag(&mut self, name: &str) -> bool {
+        self.0.rest_pos().iter().any(|word| word.value == name)
+    }
+
+    fn lookup(&mut self, key: &str) -> Option<String> {
+        self.0.lookup(key).map(|argument| argument.value.clone())
+    }
+}
+
+fn ns() -> Namespace {
+    Namespace::new("/").expect("a name")
+}
+
+fn user(name: &str) -> Result<User> {
+    Ok(User::new(name).ok_or("not a user")?)
+}
+
+fn sid(name: &str) -> Result<Sid> {
+    Ok(Sid::parse(&format!("{name:_<20}")).ok_or("not a session")?)
+}
+
+fn pid(name: &str) -> [u8; 32] {
+    let mut pid = [0; 32];
+    pid[..name.len()].copy_from_slice(name.as_bytes());
+    pid
+}
+
+impl StateScript {
+    /// Parses a session, at its current generation or at the one given by `generation=`.
+    fn parse_epoch(&self, args: &mut Arguments) -> Result<SessionEpoch> {
+        let sid = sid(&args.next("a session")?)?;
+        let now = self.state.session(&sid).map_or(1, |session| session.generation);
+        let generation: Generation = args.lookup("generation").map_or(Ok(now), |text| text.parse())?;
+        Ok(SessionEpoch { sid, generation })
+    }
+
+    fn parse_epochs(&self, args: &mut Arguments) -> Result<Vec<SessionEpoch>> {
+        let mut epochs = vec![self.parse_epoch(args)?];
+        while let Ok(epoch) = self.parse_epoch(args) {
+            epochs.push(epoch);
+        }
+        Ok(epochs)
+    }
+
+    /// Parses the command of a line, and returns it with the node that proposes it unless the line names another.
+    /// `None` if the line is a query.
+    fn parse_command(&self, line: &str, args: &mut Arguments) -> Result<Option<(u64, Command)>> {
+        let held = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
+        let in_room = |args: &mut Arguments, command: fn(SessionEpoch, Room) -> Command| -> Result<(u64, Command)> {
+            let by = self.parse_epoch(args)?;
+            Ok((held(&by), command(by, args.room()?)))
+        };
+        Ok(Some(match line {
+            "down" => {
+                let node = args.node()?;
+                let now = self.nodes.get(&node).map_or(0, |(incarnation, _)| *incarnation);
+                let incarnation = args.lookup("incarnation").map_or(Ok(now), |text| text.parse())?;
+                (1, Command::Down { node, incarnation })
+            }
+            "remove" => (1, Command::Removed { node: args.node()? }),
+            "open" => {
+                let name = args.next("a session")?;
+                let (user, guest) = (args.user()?, args.flag("guest"));
+                (1, Command::Open { sid: sid(&name)?, ns: ns(), user, guest, pid: pid(&name) })
+            }
+            "resume" => {
+                let read = self.parse_epoch(args)?;
+                let whose = self.state.session(&read.sid).map(|session| session.user);
+                let user = args.lookup("user").map_or(whose.ok_or("whose?".into()), |name| user(&name))?;
+                let pid = pid(&args.lookup("pid").unwrap_or_else(|| render::session_name(&read.sid).to_owned()));
+                let ns = args.lookup("ns").map_or(Some(ns()), Namespace::new).ok_or("not a namespace")?;
+                (1, Command::Resume { read, ns, user, pid })
+            }
+            "keep" => {
+                let by = self.parse_epoch(args)?;
+                (held(&by), Command::Keep(by))
+            }
+            "lose" => (1, Command::Lost(self.parse_epochs(args)?)),
+            "expire" => (1, Command::Expire(self.parse_epochs(args)?)),
+            "close" => {
+                let by = self.parse_epoch(args)?;
+                (held(&by), Command::Close(by))
+            }
+            "join" => in_room(args, |by, room| Command::Join { by, room })?,
+            "leave" => in_room(args, |by, room| Command::Leave { by, room })?,
+            "enter" => in_room(args, |by, room| Command::Enter { by, room })?,
+            "exit" => in_room(args, |by, room| Command::Exit { by, room })?,
+            "say" => {
+                let (by, room, text) = (self.parse_epoch(args)?, args.room()?, args.next("a text")?);
+                let mid = args.lookup("mid");
+                match args.lookup("fields") {
+                    Some(fields) => (held(&by), Command::PublishObject { by, room, text, fields, mid }),
+                    None => (held(&by), Command::Publish { by, room, text, mid }),
+                }
+            }
+            "note" => {
+                let (by, note) = (self.parse_epoch(args)?, args.next("a note")?);
+                (held(&by), Command::Note { by, note: note.into_bytes() })
+            }
+            "await" => {
+                let by = self.parse_epoch(args)?;
+                (held(&by), Command::AwaitEnd(by))
+            }
+            "take" => (1, Command::TakeEnds(vec![sid(&args.next("a session")?)?])),
+            "handled" => (1, Command::ForgetEnds(vec![sid(&args.next("a session")?)?])),
+            "disconnect" => (1, Command::Disconnect { user: args.user()? }),
+            "ban" => {
+                let (user, reason) = (args.user()?, args.lookup("reason").unwrap_or_default());
+                let for_ms = args.lookup("for").map(|ms| ms.parse()).transpose()?;
+                (1, Command::Ban { user, for_ms, reason })
+            }
+            "unban" => (1, Command::Unban { user: args.user()? }),
+            "grant" => (1, Command::Grant { ns: ns(), user: args.user()?, room: args.room()? }),
+            "revoke" => (1, Command::Revoke { ns: ns(), user: args.user()?, room: args.room()? }),
+            "post" => {
+                let (room, text) = (args.room()?, args.next("a text")?);
+                let user = args.lookup("user").map_or(Ok(User::SERVER), |name| user(&name))?;
+                let (fields, mid) = (args.lookup("fields").unwrap_or_default(), args.lookup("mid"));
+                (1, Command::Post { ns: ns(), room, user, text, fields, mid })
+            }
+            "delete" => {
+                let room = args.room()?;
+                let mut entries = vec![Position(args.number("a position")?)];
+                while let Ok(position) = args.number("a position") {
+                    entries.push(Position(position));
+                }
+                (1, Command::DeleteEntries { ns: ns(), room, entries })
+            }
+            "delete_room" => (1, Command::DeleteRoom { ns: ns(), room: args.room()? }),
+            "delete_user" => (1, Command::DeleteUser { user: args.user()? }),
+            "limits" => (1, Command::SetLimits(parse_limits(args)?)),
+            "level" => (1, Command::SetLevel(args.number("a level")? as u16)),
+            "drain" => (args.node()?, Command::TakeDrain { force: args.flag("force") }),
+            "undrain" => {
+                let node = args.node()?;
+                match args.lookup("incarnation") {
+                    Some(incarnation) => (1, Command::Undrain { node, incarnation: incarnation.parse()? }),
+                    None => (1, Command::EndDrain { node }),
+                }
+            }
+            "offline" if args.flag("late") => (1, Command::Offline(self.away.clone())),
+            "offline" => (1, Command::Offline(self.state.away_users(&self.state.lost_sessions()))),
+            "forget" => (1, Command::ForgetMids(self.state.users_with_old_mids(None, 100).0)),
+            "sweep" => (1, Command::Sweep(self.state.stale_rooms(None, 100).0)),
+            _ => return Ok(self.parse_chat_command(line, args)?.map(|command| (1, command))),
+        }))
+    }
+
+    fn propose(&mut self, name: &str, node: u64, command: Command) -> Result<String> {
+        let (incarnation, sequence) = self.nodes.get_mut(&node).ok_or("that node was not started")?;
+        *sequence += 1;
+        let (incarnation, sequence) = (*incarnation, *sequence);
+        Ok(self.apply(name, Batch { node, incarnation, sequence, stamp: self.stamp, commands: vec![command] }))
+    }
+
+    fn apply(&mut self, name: &str, batch: Batch) -> String {
+        let before = keys::state_pairs(&self.state);
+        let outcome = self.state.apply(&batch);
+        let mut lines = match outcome {
+            BatchOutcome::Skipped(why) => vec![format!("{name}: skipped, {why:?}")],
+            BatchOutcome::Applied(commands) => commands
+                .iter()
+                .flat_map(|done| {
+                    let reply = format!("{} {name}: {}", done.position.0, render::format_reply(&done.reply));
+                    [reply]
+                        .into_iter()
+                        .chain(done.effects.iter().map(|effect| format!("  » {}", render::format_effect(effect))))
+                })
+                .collect(),
+        };
+        let changes = keys::changed_keys(&before, &keys::state_pairs(&self.state));
+        let starts =
+            matches!(batch.commands[..], [Command::Started(_) | Command::Down { .. } | Command::Removed { .. }]);
+        // Every batch changes its node's sequence and the two counters, so these are left out.
+        let of_every_batch = [format!("nodes {}", batch.node), "meta position".to_owned(), "meta clock".to_owned()];
+        let is_shown = |change: &String| !of_every_batch[usize::from(starts)..].iter().any(|key| change.ends_with(key));
+        lines.extend(changes.into_iter().filter(is_shown).map(|change| format!("  {change}")));
+        self.last_batch = Some(batch);
+        lines.join("\n")
+    }
+
+    fn run_query(&self, line: &str, args: &mut Arguments) -> Result<String> {
+        Ok(match line {
+            "rooms" => {
+                let session = self.state.session(&sid(&args.next("a session")?)?).ok_or("no such session")?;
+                render::format_rooms(&self.state.rooms_of_session(&session))
+            }
+            "sids" => {
+                let sids = self.state.sids_in_room(&ns(), &args.room()?);
+                format!("[{}]", sids.iter().map(render::session_name).collect::<Vec<_>>().join(" "))
+            }
+            "members" => join_lines(
+                self.state.members(&ns(), &args.room()?, None, 100).iter().map(ToString::to_string).collect(),
+            ),
+            "history" => {
+                let (found, _) = self.state.history(&ns(), &args.room()?, None, None, 100, EntryKind::Any);
+                join_lines(found.iter().map(render::format_entry).collect())
+            }
+            "replay" => {
+                let session = self.state.session(&sid(&args.next("a session")?)?).ok_or("no such session")?;
+                let (offset, all) = (args.number("an offset")?, ReplayLimit { entries: 100, bytes: 1 << 20 });
+                match self.state.replay(&session, Position(offset), self.state.position(), all) {
+                    Ok(replay) => {
+                        let entry =
+                            |(room, entry): &(Room, RoomEntry)| format!("{room}: {}", render::format_entry(entry));
+                        let omitted = replay.untold.iter().map(|room| format!("{room}: who came and went is left out"));
+                        join_lines(
+                            replay
+                                .entries
+                                .iter()
+                                .map(entry)
+                                .chain(omitted)
+                                .chain(chat::format_changes(&replay))
+                                .collect(),
+                        )
+                    }
+                    Err(why) => format!("refused: {}", why.as_str()),
+                }
+            }
+            "bans" => {
+                let ban = |(user, ban): (User, Ban)| {
+                    format!(
+                        "{user}: {:?} until {}",
+                        ban.reason,
+                        ban.until.map_or("unbanned".to_owned(), render::format_time)
+                    )
+                };
+                join_lines(self.state.bans_after(None).map(ban).collect())
+            }
+            "entries_of" => {
+                let (found, _) = self.state.scan_user_entries(&args.user()?, None, 100);
+                join_lines(
+                    found.iter().map(|((_, room), entry)| format!("{room}: {}", render::format_entry(entry))).collect(),
+                )
+            }
+            "noted" => {
+                let note = self.state.session_note(&sid(&args.next("a session")?)?);
+                note.map_or("nothing".to_owned(), |note| String::from_utf8_lossy(&note).into_owned())
+            }
+            "ends" => {
+                let end = |end: EndedSession| {
+                    let taken =
+                        end.taken.map_or("nobody".to_owned(), |(node, incarnation)| format!("n{node}/{incarnation}"));
+                    let (session, rooms) = (render::session_name(&end.sid), render::format_rooms(&end.rooms));
+                    format!("{session} of {} in {rooms}: {:?}, taken by {taken}", end.user, end.why)
+                };
+                join_lines(self.state.session_ends_after(None).map(end).collect())
+            }
+            "deploy" => {
+                let deploy = self.state.last_deploy().ok_or("there was no deploy")?;
+                let nodes: Vec<String> = deploy.nodes.iter().map(|drained| format!("n{}", drained.node)).collect();
+                format!(
+                    "{}: {} moved, {} recovered, {} lost, {} away, gaps {:?}",
+                    nodes.join(" "),
+                    deploy.moved,
+                    deploy.recovered,
+                    deploy.lost,
+                    deploy.away_sessions(),
+                    deploy.gaps
+                )
+            }
+            "lost" => join_lines(self.state.lost_sessions().iter().map(render::format_epoch).collect()),
+            "online" => self.state.is_online(&ns(), &args.user()?).to_string(),
+            "hash" => format!("{:032x}", self.state.hash()),
+            _ => self.run_chat_query(line, args)?,
+        })
+    }
+}
+
+fn join_lines(names: Vec<String>) -> String {
+    if names.is_empty() { "none".to_owned() } else { names.join("\n") }
+}
+
+fn parse_limits(args: &mut Arguments) -> Result<Limits> {
+    let mut limits = Limits::default();
+    for argument in args.0.rest_key() {
+        let value = argument.parse()?;
+        *match argument.name() {
+            "history_size" => &mut limits.history_size,
+            "history_ttl" => &mut limits.history_ttl_ms,
+            "mid_window" => &mut limits.mid_window_ms,
+            "mids_per_user" => &mut limits.mids_per_user,
+            "rooms_per_user" => &mut limits.rooms_per_user,
+            "sessions_per_user" => &mut limits.sessions_per_user,
+            "presence_limit" => &mut limits.presence_limit,
+            other => return Err(format!("{other} is no limit").into()),
+        } = value;
+    }
+    Ok(limits)
+}
+
+impl Runner for StateScript {
+    fn run(&mut self, line: &Line) -> Result<String> {
+        let mut args = Arguments(line.consume_args());
+        match line.name.as_str() {
+            "start" => {
+                let node = args.node()?;
+                let (incarnation, sequence) = self.nodes.entry(node).or_default();
+                (*incarnation, *sequence) = (*incarnation + 1, 0);
+                return self.propose("start", node, Command::Started(NodeInfo::default()));
+            }
+            "wait" => {
+                self.stamp += args.number("milliseconds")?;
+                return Ok(String::new());
+            }
+            "back" => {
+                self.stamp -= args.number("milliseconds")?;
+                return Ok(String::new());
+            }
+            "away" => {
+                self.away = self.state.away_users(&self.state.lost_sessions());
+                return Ok(join_lines(self.away.iter().map(|away| away.user.to_string()).collect()));
+            }
+            "again" => {
+                let mut batch = self.last_batch.clone().ok_or("there was none before")?;
+                batch.sequence += args.lookup("ahead").map_or(Ok(0), |text| text.parse::<u64>())?;
+                return Ok(self.apply("again", batch));
+            }
+            _ => {}
+        }
+        let from = args.lookup("from").map(|node| node.trim_start_matches('n').parse()).transpose()?;
+        match self.parse_command(&line.name, &mut args)? {
+            Some((node, command)) => self.propose(&line.name, from.unwrap_or(node), command),
+            None => self.run_query(&line.name, &mut args),
+        }
+    }
+}

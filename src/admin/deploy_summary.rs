@@ -1,0 +1,59 @@
+//! The last deploy, as the cluster has recorded it: what clients noticed while nodes were restarted.
+
+use moim_raft::{
+    command::Stamp,
+    state::{self, State},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Deploy {
+    /// Names of the nodes in the order of their restarts.
+    nodes: Vec<String>,
+    /// Start time, in milliseconds since the Unix epoch.
+    at: Stamp,
+    took_ms: u64,
+    /// True while one of the nodes is draining or restarting.
+    running: bool,
+    /// Sessions that lost their connection because of the deploy: `recovered` + `lost` + `away`.
+    moved: u64,
+    recovered: u64,
+    lost: u64,
+    away: u64,
+    /// Time without a connection. `null` if no client had to wait.
+    gap_ms: Option<Gap>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "GapMs")]
+struct Gap {
+    p50: u64,
+    p99: u64,
+    max: u64,
+}
+
+impl Deploy {
+    pub fn of(state: &State) -> Option<Self> {
+        let deploy = state.last_deploy()?;
+        // Nodes that were removed since have no name any more, as after a recovery from a lost majority.
+        let named = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
+        let nodes: Vec<_> = deploy.nodes.iter().filter_map(named).collect();
+        let at = nodes.first().map_or(deploy.changed, |(_, since)| *since);
+        Some(Self {
+            nodes: nodes.into_iter().map(|(name, _)| name).collect(),
+            at: state.time_of_day_at(at),
+            took_ms: deploy.changed.saturating_sub(at),
+            running: state.drain_token().is_some(),
+            moved: deploy.moved,
+            recovered: deploy.recovered,
+            lost: deploy.lost,
+            away: deploy.away_sessions(),
+            gap_ms: gap_percentiles(&deploy),
+        })
+    }
+}
+
+fn gap_percentiles(deploy: &state::Deploy) -> Option<Gap> {
+    Some(Gap { p50: deploy.gap_ms(50)?, p99: deploy.gap_ms(99)?, max: deploy.longest_ms? })
+}

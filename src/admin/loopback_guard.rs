@@ -1,0 +1,153 @@
+//! Guard for requests that need no token: they must come from a tool on this machine, and not from a web page of
+//! another site.
+//!
+//! The port listens only on loopback if there are no tokens (the configuration is checked for that). A browser on this
+//! machine could still send requests of a foreign page there. So the `Host` must be a loopback name, because an
+//! attacker can point any other name at 127.0.0.1 (DNS rebinding). Requests whose headers name another origin or site
+//! are refused too (CSRF), unless a node of the same cluster served the page.
+
+use http::{HeaderMap, Uri, header};
+
+/// Refuses a request that may come from another site, and returns the reason. `is_page` is true if its origin is a node
+/// of this cluster.
+pub fn check_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'static str> {
+    let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default());
+    let named = uri.authority().map(http::uri::Authority::as_str);
+    let hosts: Vec<&str> = text(header::HOST).chain(named).collect();
+    if hosts.is_empty() || !hosts.iter().all(|host| is_loopback(host)) {
+        return Err("without a token the admin port needs a loopback name as Host: 127.0.0.1, [::1] or localhost");
+    }
+    if is_page && text(header::ORIGIN).all(|origin| authority(origin).is_some_and(is_loopback)) {
+        return Ok(());
+    }
+    if !text(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
+        return Err("a page of another origin may not send requests to the admin port");
+    }
+    if text(header::HeaderName::from_static("sec-fetch-site")).any(|site| site.eq_ignore_ascii_case("cross-site")) {
+        return Err("a page of another site may not send requests to the admin port");
+    }
+    Ok(())
+}
+
+/// True if the page was served by this port: its origin then equals the `Host`. Pages from other ports of this machine
+/// are foreign too.
+fn is_same_origin(origin: &str, hosts: &[&str]) -> bool {
+    authority(origin).is_some_and(|authority| hosts.iter().all(|host| host.eq_ignore_ascii_case(authority)))
+}
+
+fn authority(origin: &str) -> Option<&str> {
+    origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))
+}
+
+/// True for `host` or `host:port` if the host is `localhost` or a loopback address.
+fn is_loopback(authority: &str) -> bool {
+    let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if is_port(port) => host,
+        _ => authority,
+    };
+    let v6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    match v6 {
+        Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok_and(|address| address.is_loopback()),
+        None => {
+            host.eq_ignore_ascii_case("localhost")
+                || host.parse::<std::net::Ipv4Addr>().is_ok_and(|address| address.is_loopback())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_allowed(uri: &str, headers: &[(&'static str, &str)]) -> bool {
+        is_allowed_for(uri, headers, false)
+    }
+
+    fn is_allowed_for(uri: &str, headers: &[(&'static str, &str)], is_page: bool) -> bool {
+        let headers = headers.iter().map(|(name, value)| {
+            (header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"))
+        });
+        check_request(
+            &uri.parse().expect("a URI"),
+            &headers.fold(HeaderMap::new(), |mut map, (name, value)| {
+                map.append(name, value);
+                map
+            }),
+            is_page,
+        )
+        .is_ok()
+    }
+
+    #[test]
+    fn only_a_loopback_host_is_admitted() {
+        for good in ["localhost", "LOCALHOST:3100", "127.0.0.1", "127.0.0.1:3100", "127.9.9.9:1", "[::1]", "[::1]:3100"]
+        {
+            assert!(is_allowed("/", &[("host", good)]), "{good}");
+        }
+        let bad = [
+            "",
+            "moim.example",
+            "127.0.0.1.moim.example",
+            "localhost.example:3100",
+            "10.0.0.1",
+            "0.0.0.0",
+            "::1",
+            "[::2]",
+            "[::1",
+            "user@localhost",
+            "localhost:x",
+            "localhost:",
+            "127.1",
+            "2130706433",
+            "localhost.",
+            "é",
+        ];
+        for bad in bad {
+            assert!(!is_allowed("/", &[("host", bad)]), "{bad}");
+        }
+        assert!(!is_allowed("/", &[]), "a request must name its host");
+        assert!(!is_allowed("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
+        assert!(!is_allowed("http://moim.example/", &[("host", "localhost")]), "also the one in the request line");
+    }
+
+    #[test]
+    fn cross_origin_request_is_refused() {
+        let host = ("host", "127.0.0.1:3100");
+        for (good, origin) in [
+            ("127.0.0.1:3100", "http://127.0.0.1:3100"),
+            ("localhost", "https://LOCALHOST"),
+            ("[::1]:8080", "http://[::1]:8080"),
+        ] {
+            assert!(is_allowed("/", &[("host", good), ("origin", origin)]), "{origin}");
+        }
+        let bad = [
+            "null",
+            "",
+            "http://moim.example",
+            "http://127.0.0.1.moim.example:3100",
+            "file://",
+            "ftp://127.0.0.1:3100",
+            "127.0.0.1:3100",
+            // Pages from other ports of this machine, such as the chat page.
+            "http://127.0.0.1:3000",
+            "http://127.0.0.1",
+            "http://localhost:3100",
+        ];
+        for bad in bad {
+            assert!(!is_allowed("/", &[host, ("origin", bad)]), "{bad}");
+        }
+        for (site, good) in [("same-origin", true), ("same-site", true), ("none", true), ("cross-site", false)] {
+            assert_eq!(is_allowed("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
+        }
+    }
+    #[test]
+    fn dashboard_of_this_cluster_is_admitted_only_from_loopback() {
+        let page = |host, origin| {
+            is_allowed_for("/", &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")], true)
+        };
+        assert!(page("127.0.0.1:3100", "http://127.0.0.2:3100"));
+        assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name may lead anywhere");
+        assert!(!page("node1.example:3100", "http://127.0.0.1:3100"), "the host counts all the same");
+    }
+}

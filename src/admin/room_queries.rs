@@ -1,0 +1,203 @@
+//! Queries for namespaces, and for rooms with their users.
+
+use std::collections::HashMap;
+
+use moim_raft::{
+    NodeId, Store,
+    command::{Namespace, Room, Sid, User},
+    state::{RoomRecord, Session, State, listing::SessionCounts},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::task::yield_now;
+
+use super::request_response::{AdminFailure, Answer, NameInPath, ReadRequest, SCAN_BATCH, scan_page};
+
+pub(super) type ReadResult<T> = Result<Answer<T>, AdminFailure>;
+
+#[derive(Serialize, JsonSchema)]
+pub struct Namespaces {
+    namespaces: Vec<NamespaceRow>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NamespaceRow {
+    ns: Namespace,
+    rooms: usize,
+    /// Users that have a session.
+    users: usize,
+    /// All sessions: attached ones, and those that are waiting for their client to return.
+    sids: usize,
+    /// Attached sessions.
+    sockets: usize,
+}
+
+/// `GET /v1/namespaces`. Counting is done in batches, so some counts may be slightly newer than `applied`.
+pub async fn list_namespaces(read: ReadRequest) -> Answer<Namespaces> {
+    let store = &read.node.store;
+    let found = read.read_state(|state| (state.namespaces(), state.lost_sessions()));
+    let (names, lost) = &found.data;
+    let mut detached: HashMap<Namespace, usize> = HashMap::new();
+    for part in lost.chunks(SCAN_BATCH) {
+        store.read(|state| {
+            let sessions = part.iter().filter_map(|epoch| state.session(&epoch.sid));
+            sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
+        });
+        yield_now().await;
+    }
+    let mut namespaces = Vec::new();
+    for ns in names {
+        let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, SCAN_BATCH)).await;
+        let mut sids = 0;
+        let users =
+            count_in_batches(store, |state, after| state.count_users(ns, after, SCAN_BATCH, |of_user| sids += of_user));
+        let users = users.await;
+        let sockets = sids.saturating_sub(detached.get(ns).copied().unwrap_or(0));
+        namespaces.push(NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets });
+    }
+    found.map(|_| Namespaces { namespaces })
+}
+
+/// Counts in batches, so that apply can continue between them. Each batch returns the name after which the next one
+/// begins.
+async fn count_in_batches(
+    store: &Store,
+    mut part: impl FnMut(&State, Option<&str>) -> (usize, Option<String>),
+) -> usize {
+    let (mut count, mut next) = store.read(|state| part(state, None));
+    while let Some(after) = next {
+        yield_now().await;
+        let (more, then) = store.read(|state| part(state, Some(&after)));
+        (count, next) = (count + more, then);
+    }
+    count
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Rooms {
+    rooms: Vec<RoomRow>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<Room>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RoomRow {
+    room: Room,
+    members: u64,
+    /// Sessions that receive the room's messages.
+    sids: usize,
+    /// Number of entries in its history.
+    entries: u64,
+    /// The users of a direct conversation. Left out for any other room.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    direct: Option<Vec<User>>,
+}
+
+impl RoomRow {
+    async fn of(store: &Store, ns: &Namespace, room: Room, record: &RoomRecord, known: &mut SessionCounts) -> Self {
+        let members =
+            count_in_batches(store, |state, after| state.count_members_sids(ns, &room, after, SCAN_BATCH, known));
+        let sids = members.await;
+        let entered = count_in_batches(store, |state, after| state.count_entered_sids(ns, &room, after, SCAN_BATCH));
+        let silent = count_in_batches(store, |state, after| state.count_silenced_sids(ns, &room, after, SCAN_BATCH));
+        // Sessions may come and go between these counts, so the subtraction must not underflow.
+        let sids = (sids + entered.await).saturating_sub(silent.await);
+        let (entries, direct) =
+            store.read(|state| (state.count_entries(ns, &room, record), state.conversation(ns, &room)));
+        Self { room, members: record.members, sids, entries, direct: direct.map(|conversation| conversation.users) }
+    }
+}
+
+/// `GET /v1/rooms?ns=&prefix=&limit=&after=`: rooms by name. The sessions of a room are counted in batches, so some
+/// counts may be slightly newer than `applied`.
+pub async fn list_rooms(read: ReadRequest) -> ReadResult<Rooms> {
+    let (ns, limit) = (read.ns()?, read.params.limit()?);
+    let prefix = read.params.get("prefix").unwrap_or_default();
+    let after = read.params.name("after", |text| Room::new(text))?;
+    let named = read.read_page(after, limit, |state, after, limit| {
+        let (rooms, next) = scan_page(state.rooms_after(&ns, prefix, after), limit, |row| Some(row.clone()));
+        (rooms, next.map(|(room, _)| room))
+    });
+    let named = named.await;
+    let (mut rooms, mut known) = (Vec::new(), SessionCounts::default());
+    for (room, record) in &named.data.0 {
+        rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut known).await);
+        yield_now().await;
+    }
+    Ok(named.map(|(_, next)| Rooms { rooms, next }))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct OneRoom {
+    #[serde(flatten)]
+    row: RoomRow,
+    ns: Namespace,
+    users: Vec<Present>,
+    /// Sessions of these users. The first page also has the sessions that entered the room individually.
+    sids: Vec<Place>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<User>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Present {
+    user: User,
+    online: bool,
+}
+
+/// A session, its user and its node.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Place {
+    sid: Sid,
+    user: User,
+    node: String,
+    pub(super) attached: bool,
+}
+
+impl Place {
+    pub(super) fn of(state: &State, session: &Session) -> Self {
+        let (sid, user) = (session.sid.clone(), session.user.clone());
+        Self { sid, user, node: node_name(state, session.node), attached: state.is_attached(session) }
+    }
+}
+
+/// Name of a node, or its id if the node was removed.
+fn node_name(state: &State, id: NodeId) -> String {
+    state.node(id).map_or_else(|| id.to_string(), |node| node.info.name)
+}
+
+/// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room, with its users in pages. The total number of sessions is counted
+/// slightly later than the rest.
+pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<OneRoom> {
+    let (ns, limit) = (read.ns()?, read.params.limit()?);
+    let after = read.params.name("after", |text| User::new(text))?;
+    let found = read.read_or_not_found("room", |state| {
+        let room = state.resolve_room(&ns, Room::new(name)?);
+        let record = state.room(&ns, &room)?;
+        // Only the first page lists the sessions that entered individually.
+        let entered = if after.is_none() { state.sids_entered(&ns, &room, None, limit) } else { Vec::new() };
+        Some((room, record, entered))
+    })?;
+    let (room, record, entered) = &found.data;
+    let store = &read.node.store;
+    let mut sids = Vec::new();
+    for part in entered.chunks(SCAN_BATCH) {
+        let session_row = |state: &State, sid| Some(Place::of(state, &state.session(sid)?));
+        store.read(|state| sids.extend(part.iter().filter_map(|sid| session_row(state, sid))));
+        yield_now().await;
+    }
+    let members = read.read_page(after, limit, |state, after, limit| {
+        let members = state.members(&ns, room, after, limit.min(SCAN_BATCH) + 1).into_iter();
+        scan_page(members, limit, |user| {
+            let mut sessions = state.sessions_of(&ns, user);
+            sessions.retain(|session| !state.is_silenced(&ns, room, &session.sid));
+            sids.extend(sessions.iter().map(|session| Place::of(state, session)));
+            Some(Present { online: state.is_online(&ns, user), user: user.clone() })
+        })
+    });
+    let (users, next) = members.await.data;
+    sids.sort_by(|a, b| a.sid.cmp(&b.sid));
+    sids.dedup_by(|a, b| a.sid == b.sid);
+    let row = RoomRow::of(store, &ns, room.clone(), record, &mut SessionCounts::default()).await;
+    Ok(found.map(|_| OneRoom { row, ns, users, sids, next }))
+}

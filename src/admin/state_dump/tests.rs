@@ -1,0 +1,179 @@
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use moim_raft::{
+    Config, Feeds, Play,
+    command::{Batch, Command, NodeInfo, SessionEpoch},
+    limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
+};
+use serde_json::{Value, json};
+use tokio::{net::TcpListener, task::JoinSet};
+
+use super::*;
+
+fn ns() -> Namespace {
+    Namespace::new("/").expect("a name")
+}
+
+fn sid(nth: u64) -> Sid {
+    Sid::from_random(std::array::from_fn(|digit| (nth >> (6 * digit).min(63)) as u8 & 63))
+}
+
+/// Opens the session of one user, and joins a room.
+fn open_and_join(nth: u64, room: &str) -> [Command; 2] {
+    let mut pid = [0; 32];
+    pid[..8].copy_from_slice(&nth.to_be_bytes());
+    let user = User::new(format!("user{nth}")).expect("a name");
+    let open = Command::Open { sid: sid(nth), ns: ns(), user, guest: false, pid };
+    let by = SessionEpoch { sid: sid(nth), generation: 1 };
+    [open, Command::Join { by, room: Room::new(room).expect("a name") }]
+}
+
+#[test]
+fn batched_reads_are_bounded_and_equal_a_single_read() {
+    const USERS: u64 = 250;
+    let mut commands = vec![Command::Started(NodeInfo::default())];
+    commands.extend((0..USERS).flat_map(|nth| open_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
+    let apart =
+        Command::Enter { by: SessionEpoch { sid: sid(3), generation: 1 }, room: Room::new("apart").expect("a name") };
+    commands.push(apart);
+    let mut state = State::default();
+    state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1, commands });
+
+    let ns = ns();
+    let read = |batch_size| {
+        let reader = MapReader::new(&ns, RowSource::Locked(&state, batch_size), 7);
+        let text = serde_json::to_string(&reader.maps()).expect("JSON");
+        (reader.reads.get(), serde_json::from_str::<Value>(&text).expect("JSON"))
+    };
+    let (reads, whole) = read(usize::MAX);
+    assert_eq!(whole["sids"].as_object().map(|sids| sids.len()), Some(USERS as usize));
+    assert_eq!(whole["sids"][sid(3).as_str()], json!(["apart", "many"]));
+    assert_eq!(whole["rooms"]["apart"], json!([sid(3)]));
+    assert_eq!((whole["rooms"]["many"].as_array().map(Vec::len), whole["members"].get("apart")), (Some(200), None));
+    assert!(whole.get("until").is_none(), "nothing changed meanwhile");
+    assert!(reads < 20, "{reads}");
+    for batch_size in [1, 7, 100] {
+        let (reads, parts) = read(batch_size);
+        assert_eq!(parts, whole, "{batch_size} at a time");
+        // Each user is scanned for `sids`, `rooms` and `members`.
+        assert!(reads >= 3 * USERS as usize / batch_size, "{reads} reads of {batch_size} names");
+    }
+}
+
+/// Measures memory and latency while the state of very many sessions is read. It runs for minutes; see `README.md`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement"]
+async fn measure() {
+    let sids = std::env::var("MOIM_SIDS").ok().and_then(|count| count.parse().ok()).unwrap_or(1_000_000);
+    let folder = tempfile::tempdir().expect("a folder");
+    let (store, feeds) = open_store(folder.path()).await;
+    let playing = tokio::spawn(ack_proposals(feeds));
+    store.started().wait_for(|started| *started).await.expect("it starts");
+    let mut callers = JoinSet::new();
+    for first in 0..512 {
+        let store = store.clone();
+        callers.spawn(async move {
+            for nth in (first..sids).step_by(512) {
+                for command in open_and_join(nth, &format!("room{}", nth % 1000)) {
+                    store.execute(command).await.expect("a quorum");
+                }
+            }
+        });
+    }
+    callers.join_all().await;
+
+    let quiet = sample_acks(&store, Arc::new(AtomicBool::new(false)), Duration::from_secs(5)).await;
+    let (before, done) = (resident_bytes(), Arc::new(AtomicBool::new(false)));
+    let (reading, is_done, begun) = (store.clone(), done.clone(), Instant::now());
+    let reader = tokio::task::spawn_blocking(move || {
+        let (ns, first) = (ns(), reading.read_at(|_, applied| applied));
+        let reader = MapReader::new(&ns, RowSource::Shared(&reading), first);
+        serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.maps()).expect("JSON");
+        is_done.store(true, Ordering::Relaxed);
+        begun.elapsed()
+    });
+    let busy = sample_acks(&store, done, Duration::from_secs(3600)).await;
+    let took = reader.await.expect("read");
+    println!("{sids} sessions, read in {:.1} s", took.as_secs_f64());
+    println!("memory: {} MB before, {} MB more at most", before >> 20, busy.peak_memory.saturating_sub(before) >> 20);
+    println!(
+        "acknowledgements, p50, p99 and longest: {} before, {} meanwhile",
+        quiet.percentiles(),
+        busy.percentiles()
+    );
+    playing.abort();
+}
+
+struct AckSamples {
+    latencies: Vec<Duration>,
+    peak_memory: usize,
+}
+
+impl AckSamples {
+    fn percentiles(&self) -> String {
+        let at = |part: f64| self.latencies[((self.latencies.len() - 1) as f64 * part) as usize].as_secs_f64() * 1e3;
+        format!("{:.1}, {:.1} and {:.1} ms", at(0.5), at(0.99), at(1.0))
+    }
+}
+
+/// Proposes a command every 10 ms until `done` is set or the time is up, and records latency and memory.
+async fn sample_acks(store: &Store, done: Arc<AtomicBool>, duration: Duration) -> AckSamples {
+    let (begun, mut acks) = (Instant::now(), AckSamples { latencies: Vec::new(), peak_memory: 0 });
+    let by = SessionEpoch { sid: sid(0), generation: 1 };
+    while !done.load(Ordering::Relaxed) && begun.elapsed() < duration {
+        let sent_at = Instant::now();
+        store.execute(Command::Note { by: by.clone(), note: Vec::new() }).await.expect("a quorum");
+        acks.latencies.push(sent_at.elapsed());
+        acks.peak_memory = acks.peak_memory.max(resident_bytes());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    acks.latencies.sort_unstable();
+    acks
+}
+
+/// Memory of this process in bytes.
+fn resident_bytes() -> usize {
+    let pages = std::fs::read_to_string("/proc/self/statm").expect("Linux");
+    pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4096
+}
+
+async fn open_store(folder: &std::path::Path) -> (Store, Feeds) {
+    let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let peer = port.local_addr().expect("it is bound").to_string();
+    let config = Config {
+        data: folder.join("data"),
+        info: NodeInfo { name: "node1".to_owned(), peer: peer.clone(), ..NodeInfo::default() },
+        expect: 1,
+        join: vec![peer],
+        secret: Default::default(),
+        certificates: Default::default(),
+        limits: Default::default(),
+        node_timeout: Duration::from_secs(5),
+        session_ttl: Duration::from_secs(3600),
+        presence_grace: Duration::from_secs(20),
+        replace_after: Duration::from_secs(600),
+        heartbeat: HEARTBEAT_INTERVAL,
+        election: ELECTION_TIMEOUT,
+        snapshot_every: 1_000_000,
+        disk: Default::default(),
+    };
+    Store::open(config, port).await.expect("an empty folder")
+}
+
+/// Completes the tickets of proposals, as the player does.
+async fn ack_proposals(mut feeds: Feeds) {
+    while let Some(play) = feeds.plays.recv().await {
+        if let Play::Commands(commands) = play {
+            for (applied, ticket) in commands {
+                ticket.resolve(Ok(&applied));
+            }
+        }
+    }
+}

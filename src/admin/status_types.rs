@@ -1,0 +1,129 @@
+//! JSON types for the status of the cluster and its nodes. The admin port writes them, and the CLI reads them.
+//!
+//! A node of another version may omit fields, which then have their default value.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{deploy_summary::Deploy, peer::Vitals};
+use crate::node::upgrade::Outcome;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Cluster")]
+pub struct ClusterStatus {
+    /// Name of the responding node.
+    pub node: String,
+    /// Id of the cluster. `null` before the cluster is formed.
+    pub cluster: Option<String>,
+    /// Name of the leader. `null` if this node has had no recent contact with one.
+    pub leader: Option<String>,
+    pub term: u64,
+    /// Highest committed index that any responding node knows.
+    pub committed: u64,
+    /// Position of the state in the order of all commands.
+    pub position: u64,
+    pub drain: Option<DrainHolder>,
+    /// Role of the requesting operator. The dashboard offers only the actions of this role.
+    pub role: Cow<'static, str>,
+    /// Format level that every node understands. It rises when the last node runs a version that knows a higher one.
+    /// `null` before it is first set.
+    pub level: Option<u16>,
+    /// Alarm: the nodes do not have the same state. `null` if all is well.
+    pub diverged: Option<DivergedStatus>,
+    /// The last planned restarts, as clients noticed them. `null` before the first one.
+    pub deploy: Option<Deploy>,
+    pub nodes: Vec<NodeStatus>,
+    /// Index of the enclosing response. Not serialized, because that response has the field itself.
+    #[serde(skip_serializing)]
+    #[schemars(skip)]
+    pub applied: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Diverged")]
+pub struct DivergedStatus {
+    /// Index at which the states were compared.
+    pub index: u64,
+    /// Names of the nodes whose state differs from that of the majority. Empty if there is no majority.
+    pub wrong: Vec<String>,
+    /// State hash of each node, by name.
+    pub hashes: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+pub struct DrainHolder {
+    pub node: String,
+    pub incarnation: u64,
+}
+
+/// One node. Fields that only the node itself knows are `null` if it does not respond.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Node")]
+pub struct NodeStatus {
+    /// A 64-bit number, as text because JavaScript cannot represent it exactly.
+    pub id: String,
+    pub name: String,
+    pub client: Option<String>,
+    pub admin: Option<String>,
+    pub peer: String,
+    /// `voter`, `learner`, or `joining` while this node is not a member yet.
+    pub role: Cow<'static, str>,
+    pub leader: bool,
+    pub version: Option<String>,
+    /// Highest format level that its version understands, as announced at its last start.
+    pub max_level: Option<u16>,
+    pub incarnation: Option<u64>,
+    pub applied: Option<u64>,
+    pub lag: Option<u64>,
+    pub sockets: Option<usize>,
+    pub relayed: Option<usize>,
+    pub uptime: Option<u64>,
+    pub draining: Option<bool>,
+    pub ready: Option<bool>,
+    pub why: Option<Vec<String>>,
+    /// Reason why the node is still a learner.
+    pub note: Option<String>,
+    pub vitals: Option<Vitals>,
+    /// Problems that do not stop the node from working.
+    pub warnings: Option<Vec<String>>,
+    /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
+    pub upgraded: Option<Outcome>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Nodes")]
+pub struct NodeList {
+    /// Number of voters with which the cluster was formed. Learners are promoted automatically up to this number.
+    pub expected: Option<u64>,
+    pub voters: usize,
+    pub nodes: Vec<ListedNode>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Member")]
+pub struct ListedNode {
+    /// A 64-bit number, as text because JavaScript cannot represent it exactly.
+    pub id: String,
+    pub name: String,
+    pub peer: String,
+    pub role: Cow<'static, str>,
+    pub leader: bool,
+    /// True if the leader has had recent contact with the node. `null` if there is no leader, as are `silent_ms` and
+    /// `lag`.
+    pub up: Option<bool>,
+    /// True while the node is being taken out of service.
+    pub draining: bool,
+    pub silent_ms: Option<u64>,
+    pub lag: Option<u64>,
+    /// Reason why the node is still a learner.
+    pub note: Option<String>,
+}

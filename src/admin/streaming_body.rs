@@ -1,0 +1,57 @@
+//! Streaming bodies for long responses, so that the node's memory does not grow with them.
+
+use std::{
+    io::{self, BufWriter, Write},
+    time::Duration,
+};
+
+use axum::body::{Body, Bytes};
+use futures_util::stream;
+use tokio::{runtime::Handle, sync::mpsc, time::timeout};
+
+/// Size of one chunk, and the number of chunks that may be queued for the caller.
+const CHUNK_BYTES: usize = 256 << 10;
+const QUEUED_CHUNKS_MAX: usize = 4;
+/// Timeout for a caller that reads nothing. The response is aborted then.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns a body that `write` produces on a blocking thread. The thread waits while the caller reads slowly
+/// (backpressure), and ends when the caller has everything or is gone. `what` names the response in the log if it is
+/// aborted.
+pub fn from_writer(
+    what: &'static str,
+    write: impl FnOnce(&mut BufWriter<ChunkWriter>) -> io::Result<()> + Send + 'static,
+) -> Body {
+    let (chunks, sent) = mpsc::channel(QUEUED_CHUNKS_MAX);
+    let out = ChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
+    tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, out);
+        if let Err(e) = write(&mut out).and_then(|()| out.flush()) {
+            tracing::warn!("{what} was not sent completely: {e}");
+            // Aborts the response, so that nobody mistakes it for a complete one.
+            _ = chunks.blocking_send(Err(e));
+        }
+    });
+    Body::from_stream(stream::unfold(sent, async |mut sent| Some((sent.recv().await?, sent))))
+}
+
+/// Sends written bytes to the caller, and blocks while the caller reads slowly.
+pub struct ChunkWriter {
+    chunks: mpsc::Sender<io::Result<Bytes>>,
+    runtime: Handle,
+}
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let send = self.chunks.send(Ok(Bytes::copy_from_slice(bytes)));
+        match self.runtime.block_on(timeout(WRITE_TIMEOUT, send)) {
+            Ok(Ok(())) => Ok(bytes.len()),
+            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the caller is gone")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the caller has stopped reading")),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

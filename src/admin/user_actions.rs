@@ -1,0 +1,247 @@
+//! Operators' changes to a user: connections, bans and room memberships. Each change is a command in the log, so it
+//! applies on all nodes and survives a restart.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use moim_raft::command::{Command, Namespace, Reply, Room, SessionEpoch, Stamp, User};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    mutation::{Done, JsonBody, Nothing, RequestBody, execute_command},
+    request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest, scan_page},
+    room_queries::ReadResult,
+};
+use crate::{
+    chat::wire::names::SentName,
+    config::{Auth, value},
+    node::Node,
+    socketio::invalid_name_message,
+};
+
+/// Largest size of a ban's reason, in bytes. It is limited because every node stores it.
+const REASON_BYTES_MAX: usize = 1024;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Disconnect {
+    /// If true, the clients reconnect by themselves and resume their sessions.
+    #[serde(default)]
+    reconnect: bool,
+}
+
+impl RequestBody for Disconnect {
+    const EXAMPLE: &'static str = r#"{ "reconnect": true }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Disconnected {
+    /// Number of sessions that the user had.
+    sessions: usize,
+}
+
+/// `POST /v1/users/{user}/disconnect`, with `{ reconnect? }`: ends the user's sessions, or only cuts their connections
+/// if `reconnect` is true.
+pub async fn disconnect(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+    JsonBody(body): JsonBody<Disconnect>,
+) -> Result<Done<Disconnected>, AdminFailure> {
+    let user = resolve_user(&node, &name)?;
+    let epochs = sessions_of_user(&node, &user).await?;
+    let sessions = epochs.len();
+    match body.reconnect {
+        // The clients reconnect by themselves and resume their sessions.
+        true => execute_command(&node, Command::Lost(epochs)).await?,
+        false => execute_command(&node, Command::Disconnect { user }).await?,
+    };
+    Ok(Done::new(Disconnected { sessions }).with_detail(format!("reconnect: {}", body.reconnect)))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Ban {
+    /// Length of the ban, such as `10m` or `7d`. The ban has no end if this is missing.
+    #[serde(rename = "for")]
+    time: Option<String>,
+    /// Text for the user.
+    #[serde(default)]
+    reason: String,
+}
+
+impl RequestBody for Ban {
+    const EXAMPLE: &'static str = r#"{ "for": "1h", "reason": "spam" }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct BanMade {
+    /// Number of sessions that the user had.
+    sessions: usize,
+    /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
+    until: Option<Stamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+}
+
+/// `POST /v1/users/{user}/ban`, with `{ for?, reason? }`: bans the user from all namespaces until the time is over or
+/// `unban` is called.
+pub async fn ban(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+    JsonBody(body): JsonBody<Ban>,
+) -> Result<Done<BanMade>, AdminFailure> {
+    let user = resolve_user(&node, &name)?;
+    let time = body.time.as_deref().map(value::duration::parse).transpose();
+    let time = time.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
+    if time.is_some_and(|time| time.is_zero()) {
+        return Err(AdminFailure::bad_request("for must be longer than 0s; without it a ban has no end"));
+    }
+    if body.reason.len() > REASON_BYTES_MAX {
+        return Err(AdminFailure::bad_request(format!("a reason has at most {REASON_BYTES_MAX} bytes")));
+    }
+    let sessions = sessions_of_user(&node, &user).await?.len();
+    let is_known = node.store.read(|state| state.is_known_user(&user));
+    let for_ms = time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));
+    execute_command(&node, Command::Ban { user: user.clone(), for_ms, reason: body.reason }).await?;
+    let until = node.store.read(|state| state.active_ban(&user)?.until);
+    let warning = match node.config.auth {
+        _ if !is_known => Some("nobody with this name is here: see that it is written as in the list of users"),
+        Some(Auth::Open) => Some("auth is open, so this user can come back under another name"),
+        _ => None,
+    };
+    let made = BanMade { sessions, until, warning };
+    Ok(Done::new(made).with_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
+}
+
+/// `POST /v1/users/{user}/unban`
+pub async fn unban(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<Done, AdminFailure> {
+    execute_command(&node, Command::Unban { user: resolve_user(&node, &name)? }).await?;
+    Ok(Done::new(Nothing {}))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InRoom {
+    room: SentName,
+}
+
+impl RequestBody for InRoom {
+    const EXAMPLE: &'static str = r#"{ "room": "lobby" }"#;
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Joined {
+    room: Room,
+    /// Number of the room's members.
+    count: u64,
+}
+
+/// `POST /v1/users/{user}/join?ns=`, with `{ room }`: makes the user a member of the room. The user may be offline, and
+/// their sessions need no right for the room.
+pub async fn join(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+    params: QueryParams,
+    JsonBody(body): JsonBody<InRoom>,
+) -> Result<Done<Joined>, AdminFailure> {
+    let (ns, user, room) = resolve_membership(&node, &name, &params, &body)?;
+    let reply = execute_command(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
+    let count = if let Reply::Joined { count } = reply { count } else { 0 };
+    let detail = format!("room: {room:?}");
+    Ok(Done::new(Joined { room, count }).with_detail(detail))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Left {
+    room: Room,
+}
+
+/// `POST /v1/users/{user}/leave?ns=`, with `{ room }`: takes the user out of the room, with all their sessions.
+pub async fn leave(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+    params: QueryParams,
+    JsonBody(body): JsonBody<InRoom>,
+) -> Result<Done<Left>, AdminFailure> {
+    let (ns, user, room) = resolve_membership(&node, &name, &params, &body)?;
+    execute_command(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
+    let detail = format!("room: {room:?}");
+    Ok(Done::new(Left { room }).with_detail(detail))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Bans {
+    bans: Vec<BanRow>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<User>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct BanRow {
+    user: User,
+    #[serde(flatten)]
+    ban: Banned,
+}
+
+/// A ban, as it appears in responses.
+#[derive(Serialize, JsonSchema)]
+pub struct Banned {
+    /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
+    until: Option<Stamp>,
+    reason: String,
+}
+
+impl Banned {
+    /// Returns `None` for a ban that has expired at `now`. The state notices the expiry only with the next command,
+    /// which may take long in a quiet cluster.
+    pub fn active_at(now: Stamp, ban: moim_raft::state::Ban, state: &moim_raft::state::State) -> Option<Self> {
+        state.is_ban_active(&ban, now).then_some(Self { until: ban.until, reason: ban.reason })
+    }
+}
+
+/// `GET /v1/bans?limit=&after=`: the bans that are in force now, ordered by user.
+pub async fn list_bans(read: ReadRequest) -> ReadResult<Bans> {
+    let limit = read.params.limit()?;
+    let after = read.params.name("after", |text| User::new(text))?;
+    let now = read.node.store.time();
+    let found = read.read_page(after, limit, |state, after, limit| {
+        let (bans, next) = scan_page(state.bans_after(after), limit, |(user, ban)| {
+            Some(BanRow { user: user.clone(), ban: Banned::active_at(now, ban.clone(), state)? })
+        });
+        (bans, next.map(|(user, _)| user))
+    });
+    Ok(found.await.map(|(bans, next)| Bans { bans, next }))
+}
+
+/// The user that an operator means with this name.
+pub(super) fn resolve_user(node: &Node, name: &str) -> Result<User, AdminFailure> {
+    let user = User::new(name).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("a user's name", name)))?;
+    Ok(node.chat.resolve_user(user))
+}
+
+/// The room that an operator means with this name.
+pub(super) fn resolve_room(node: &Node, ns: &Namespace, name: &str) -> Result<Room, AdminFailure> {
+    let room = Room::new(name).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("a room's name", name)))?;
+    Ok(node.chat.resolve_room(ns, room))
+}
+
+fn resolve_membership(
+    node: &Node,
+    name: &str,
+    params: &QueryParams,
+    body: &InRoom,
+) -> Result<(Namespace, User, Room), AdminFailure> {
+    let ns = params.served_ns(node)?;
+    let room = resolve_room(node, &ns, &body.room.0)?;
+    Ok((ns, resolve_user(node, name)?, room))
+}
+
+/// Returns the user's sessions in all namespaces, at least as new as this request.
+pub(super) async fn sessions_of_user(node: &Node, user: &User) -> Result<Vec<SessionEpoch>, AdminFailure> {
+    node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
+    Ok(node.store.read(|state| {
+        let sessions = state.namespaces().into_iter().flat_map(|ns| state.sessions_of(&ns, user));
+        sessions.map(|session| session.epoch()).collect()
+    }))
+}

@@ -1,0 +1,93 @@
+//! Cuts all connections at once and reconnects them at once, as happens when a balancer or a node fails.
+
+use std::time::Instant;
+
+use clap::Args;
+use futures_util::{FutureExt, future::join_all};
+use tokio::task::unconstrained;
+
+use super::client::{BenchPacket, RecoveryState, event_offset};
+use super::figures::{Figures, LatencyHistogram};
+use super::{BenchClient, CommonArgs, ConnectTarget, parse_positive, print_progress};
+use crate::cli::Failure;
+
+/// Number of members of a room. Each join is announced to all of them.
+const ROOM_SIZE: usize = 20;
+
+#[derive(Args)]
+pub struct StormBench {
+    #[command(flatten)]
+    pub common: CommonArgs,
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
+    sockets: usize,
+    /// Number of rounds; the figures are of all rounds together
+    #[arg(long, default_value_t = 3, value_parser = parse_positive::<usize>)]
+    rounds: usize,
+}
+
+/// A client without a connection.
+struct DisconnectedClient {
+    target: ConnectTarget,
+    recovery: Option<RecoveryState>,
+}
+
+impl StormBench {
+    pub async fn run(&self) -> Result<Figures, Failure> {
+        let room = |number| format!("bench-{}-{}", std::process::id(), number / ROOM_SIZE);
+        let mut clients = self.common.connect_and_join(self.sockets, room).await?;
+        let servers = self.common.servers();
+        let cpu = servers.cpu_seconds();
+        let (latency, last, mut recovered) = (LatencyHistogram::new(), LatencyHistogram::new(), 0);
+        let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
+        for round in 1..=self.rounds {
+            let away = cut_connections(std::mem::take(&mut clients), &mut offsets).await;
+            let begun = Instant::now();
+            let back = away.into_iter().map(|away| tokio::spawn(reconnect(away, begun, latency.clone())));
+            for client in join_all(back).await {
+                let (client, again) = client.map_err(Failure::failed)??;
+                recovered += usize::from(again);
+                clients.push(client);
+            }
+            last.record(begun.elapsed());
+            print_progress(&format!("round {round}: all back after {} ms", begun.elapsed().as_millis()));
+        }
+        let connects = (self.sockets * self.rounds) as f64;
+        let mut report = Figures::new("storm");
+        report.add("sockets", self.sockets as f64);
+        report.add_latency("", &latency);
+        report.add_latency("all_", &last);
+        report.add("recovered", recovered as f64 / connects);
+        if !servers.is_empty() {
+            report.add("cpu_seconds_per_1000_connects", (servers.cpu_seconds() - cpu) * 1000.0 / connects);
+        }
+        Ok(report)
+    }
+}
+
+/// Cuts all connections. Reads the packets that have arrived first, to find the last offset of each client.
+async fn cut_connections(clients: Vec<BenchClient>, offsets: &mut [Option<String>]) -> Vec<DisconnectedClient> {
+    let mut away = Vec::with_capacity(clients.len());
+    for (mut client, seen) in clients.into_iter().zip(offsets) {
+        // `unconstrained` lifts tokio's limit on how much a task reads in one go, so that every packet that has arrived
+        // is read.
+        while let Some(Ok(packet)) = unconstrained(client.next_packet()).now_or_never() {
+            if let BenchPacket::Event(body) = packet {
+                *seen = event_offset(&body).or(seen.take());
+            }
+        }
+        away.push(DisconnectedClient { target: client.target.clone(), recovery: client.recovery(seen.clone()) });
+        // The client sends no disconnect packet, so the server sees a cut connection.
+        drop(client);
+    }
+    away
+}
+
+async fn reconnect(
+    away: DisconnectedClient,
+    begun: Instant,
+    latency: LatencyHistogram,
+) -> Result<(BenchClient, bool), Failure> {
+    let (client, timing) = BenchClient::connect(away.target, away.recovery).await?;
+    latency.record(begun.elapsed());
+    Ok((client, timing.recovered))
+}

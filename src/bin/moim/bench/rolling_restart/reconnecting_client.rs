@@ -1,0 +1,184 @@
+//! One client of the bench, which reconnects whenever its connection ends.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::super::{
+    BenchClient, ConnectTarget,
+    client::{BenchPacket, RecoveryState, event_offset},
+    figures::LatencyHistogram,
+};
+
+/// Number of members of a room.
+pub const ROOM_SIZE: usize = 20;
+/// Character before and after the number and the time in a message's text.
+const STAMP_DELIMITER: char = '~';
+/// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `BACKOFF_MAX`. The
+/// jitter is a random factor from 0.5 to 1.5.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// Data that all clients of a run share.
+#[derive(Default)]
+pub struct RestartRun {
+    next_message: AtomicU32,
+    /// Longest time that a message took to reach a member, in milliseconds.
+    pub silence_ms: AtomicU64,
+    pub refused_connects: AtomicU64,
+    pub new_sessions: AtomicU64,
+    /// Room of each acknowledged message.
+    pub acked: Mutex<HashMap<u32, usize>>,
+    /// Cancelled when clients must stop sending.
+    pub stop_sending: CancellationToken,
+    pub finished: CancellationToken,
+}
+
+/// One client, across all its connections.
+pub struct ReconnectingClient {
+    pub run: Arc<RestartRun>,
+    pub number: usize,
+    pub targets: Vec<ConnectTarget>,
+    pub gaps: LatencyHistogram,
+    pub send_interval: Duration,
+    pub recovery: Option<RecoveryState>,
+    /// Time at which the client lost its connection. `None` while it is connected.
+    pub disconnected_at: Option<Instant>,
+    /// Numbers of the received messages.
+    pub received: Vec<u32>,
+}
+
+impl ReconnectingClient {
+    pub fn room(&self) -> usize {
+        self.number / ROOM_SIZE
+    }
+
+    pub fn room_json(&self) -> String {
+        format!("\"bench-{}-{}\"", std::process::id(), self.room())
+    }
+
+    pub async fn run(mut self, mut client: BenchClient) -> Self {
+        let finished = self.run.finished.clone();
+        // A client whose session was not recovered is in no room, and must join again.
+        let mut joined = true;
+        loop {
+            let connected = async {
+                if !joined && client.request("join", &self.room_json()).await.is_err() {
+                    return;
+                }
+                self.exchange_messages(&mut client).await;
+            };
+            if finished.run_until_cancelled(connected).await.is_none() {
+                return self;
+            }
+            self.disconnected_at = Some(Instant::now());
+            self.recovery = client.recovery(self.recovery.take().and_then(|last| last.offset));
+            // The client closes its end of the connection too, because the server waits for that.
+            drop(client);
+            match finished.run_until_cancelled(self.reconnect()).await {
+                Some((back, recovered)) => (client, joined) = (back, recovered),
+                None => return self,
+            }
+        }
+    }
+
+    /// Sends and receives messages until the connection ends.
+    async fn exchange_messages(&mut self, client: &mut BenchClient) {
+        let stop_sending = self.run.stop_sending.clone();
+        let mut timer = interval(self.send_interval);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut unacked: HashMap<u64, u32> = HashMap::new();
+        loop {
+            tokio::select! {
+                packet = client.next_packet() => match packet {
+                    Ok(BenchPacket::Event(body)) => self.record_event(&body),
+                    Ok(BenchPacket::Ack { id, body }) => {
+                        if let Some(message) = unacked.remove(&id).filter(|_| body.contains("\"ok\":true")) {
+                            let mut acked = self.run.acked.lock();
+                            acked.insert(message, self.room());
+                        }
+                    }
+                    Err(_) => return,
+                },
+                _ = timer.tick(), if !stop_sending.is_cancelled() => {
+                    let message = self.run.next_message.fetch_add(1, Ordering::Relaxed);
+                    let payload = format!("{{\"room\":{},\"text\":\"{STAMP_DELIMITER}{message} {}{STAMP_DELIMITER}\"}}", self.room_json(), now_ms());
+                    match client.emit("message", &payload).await {
+                        Ok(id) => _ = unacked.insert(id, message),
+                        Err(_) => return,
+                    }
+                }
+            }
+        }
+    }
+
+    fn record_event(&mut self, body: &str) {
+        if let Some(offset) = event_offset(body) {
+            let pid = self.recovery.take().map(|last| last.pid).unwrap_or_default();
+            self.recovery = Some(RecoveryState { pid, offset: Some(offset) });
+        }
+        if let Some((message, sent_ms)) = parse_message(body) {
+            self.received.push(message);
+            self.run.silence_ms.fetch_max(now_ms().saturating_sub(sent_ms), Ordering::Relaxed);
+        }
+    }
+
+    /// Reconnects. Returns the connection, and true if the session was recovered.
+    async fn reconnect(&mut self) -> (BenchClient, bool) {
+        let mut backoff = BACKOFF_MIN;
+        for attempt in 1.. {
+            sleep(backoff.mul_f64(0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX))).await;
+            let target = self.targets[attempt % self.targets.len()].clone();
+            match BenchClient::connect(target, self.recovery.clone()).await {
+                Ok((client, timing)) => {
+                    if let Some(away) = self.disconnected_at.take() {
+                        self.gaps.record(away.elapsed());
+                    }
+                    self.run.new_sessions.fetch_add(u64::from(!timing.recovered), Ordering::Relaxed);
+                    return (client, timing.recovered);
+                }
+                Err(_) => {
+                    self.run.refused_connects.fetch_add(1, Ordering::Relaxed);
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
+                }
+            }
+        }
+        unreachable!("it tries for ever")
+    }
+}
+
+/// Time in this process, in milliseconds.
+fn now_ms() -> u64 {
+    static START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START_TIME.elapsed().as_millis() as u64
+}
+
+/// Returns the number of a message and the time at which it was sent. `None` if the event is not a message of this bench.
+fn parse_message(body: &str) -> Option<(u32, u64)> {
+    let (_, rest) = body.split_once(STAMP_DELIMITER)?;
+    let (message, sent_ms) = rest.split_once(STAMP_DELIMITER)?.0.split_once(' ')?;
+    Some((message.parse().ok()?, sent_ms.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_number_and_send_time_are_parsed() {
+        assert_eq!(
+            parse_message("[\"message\",{\"room\":\"bench-1-2\",\"text\":\"~812 1503~\"},\"m1.abcd.00000000007\"]"),
+            Some((812, 1503))
+        );
+        assert_eq!(parse_message("[\"joined\",{\"user\":\"a\"}]"), None);
+    }
+}

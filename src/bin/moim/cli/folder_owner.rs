@@ -1,0 +1,52 @@
+//! Owner of a data folder. `restore` and `node recover` are often run as root. The node runs as a user of its own, and must be able to
+//! use what they wrote.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt, lchown},
+    path::Path,
+};
+
+use moim_raft::{identity, marker};
+
+use super::Failure;
+
+/// Changes the owner of a node's folder, its contents and its marker to the owner of the folder, or of its parent if
+/// the folder is root's. Changes nothing if this process is not root, or there is no node in the folder.
+pub fn chown_data_folder(data: &Path) -> Result<(), Failure> {
+    if !rustix::process::geteuid().is_root() || !data.join(identity::IDENTITY_FILE).exists() {
+        return Ok(());
+    }
+    let marker = marker::path(data);
+    let changed = find_owner(data).and_then(|owner| match owner {
+        Some(owner) => {
+            [data, &marker].into_iter().filter(|path| path.exists()).try_for_each(|path| chown_recursive(path, owner))
+        }
+        None => Ok(()),
+    });
+    changed.map_err(|error| {
+        let (data, marker) = (data.display(), marker.display());
+        Failure::failed(format!("cannot give {data} to the user of the node ({error}): chown it and {marker}"))
+    })
+}
+
+/// User and group of the folder, or else of its parent; `None` if both are root's.
+fn find_owner(data: &Path) -> io::Result<Option<(u32, u32)>> {
+    let data = data.canonicalize()?;
+    for dir in data.ancestors().take(2) {
+        let found = fs::metadata(dir)?;
+        if found.uid() != 0 {
+            return Ok(Some((found.uid(), found.gid())));
+        }
+    }
+    Ok(None)
+}
+
+fn chown_recursive(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+    if fs::symlink_metadata(path)?.is_dir() {
+        for inner in fs::read_dir(path)? {
+            chown_recursive(&inner?.path(), (user, group))?;
+        }
+    }
+    lchown(path, Some(user), Some(group))
+}

@@ -1,0 +1,94 @@
+//! Full-screen text that is redrawn in the terminal, such as that of `moim status --watch`.
+
+use std::{
+    env,
+    io::{IsTerminal, stdout},
+};
+
+use super::{
+    Failure,
+    output::{line_width, print, print_or_exit, wrap_lines},
+};
+
+/// Colours of a line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Colour {
+    Red = 31,
+    Yellow = 33,
+}
+
+/// The terminal's alternate screen, with a hidden cursor. Dropping it restores the main screen.
+pub struct AlternateScreen(());
+
+impl AlternateScreen {
+    /// Switches to the alternate screen. `None` if standard output is no terminal, or one that does not support it.
+    pub fn open() -> Option<Self> {
+        let can = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
+        can.then(|| {
+            print("\x1b[?1049h\x1b[?25l");
+            Self(())
+        })
+    }
+
+    /// Shows as much of the text as fits.
+    pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<Colour>) {
+        let (columns, rows) = terminal_size::terminal_size().map_or((80, 24), |(columns, rows)| (columns.0, rows.0));
+        print_or_exit(&redraw_sequence(&colour_lines(
+            &crop(&wrap_lines(text, line_width()), columns.into(), rows.into()),
+            colour,
+        )));
+    }
+}
+
+impl Drop for AlternateScreen {
+    fn drop(&mut self) {
+        print("\x1b[?25h\x1b[?1049l");
+    }
+}
+
+/// Cuts the text to the size of the terminal.
+fn crop(text: &str, columns: usize, rows: usize) -> String {
+    let lines: Vec<String> = text.lines().take(rows).map(|line| line.chars().take(columns).collect()).collect();
+    lines.join("\n")
+}
+
+/// Returns the output that overwrites the previous frame line by line, so that nothing flickers.
+fn redraw_sequence(text: &str) -> String {
+    format!("\x1b[H{}\x1b[K\x1b[J", text.replace('\n', "\x1b[K\r\n"))
+}
+
+/// Colours whole lines by their number, unless the operator wants no colours (`NO_COLOR`).
+pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<Colour>) -> String {
+    if env::var_os("NO_COLOR").is_some_and(|set| !set.is_empty()) {
+        return text.to_owned();
+    }
+    let paint = |(nth, line): (usize, &str)| match (colour(nth), line.strip_suffix('\n')) {
+        (None, _) => line.to_owned(),
+        (Some(colour), Some(line)) => format!("\x1b[{}m{line}\x1b[0m\n", colour as u8),
+        (Some(colour), None) => format!("\x1b[{}m{line}\x1b[0m", colour as u8),
+    };
+    text.split_inclusive('\n').enumerate().map(paint).collect()
+}
+
+/// Waits for SIGINT or SIGTERM.
+pub async fn wait_for_stop_signal() -> Result<(), Failure> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let listen = |kind| signal(kind).map_err(Failure::failed);
+    let (mut interrupt, mut term) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = term.recv() => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frame_is_cropped_and_overwrites_the_previous_one() {
+        assert_eq!(crop("NAME  ROLE\nnode1  voter\nterm 1\n", 6, 2), "NAME  \nnode1 ");
+        assert_eq!(redraw_sequence("a\nb"), "\x1b[Ha\x1b[K\r\nb\x1b[K\x1b[J");
+    }
+}

@@ -1,0 +1,120 @@
+//! Buttons that the chat page shows under `moim dev`. They restart, kill or upgrade the node of a tab.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::{Path, State},
+    http::{HeaderMap, StatusCode, header},
+    routing::post,
+};
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
+
+use super::{is_ready, node::DevNode};
+use crate::cli::upgrade_at;
+
+/// Timeout of a button's wait for the previously stopped node to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for a stopped node to become unready.
+const UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+struct PageButtons {
+    nodes: Arc<[DevNode]>,
+    /// Origins of the chat page.
+    origins: Arc<[String]>,
+    /// Lock that is held while a button's action runs.
+    action_lock: Arc<Mutex<()>>,
+}
+
+/// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, for pages that came from this `port`.
+pub fn routes(nodes: Vec<DevNode>, port: u16) -> Router {
+    let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
+    let buttons = PageButtons { nodes: nodes.into(), origins: origins.into(), action_lock: Arc::default() };
+    Router::new().route("/dev/nodes/{name}/{what}", post(handle_button)).with_state(buttons)
+}
+
+/// Handles a button, one node at a time: if two of three were down, nobody could write. Returns the text for the page.
+async fn handle_button(
+    State(buttons): State<PageButtons>,
+    Path((name, what)): Path<(String, String)>,
+    headers: HeaderMap,
+) -> Result<String, (StatusCode, String)> {
+    let error = |status, why: &str| Err((status, why.to_owned()));
+    if !buttons.is_from_chat_page(&headers) {
+        return error(StatusCode::FORBIDDEN, "only the chat page of this moim dev may send this request");
+    }
+    let Some(node) = buttons.nodes.iter().find(|node| node.name == name) else {
+        return error(StatusCode::NOT_FOUND, "there is no such node");
+    };
+    let end = match what.as_str() {
+        "restart" => Some(&node.stop.graceful),
+        "kill" => Some(&node.stop.kill),
+        "upgrade" => None,
+        _ => return error(StatusCode::NOT_FOUND, "restart, kill or upgrade?"),
+    };
+    let _guard = buttons.action_lock.lock().await;
+    let all_ready = async {
+        for node in &*buttons.nodes {
+            wait_for_readiness(node, true).await;
+        }
+    };
+    if timeout(READY_TIMEOUT, all_ready).await.is_err() {
+        return error(StatusCode::SERVICE_UNAVAILABLE, "another node is not back yet; its log says why");
+    }
+    let Some(end) = end else {
+        let upgraded = upgrade_at(format!("127.0.0.1:{}", node.admin_port)).await;
+        return upgraded.map_err(|failure| (StatusCode::CONFLICT, failure.to_string()));
+    };
+    end.notify_waiters();
+    // The next button must not find this node still ready.
+    _ = timeout(UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
+    Ok(String::new())
+}
+
+async fn wait_for_readiness(node: &DevNode, ready: bool) {
+    while is_ready(node.client_port).await != ready {
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+impl PageButtons {
+    /// Checks that the request comes from the chat page. A browser names the page's origin in every POST. Other sites
+    /// are refused, and also other host names that point at this machine.
+    fn is_from_chat_page(&self, headers: &HeaderMap) -> bool {
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let (origin, host) = (text(header::ORIGIN), text(header::HOST));
+        self.origins.iter().any(|allowed| allowed == origin) && origin.strip_prefix("http://") == Some(host)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_from_the_chat_page_are_accepted() {
+        let origins = ["http://127.0.0.1:3000".to_owned(), "http://localhost:3000".to_owned()];
+        let buttons = PageButtons { nodes: Arc::new([]), origins: origins.into(), action_lock: Arc::default() };
+        let is_accepted = |origin: &'static str, host: &'static str| {
+            let named = [(header::ORIGIN, origin), (header::HOST, host)];
+            let named = named.into_iter().filter(|(_, value)| !value.is_empty());
+            buttons.is_from_chat_page(&named.map(|(name, value)| (name, value.parse().expect("a value"))).collect())
+        };
+        assert!(is_accepted("http://127.0.0.1:3000", "127.0.0.1:3000"));
+        assert!(is_accepted("http://localhost:3000", "localhost:3000"));
+        for (origin, host) in [
+            ("", "127.0.0.1:3000"),
+            ("null", "127.0.0.1:3000"),
+            ("https://moim.example", "127.0.0.1:3000"),
+            ("http://127.0.0.1:8080", "127.0.0.1:3000"),
+            ("http://moim.example:3000", "moim.example:3000"),
+            ("http://localhost:3000", "127.0.0.1:3000"),
+        ] {
+            assert!(!is_accepted(origin, host), "{origin} at {host}");
+        }
+    }
+}

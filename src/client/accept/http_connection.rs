@@ -1,0 +1,239 @@
+//! Serves the HTTP requests of one connection. Each is checked before it is handled: the client's address is
+//! determined, and the origin of its page must be allowed.
+
+use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use axum::body::Body;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::CONNECTION};
+use hyper::{body::Incoming, server::conn::http1, service::Service as _};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+use tower::Service;
+
+use super::{
+    admission::{AdmissionGate, is_health_probe, reject_session},
+    idle_connections::IdleState,
+    listener::PortLimits,
+    origins,
+    origins::{OriginContext, OriginVerdict, preflight_response},
+    setup::{PeerKind, ReadyConnection},
+};
+use crate::{
+    client::{
+        address::{ClientAddress, TrustedProxies},
+        address_limit::{AddressLimit, AddressLimitReached, AddressSlot},
+        job_tracker::JobTracker,
+        proxy::tunnel,
+        request::{ProxiedMarker, is_poll, opens_session},
+        transport::connection::Connection,
+        warnings::BALANCER_LOG,
+    },
+    limits::{address_quota::client_network, log_throttle::LogThrottle},
+    packet::PATH,
+};
+
+/// Throttle for log lines about headers that are too large.
+static LARGE_HEADER_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+
+/// A connection whose last request has its response. It may be a WebSocket now.
+pub(super) struct ServedConnection {
+    connection: Connection,
+    _address_slot: Option<AddressSlot>,
+}
+
+impl ServedConnection {
+    /// Waits until the connection has ended. socketioxide or the proxy has its stream if it was upgraded.
+    pub async fn ended(&self) {
+        tokio::select! {
+            () = self.connection.closed() => {}
+            () = self.connection.close_when_rejected() => {}
+        }
+    }
+}
+
+impl Drop for ServedConnection {
+    fn drop(&mut self) {
+        self.connection.cut();
+    }
+}
+
+/// Serves the requests of one connection. The header of the first one must arrive before `deadline`. The connection is
+/// cut when this future or its result is dropped.
+pub(super) async fn serve<S>(
+    ReadyConnection { stream, peer_kind, address_slot, setup_token }: ReadyConnection,
+    deadline: Instant,
+    service: S,
+    gate: AdmissionGate,
+    limits: PortLimits,
+    (idle_state, app_requests): (IdleState, JobTracker),
+) -> ServedConnection
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
+    S::Future: Send + 'static,
+{
+    let connection = stream.connection();
+    let served = ServedConnection { connection: connection.clone(), _address_slot: address_slot };
+    let service = TowerToHyperService::new(service);
+    let conn = connection.clone();
+    // Empty once the client has sent its first request. A poll drops the token at once: it may wait for long, and its
+    // client is not new.
+    let setup_token = Arc::new(Mutex::new(Some(setup_token)));
+    let PortLimits { origins, proxies, address_limit, tls, .. } = limits.clone();
+    let (is_tls, is_full) = (tls.is_some(), gate.is_full);
+    let (shared_token, idle_state) = (setup_token.clone(), Arc::new(idle_state));
+    let idle = idle_state.clone();
+    // The service below owns this job, so it ends with the last request of the connection at the latest.
+    let app_request = Mutex::new(None);
+    let handler = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+        let setup_token = shared_token.lock().take().filter(|_| !is_poll(request.method(), request.uri()));
+        idle.mark_busy();
+        request.extensions_mut().insert(conn.clone());
+        let address = client_address(peer_kind, conn.peer(), &proxies, request.headers_mut());
+        request.extensions_mut().insert(ClientAddress(address));
+        if peer_kind == PeerKind::Node {
+            request.extensions_mut().insert(ProxiedMarker);
+        }
+        // Requests from another node had their origin checked there. The other paths belong to the application, which
+        // decides what pages of other origins may do.
+        let is_ours = request.uri().path().starts_with(PATH) || is_health_probe(request.uri());
+        *app_request.lock() = (!is_ours).then(|| app_requests.begin());
+        let verdict = match peer_kind {
+            _ if !is_ours => OriginVerdict::Allowed(HeaderMap::new()),
+            PeerKind::Node => OriginVerdict::Allowed(HeaderMap::new()),
+            PeerKind::Client | PeerKind::HeaderlessBalancer => {
+                let via_balancer = proxies.trusts(conn.peer().ip());
+                origins.check(request.headers(), OriginContext { via_balancer, is_tls })
+            }
+        };
+        let early = match verdict {
+            _ if peer_kind == PeerKind::HeaderlessBalancer && !is_health_probe(request.uri()) => {
+                if BALANCER_LOG.is_due("no header") {
+                    tracing::warn!("{} is refused: {NO_PROXY_HEADER_MESSAGE}", conn.peer().ip());
+                }
+                Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE))
+            }
+            OriginVerdict::Refused if request.uri().path().starts_with(PATH) => {
+                origins::log_refused_origin(request.headers());
+                Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE))
+            }
+            _ => is_ours
+                .then(|| preflight_response(&request))
+                .flatten()
+                .or_else(|| gate.intercept(&mut request, conn.peer().ip()))
+                .or_else(|| acquire_address_slot(&mut request, address, conn.peer(), &address_limit, &proxies)),
+        };
+        let (service, idle) = (service.clone(), idle.clone());
+        async move {
+            let mut response = match early {
+                Some(response) => response,
+                None => service.call(request).await?,
+            };
+            drop(setup_token);
+            if let OriginVerdict::Allowed(headers) = verdict {
+                response.headers_mut().extend(headers);
+            }
+            if peer_kind != PeerKind::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                idle.mark_idle();
+                // The header is needed, because the client would otherwise send its next poll on this connection at
+                // once.
+                if idle.closes_when_idle() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+            }
+            Ok::<_, Infallible>(response)
+        }
+    });
+    let http = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .keep_alive(!is_full)
+        .header_read_timeout(limits.idle_timeout)
+        .max_headers(limits.headers)
+        .max_buf_size(limits.header_bytes.max(8 * 1024))
+        .serve_connection(TokioIo::new(stream), handler)
+        .with_upgrades();
+    let mut http = pin!(http);
+    let first_request_timeout = async {
+        sleep_until(deadline).await;
+        if setup_token.lock().is_none() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let serving = async {
+        // Errors are caused by the client: it has gone, or did not speak HTTP in time.
+        let ended = tokio::select! {
+            ended = &mut http => ended,
+            () = idle_state.evicted() => {
+                // A request that has arrived in the meantime still gets its response.
+                http.as_mut().graceful_shutdown();
+                (&mut http).await
+            }
+        };
+        match ended {
+            Err(error) if error.is_parse_too_large() => {
+                if LARGE_HEADER_LOG.is_due(&client_network(connection.peer().ip()).to_string()) {
+                    tracing::warn!(
+                        peer = %connection.peer(), max = limits.header_bytes,
+                        "a request got status 431, because its header is too large. Many cookies are the usual cause"
+                    );
+                }
+            }
+            Err(error) => tracing::debug!(peer = %connection.peer(), %error, "client connection ended"),
+            Ok(()) => {}
+        }
+    };
+    tokio::select! {
+        () = serving => {}
+        () = first_request_timeout => connection.cut(),
+    }
+    served
+}
+
+/// Acquires a slot of the client's address for a session that is opened through a balancer. Any other client already
+/// has a slot for its connection.
+fn acquire_address_slot(
+    request: &mut Request<Incoming>,
+    client: SocketAddr,
+    peer: SocketAddr,
+    address_limit: &AddressLimit,
+    proxies: &TrustedProxies,
+) -> Option<Response<Body>> {
+    if client.ip() == peer.ip().to_canonical() || !opens_session(request.uri()) {
+        return None;
+    }
+    match address_limit.try_acquire(client.ip(), proxies) {
+        Ok(address_slot) => {
+            request.extensions_mut().insert(address_slot);
+            None
+        }
+        Err(AddressLimitReached) => reject_session(request, "full"),
+    }
+}
+
+/// Determines the address from which a request comes. No other code does this. Another node sends the client's address
+/// in a header with each request that it forwards. The header is ignored and removed when anybody else sends it.
+fn client_address(
+    peer_kind: PeerKind,
+    peer: SocketAddr,
+    proxies: &TrustedProxies,
+    headers: &mut HeaderMap,
+) -> SocketAddr {
+    let reported = headers.remove(tunnel::CLIENT_ADDRESS_HEADER);
+    match peer_kind {
+        PeerKind::Node => reported.and_then(|reported| reported.to_str().ok()?.parse().ok()).unwrap_or(peer),
+        PeerKind::Client | PeerKind::HeaderlessBalancer => proxies.client_address(peer, headers),
+    }
+}
+
+const ORIGIN_REFUSED_MESSAGE: &str = "pages of this origin may not connect: see the setting `origins`";
+const NO_PROXY_HEADER_MESSAGE: &str = "a connection from a trusted balancer has to begin with a PROXY header: switch it on there (HAProxy: \
+                       `send-proxy-v2`), or set `proxy-protocol` to false";
+
+fn error_response(status: StatusCode, why: &'static str) -> Response<Body> {
+    let mut response = Response::new(Body::from(why));
+    *response.status_mut() = status;
+    response
+}

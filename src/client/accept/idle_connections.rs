@@ -1,0 +1,136 @@
+//! Connections that are idle between two requests. They are evicted to free capacity when a node fills up, or because
+//! the node admits no new clients.
+//!
+//! Balancers and browsers keep connections open for a request that may never come. Such connections cost nothing until
+//! new clients need the slots. Once more than half of the node's slots are in use, each new connection evicts the one
+//! that has been idle longest.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Shortest idle time after which a connection is closed. The next request may be on its way before that.
+const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// All idle connections, in the order in which they became idle. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct IdleConnections(Arc<IdleInner>);
+
+#[derive(Default)]
+struct IdleInner {
+    last_key: AtomicU64,
+    /// True while every connection is closed as soon as it is idle.
+    closes_all: AtomicBool,
+    all: Mutex<BTreeMap<u64, (Instant, Arc<Notify>)>>,
+}
+
+impl IdleConnections {
+    /// Closes the connection that has been idle longest, if that is at least `IDLE_TIME_MIN`.
+    pub fn close_oldest(&self) {
+        self.close_oldest_at(Instant::now());
+    }
+
+    /// Closes all idle connections, and from now on each one that becomes idle. `false` switches that off. A client
+    /// that has a further request opens a new connection for it.
+    pub fn set_close_all(&self, closes: bool) {
+        let all = self.0.all.lock();
+        self.0.closes_all.store(closes, Relaxed);
+        if closes {
+            all.values().for_each(|(_, connection)| connection.notify_one());
+        }
+    }
+
+    fn close_oldest_at(&self, now: Instant) {
+        let mut all = self.0.all.lock();
+        let longest = all.first_entry().filter(|entry| now.saturating_duration_since(entry.get().0) >= IDLE_TIME_MIN);
+        if let Some(entry) = longest {
+            entry.remove().1.notify_one();
+        }
+    }
+}
+
+/// Idle state of one connection, which is idle from each response until its next request.
+pub(super) struct IdleState {
+    idle: IdleConnections,
+    key: AtomicU64,
+    close_signal: Arc<Notify>,
+}
+
+impl IdleState {
+    pub fn new(idle: IdleConnections) -> Self {
+        Self { idle, key: AtomicU64::new(0), close_signal: Arc::default() }
+    }
+
+    /// Marks the connection as idle after a response.
+    pub fn mark_idle(&self) {
+        let key = self.idle.0.last_key.fetch_add(1, Relaxed) + 1;
+        self.key.store(key, Relaxed);
+        let mut all = self.idle.0.all.lock();
+        all.insert(key, (Instant::now(), self.close_signal.clone()));
+        if self.idle.0.closes_all.load(Relaxed) {
+            self.close_signal.notify_one();
+        }
+    }
+
+    /// True if the connection will be closed as soon as it is idle.
+    pub fn closes_when_idle(&self) -> bool {
+        self.idle.0.closes_all.load(Relaxed)
+    }
+
+    /// Marks the connection as busy, because a request has come.
+    pub fn mark_busy(&self) {
+        self.idle.0.all.lock().remove(&self.key.load(Relaxed));
+    }
+
+    /// Completes when the connection is evicted and has to close.
+    pub async fn evicted(&self) {
+        self.close_signal.notified().await;
+    }
+}
+
+impl Drop for IdleState {
+    fn drop(&mut self) {
+        self.mark_busy();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn longest_idle_connection_is_evicted_first() {
+        let idle = IdleConnections::default();
+        let states = [(); 3].map(|()| IdleState::new(idle.clone()));
+        states.iter().for_each(IdleState::mark_idle);
+        // The first connection gets a request, and is idle again afterwards.
+        states[0].mark_busy();
+        states[0].mark_idle();
+        idle.close_oldest();
+        let evicted = || states.each_ref().map(|state| state.evicted().now_or_never().is_some());
+        assert_eq!(evicted(), [false; 3], "they have only just begun");
+        idle.close_oldest_at(Instant::now() + IDLE_TIME_MIN);
+        assert_eq!(evicted(), [false, true, false]);
+        states[2].mark_busy();
+        idle.set_close_all(true);
+        assert_eq!(evicted(), [true, false, false], "the others have a request");
+        states[2].mark_idle();
+        assert_eq!(evicted(), [false, false, true]);
+        idle.set_close_all(false);
+        states[0].mark_busy();
+        states[0].mark_idle();
+        assert_eq!(evicted(), [false; 3]);
+        drop(states);
+        assert!(idle.0.all.lock().is_empty());
+    }
+}

@@ -1,0 +1,191 @@
+//! The start of a connection, before its first request: the PROXY header of a balancer, then TLS.
+//!
+//! If the setting `proxy-protocol` is on, each connection from a trusted balancer must begin with a PROXY header
+//! (version 1 or 2). The header names the client for which the balancer connects, or states that the balancer connects
+//! for itself (`LOCAL`, `UNKNOWN`). A connection without the header may only send health probes, because balancers send
+//! those with or without it.
+
+use std::{
+    io::{self, ErrorKind::InvalidData},
+    net::SocketAddr,
+};
+
+use bytes::{Bytes, BytesMut};
+use proxy_header::{Error::BufferTooShort, ParseConfig, ProxyHeader};
+use tokio::{io::AsyncReadExt, net::TcpStream, sync::OwnedSemaphorePermit};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::listener::{PortLimits, reject_as_full};
+use crate::client::{
+    address_limit::{AddressLimitReached, AddressSlot},
+    transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
+    warnings::warn_if_proxy_header,
+};
+
+/// Largest length of a PROXY header in bytes. Version 2 may carry many fields that are not read here.
+const PROXY_HEADER_BYTES_MAX: usize = 4096;
+
+/// Kind of peer that opened a connection, as far as this is known before the first request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PeerKind {
+    /// A client, or a balancer that connects for its clients.
+    Client,
+    /// A trusted balancer that sent no PROXY header, so its client is unknown.
+    HeaderlessBalancer,
+    /// Another node, which forwards its clients' requests.
+    Node,
+}
+
+/// A connection that is ready for its first request.
+pub(super) struct ReadyConnection {
+    pub stream: ClientStream,
+    pub peer_kind: PeerKind,
+    /// Slot of this connection in the limit of connections per client address.
+    pub address_slot: Option<AddressSlot>,
+    /// Token that counts the connection as new until its first request has a response.
+    pub setup_token: TaskTrackerToken,
+}
+
+/// Reads everything that comes before the first request, and acquires the connection's slot in the limit per address.
+///
+/// # Errors
+/// Fails if the client has gone, sent something that cannot be read, or has too many connections.
+pub(super) async fn set_up_connection(
+    mut tcp: TcpStream,
+    slot: Option<OwnedSemaphorePermit>,
+    setup_token: TaskTrackerToken,
+    is_tunnel: bool,
+    PortLimits { proxies, address_limit, tls, .. }: &PortLimits,
+) -> io::Result<ReadyConnection> {
+    let peer = tcp.peer_addr()?;
+    let (peer, peer_kind, read) = match () {
+        () if is_tunnel => (peer, PeerKind::Node, Bytes::new()),
+        () if proxies.proxy_protocol && proxies.trusts(peer.ip()) => match read_proxy_header(&mut tcp).await? {
+            (Some(client), read) => (client.unwrap_or(peer), PeerKind::Client, read),
+            (None, read) => (peer, PeerKind::HeaderlessBalancer, read),
+        },
+        () => (peer, PeerKind::Client, Bytes::new()),
+    };
+    let address_slot = match peer_kind {
+        PeerKind::Client => Some(address_limit.try_acquire(peer.ip(), proxies).map_err(|AddressLimitReached| {
+            if tls.is_none() {
+                reject_as_full(&tcp);
+            }
+            io::Error::other("its address has too many")
+        })?),
+        PeerKind::HeaderlessBalancer | PeerKind::Node => None,
+    };
+    let (socket, read) = match tls.as_ref().filter(|_| !is_tunnel) {
+        Some(tls) => {
+            reject_plain_http(&tcp, &read).await?;
+            (MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await?, Bytes::new())
+        }
+        None => (MaybeTlsSocket::plain(tcp), read),
+    };
+    Ok(ReadyConnection { stream: ClientStream::new(socket, peer, read, slot)?, peer_kind, address_slot, setup_token })
+}
+
+/// Rejects a client that speaks plain HTTP on a port with TLS. The response gives the reason, as other servers do.
+async fn reject_plain_http(tcp: &TcpStream, read: &[u8]) -> io::Result<()> {
+    let mut first = [0; 8];
+    match read.first() {
+        Some(byte) => first[0] = *byte,
+        None => {
+            tcp.peek(&mut first).await?;
+            warn_if_proxy_header(tcp.peer_addr()?, &first);
+        }
+    }
+    if first[0].is_ascii_uppercase() {
+        tcp.try_write(TLS_REQUIRED_RESPONSE).ok();
+        return Err(io::Error::other("it speaks HTTP on a port with TLS"));
+    }
+    Ok(())
+}
+
+const TLS_REQUIRED_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 41\r\n\r\n\
+                       this port speaks TLS: ask it by https://\n";
+
+/// Reads the PROXY header. Returns the client that it names, and the bytes that were read after it. The outer `None`
+/// means that there is no header, so all bytes are returned; the inner `None`, that the header names no client.
+async fn read_proxy_header(tcp: &mut TcpStream) -> io::Result<(Option<Option<SocketAddr>>, Bytes)> {
+    let mut read = BytesMut::with_capacity(256);
+    loop {
+        match parse_proxy_header(&read) {
+            Ok(Some((client, length))) => return Ok((Some(client), read.split_off(length).freeze())),
+            Ok(None) if read.len() >= PROXY_HEADER_BYTES_MAX => return Err(InvalidData.into()),
+            Ok(None) => {}
+            Err(()) if read.starts_with(b"PROXY ") || read.starts_with(b"\r\n") => return Err(InvalidData.into()),
+            Err(()) => return Ok((None, read.freeze())),
+        }
+        if tcp.read_buf(&mut read).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}
+
+/// Parses the PROXY header at the start of `bytes`. Returns the client and the length of the header, or `None` if more
+/// bytes are needed. An error means that `bytes` do not begin with a valid header.
+fn parse_proxy_header(bytes: &[u8]) -> Result<Option<(Option<SocketAddr>, usize)>, ()> {
+    match ProxyHeader::parse(bytes, ParseConfig { include_tlvs: false, ..ParseConfig::default() }) {
+        Ok((header, length)) => Ok(Some((header.proxied_address().map(|address| address.source), length))),
+        Err(BufferTooShort) => Ok(None),
+        Err(_) => Err(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+
+    #[test]
+    fn v1_and_v2_headers_are_parsed_once_complete() {
+        let client = "203.0.113.9:50123".parse().ok();
+        let address = [203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8];
+        let headers = [
+            (b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(), client),
+            (b"PROXY UNKNOWN\r\n".to_vec(), None),
+            ([V2_SIGNATURE, &[0x21, 0x11, 0, 12], &address].concat(), client),
+            // This header has a field after the address, which is skipped.
+            ([V2_SIGNATURE, &[0x21, 0x11, 0, 16], &address, &[4, 0, 1, 0]].concat(), client),
+            ([V2_SIGNATURE, &[0x20, 0, 0, 0]].concat(), None),
+        ];
+        for (header, client) in headers {
+            for length in 0..header.len() {
+                assert_eq!(parse_proxy_header(&header[..length]), Ok(None), "{length} of {header:?}");
+            }
+            assert_eq!(parse_proxy_header(&[&header[..], b"GET /"].concat()), Ok(Some((client, header.len()))));
+        }
+    }
+
+    #[test]
+    fn invalid_header_is_rejected_without_panic() {
+        for wrong in [&b"GET / HTTP/1.1\r\n"[..], b"PROXY TCP5 1.1.1.1 2.2.2.2 1 2\r\n", b"\x16\x03\x01", &[b'P'; 200]]
+        {
+            assert_eq!(parse_proxy_header(wrong), Err(()), "{wrong:?}");
+        }
+        let mut seed = 7_u32;
+        let starts = [
+            b"PROXY TCP4 ".as_slice(),
+            b"PROXY TCP6 ",
+            b"PROXY UNKNOWN",
+            V2_SIGNATURE,
+            &[V2_SIGNATURE, &[0x21]].concat(),
+        ]
+        .map(<[u8]>::to_vec);
+        for n in 0..200_000 {
+            let mut bytes = starts[n % starts.len()].clone();
+            for _ in 0..n % 40 {
+                seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                // Half of the bytes are characters that occur in headers.
+                bytes.push(if seed >> 31 == 0 {
+                    b"0123456789abcdef:. \r\n"[(seed >> 8) as usize % 21]
+                } else {
+                    (seed >> 24) as u8
+                });
+            }
+            _ = parse_proxy_header(&bytes);
+        }
+    }
+}

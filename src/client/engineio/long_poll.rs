@@ -1,0 +1,148 @@
+//! Long-polling: waits for packets, and builds the response to a poll.
+//!
+//! Invariants:
+//! * A poll ends with packets, with a noop, or, when the transport ends, with "session unknown". If a post that was too
+//!   long has ended the transport, the poll gets the same response as the post.
+//! * Packets that socketioxide gave for a poll reach the client's connection, or the transport ends ([`PollGuard`]).
+//!
+//! Engine.IO's close packet would also end a session, but python-socketio never reconnects after one. "Session unknown"
+//! makes every client open a new session, and recover if it can.
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE},
+};
+use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
+
+use super::post_body::PostError;
+use crate::{
+    client::{
+        request::{BAD_REQUEST, UNKNOWN_SID},
+        transport::{PollGuard, Transport, connection::Connection},
+    },
+    packet::body,
+    workarounds::outbound::strip_close_packet,
+};
+
+/// Responds to a poll with the response of `inner`, unless something else ends the wait first.
+pub(super) async fn respond<B>(
+    mut guard: PollGuard,
+    connection: &Connection,
+    inner: impl Future<Output = Result<Response<B>, Infallible>>,
+) -> Response<Body>
+where
+    B: http_body::Body<Data = Bytes>,
+{
+    let transport = guard.transport().clone();
+    if let Some(body) = transport.take_backlog() {
+        return packets_response(guard, body);
+    }
+    tokio::select! {
+        biased;
+        () = transport.closed() => cut_and_respond(guard),
+        // The client has gone. hyper drops this future then, but not if it learned of the end too early.
+        () = connection.closed() => cut_and_respond(guard),
+        response = inner => {
+            let (parts, body) = response.unwrap_or_else(|never| match never {}).into_parts();
+            let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else { return cut_and_respond(guard) };
+            if parts.status != StatusCode::OK {
+                guard.done();
+                return rejection_response(&transport);
+            }
+            if !transport.app_work().commits.is_idle() {
+                transport.app_work().commits.wait_for_running().await;
+                if transport.is_closed() {
+                    return cut_and_respond(guard);
+                }
+            }
+            // socketioxide ends a session with a close packet, or with an empty body for the poll.
+            match strip_close_packet(body).filter(|body| !body.is_empty()) {
+                Some(body) => packets_response(guard, body),
+                None => cut_and_respond(guard),
+            }
+        }
+        // No packets are lost in the cases below: `inner` is still waiting, and has taken none from socketioxide.
+        () = transport.closing() => cut_and_respond(guard),
+        () = transport.poll_released() => guarded_response(guard, Bytes::from_static(body::NOOP)),
+    }
+}
+
+fn packets_response(guard: PollGuard, body: Bytes) -> Response<Body> {
+    let body = guard.transport().defer_excess_packets(body);
+    let transport = guard.transport().clone();
+    let count = body::framed_bytes(&body);
+    let edited = transport.edit_body(&body);
+    let response = guarded_response(guard, edited.map_or(body, Bytes::from));
+    transport.remove_queued(count);
+    response
+}
+
+/// Cuts the transport, and returns the response that notifies the client.
+fn cut_and_respond(mut guard: PollGuard) -> Response<Body> {
+    guard.done();
+    let transport = guard.transport();
+    transport.cut();
+    match (transport.oversized_bytes(), transport.final_packet()) {
+        // The post and the poll get their responses at the same moment, and a client reports the first one.
+        (Some(bytes), _) => PostError::TooLong(bytes).response(transport.packet_max()),
+        (None, Some(packet)) => text_response(Body::from(packet), packet.len()),
+        (None, None) => UNKNOWN_SID.response(),
+    }
+}
+
+/// The response to a poll that socketioxide rejected, because the session has become a WebSocket or has just ended.
+fn rejection_response(transport: &Transport) -> Response<Body> {
+    match transport.is_websocket() {
+        true => BAD_REQUEST.response(),
+        false => UNKNOWN_SID.response(),
+    }
+}
+
+fn guarded_response(guard: PollGuard, body: Bytes) -> Response<Body> {
+    let length = body.len();
+    text_response(Body::new(PollBody { body: Some(body), guard }), length)
+}
+
+/// A response with the same headers as socketioxide's, which no cache may store.
+pub(super) fn text_response(body: Body, length: usize) -> Response<Body> {
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=UTF-8"));
+    headers.insert(CONTENT_LENGTH, length.into());
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// The body of the response to a poll. The poll is done when hyper has taken the body.
+struct PollBody {
+    body: Option<Bytes>,
+    guard: PollGuard,
+}
+
+impl http_body::Body for PollBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let body = self.body.take();
+        self.guard.done();
+        Poll::Ready(body.map(|body| Ok(Frame::data(body))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.body.as_ref().map_or(0, |body| body.len() as u64))
+    }
+}

@@ -1,0 +1,127 @@
+//! Reads the body of a post, in which a polling client sends its packets.
+
+use std::{pin::pin, time::Duration};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use http_body_util::BodyExt;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::packet::frame::too_large_reason;
+
+/// Timeouts for reading a post.
+pub(super) struct PostTimeouts {
+    /// Timeout for the next chunk.
+    idle: Duration,
+    /// Timeout from the header to the last byte.
+    total: Duration,
+}
+
+/// Timeouts that are enough for a megabyte over a poor mobile connection.
+pub(super) const POST_TIMEOUTS: PostTimeouts =
+    PostTimeouts { idle: Duration::from_secs(10), total: Duration::from_secs(60) };
+
+/// Size up to which a post that is too long is still read, and discarded. A client that is still writing does not read
+/// the response.
+const DISCARD_BYTES_MAX: u64 = 16 << 20;
+
+/// Reason why the body of a post could not be read.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PostError {
+    /// The body has at least this many bytes, which is more than allowed.
+    TooLong(u64),
+    TimedOut,
+    Broken,
+}
+
+/// Reads the body of a post, which may have up to `max` bytes.
+pub(super) async fn read<R>(body: R, max: usize, timeouts: PostTimeouts) -> Result<Bytes, PostError>
+where
+    R: http_body::Body<Data = Bytes>,
+{
+    let (mut body, deadline) = (pin!(body), Instant::now() + timeouts.total);
+    let (mut pieces, mut length) = (Vec::new(), 0_u64);
+    loop {
+        let next = timeout_at(deadline, timeout(timeouts.idle, body.frame())).await;
+        let Ok(Ok(next)) = next else { return Err(PostError::TimedOut) };
+        let Some(frame) = next else { break };
+        let Ok(piece) = frame.map_err(|_| PostError::Broken)?.into_data() else { continue };
+        length += piece.len() as u64;
+        match length <= max as u64 {
+            true => pieces.push(piece),
+            false => pieces.clear(),
+        }
+        if length > DISCARD_BYTES_MAX.max(max as u64) {
+            break;
+        }
+    }
+    match (length > max as u64, pieces.len()) {
+        (true, _) => Err(PostError::TooLong(length)),
+        (false, 1) => Ok(pieces.remove(0)),
+        (false, _) => Ok(pieces.concat().into()),
+    }
+}
+
+impl PostError {
+    /// The response to the client, whose post could have up to `max` bytes.
+    pub fn response(&self, max: usize) -> Response<Body> {
+        let (status, body) = match self {
+            Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, too_long_json(max)),
+            Self::TimedOut => (StatusCode::REQUEST_TIMEOUT, String::new()),
+            Self::Broken => (StatusCode::BAD_REQUEST, String::new()),
+        };
+        let mut response = Response::new(Body::from(body));
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+    }
+}
+
+fn too_long_json(max: usize) -> String {
+    format!(r#"{{"code":3,"message":"{}"}}"#, too_large_reason(max))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::stream;
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+
+    use super::*;
+
+    fn chunked_body(pieces: usize) -> impl http_body::Body<Data = Bytes, Error = Infallible> {
+        let piece = || Ok(Frame::data(Bytes::from_static(b"0123456789")));
+        StreamBody::new(stream::iter((0..pieces).map(move |_| piece())))
+    }
+
+    #[tokio::test]
+    async fn post_is_read_up_to_the_size_limit() {
+        assert_eq!(read(chunked_body(0), 100, POST_TIMEOUTS).await, Ok(Bytes::new()));
+        assert_eq!(read(chunked_body(1), 10, POST_TIMEOUTS).await, Ok("0123456789".into()));
+        assert_eq!(read(chunked_body(3), 30, POST_TIMEOUTS).await, Ok("0123456789".repeat(3).into()));
+        assert_eq!(read(chunked_body(3), 29, POST_TIMEOUTS).await, Err(PostError::TooLong(30)));
+        assert_eq!(
+            read(chunked_body(10), 29, POST_TIMEOUTS).await,
+            Err(PostError::TooLong(100)),
+            "the length that is logged"
+        );
+    }
+
+    #[tokio::test]
+    async fn slow_post_is_read_within_the_idle_and_total_timeouts() {
+        let step = Duration::from_millis(100);
+        let sent = async |pauses: u32, count| {
+            let piece = move |n| async move {
+                tokio::time::sleep(step * pauses).await;
+                (n < count).then(|| (Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"0"))), n + 1))
+            };
+            let timeouts = PostTimeouts { idle: step * 3, total: step * 10 };
+            read(StreamBody::new(stream::unfold(0, piece)), 100, timeouts).await.map(|body| body.len())
+        };
+        let all = tokio::join!(sent(1, 5), sent(6, 1), sent(1, 100));
+        assert_eq!(all, (Ok(5), Err(PostError::TimedOut), Err(PostError::TimedOut)));
+    }
+}

@@ -1,0 +1,165 @@
+//! Work in progress that something else has to wait for: handlers before a planned stop, a commit before the next packet.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool,
+            Ordering::{Acquire, Release},
+        },
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+/// Tracks running jobs, so that others can wait for them. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct JobTracker(Arc<JobTrackerInner>);
+
+#[derive(Default)]
+struct JobTrackerInner {
+    jobs: Mutex<RunningJobs>,
+    /// True if a job runs. It is read for each write to a client, without the lock.
+    is_busy: AtomicBool,
+    ended: Notify,
+}
+
+#[derive(Default)]
+struct RunningJobs {
+    next_number: u64,
+    running: BTreeSet<u64>,
+}
+
+/// One job, which runs until this value is dropped.
+pub struct JobGuard(JobTracker, u64);
+
+impl JobTracker {
+    pub fn begin(&self) -> JobGuard {
+        let mut jobs = self.0.jobs.lock();
+        let number = jobs.next_number;
+        jobs.next_number += 1;
+        jobs.running.insert(number);
+        self.0.is_busy.store(true, Release);
+        JobGuard(self.clone(), number)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        !self.0.is_busy.load(Acquire)
+    }
+
+    /// Waits for the jobs that run at the time of this call. Later ones do not make the wait longer.
+    pub fn wait_for_running(&self) -> impl Future<Output = ()> + Send + Sync + use<> {
+        self.clone().wait_for_jobs_below(self.0.jobs.lock().next_number)
+    }
+
+    /// Waits for a moment at which no job runs.
+    pub async fn wait_until_idle(&self) {
+        self.clone().wait_for_jobs_below(u64::MAX).await;
+    }
+
+    async fn wait_for_jobs_below(self, below: u64) {
+        loop {
+            let ended = self.0.ended.notified();
+            if self.0.jobs.lock().running.first().is_none_or(|first| *first >= below) {
+                return;
+            }
+            ended.await;
+        }
+    }
+}
+
+impl Drop for JobGuard {
+    fn drop(&mut self) {
+        let Self(JobTracker(work), number) = self;
+        let mut jobs = work.jobs.lock();
+        jobs.running.remove(number);
+        work.is_busy.store(!jobs.running.is_empty(), Release);
+        drop(jobs);
+        work.ended.notify_waiters();
+    }
+}
+
+/// The application's work in progress for one client.
+#[derive(Default)]
+pub struct ClientWork {
+    /// Events of the client until their handlers have returned, and acks that the client owes.
+    pub handlers: JobTracker,
+    /// Changes of the client's sockets that are not in the log yet. Packets that were emitted after one wait for it.
+    pub commits: JobTracker,
+    /// Acks that the client owes, in the order of their deadlines.
+    acks: Mutex<Vec<(Instant, JobGuard)>>,
+    is_closing: AtomicBool,
+}
+
+impl ClientWork {
+    /// Records that an ack is requested from the client.
+    pub fn expect_ack(&self, timeout: Duration) {
+        const ACK_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
+        let now = Instant::now();
+        self.expire_acks(now);
+        let (mut acks, deadline) = (self.acks.lock(), now + timeout.min(ACK_TIMEOUT_MAX));
+        let index = acks.partition_point(|(other, _)| *other <= deadline);
+        acks.insert(index, (deadline, self.handlers.begin()));
+    }
+
+    /// Records acks of the client. socketioxide alone knows their ids, so they count for those with the nearest
+    /// deadlines.
+    pub(in crate::client) fn record_acks(&self, count: usize) {
+        if count > 0 {
+            self.expire_acks(Instant::now());
+            let mut acks = self.acks.lock();
+            let count = count.min(acks.len());
+            acks.drain(..count);
+        }
+    }
+
+    /// Removes the acks whose deadline has passed.
+    pub fn expire_acks(&self, now: Instant) {
+        let mut acks = self.acks.lock();
+        let expired = acks.partition_point(|(deadline, _)| *deadline <= now);
+        acks.drain(..expired);
+    }
+
+    /// Records that the connection is about to be closed, so that no further event can be acked.
+    pub fn mark_closing(&self) {
+        self.is_closing.store(true, Release);
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.is_closing.load(Acquire)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn later_jobs_do_not_make_a_wait_longer() {
+        let work = JobTracker::default();
+        let (first, second) = (work.begin(), work.begin());
+        let mut running = Box::pin(work.wait_for_running());
+        let _later = work.begin();
+        drop(second);
+        assert_eq!((&mut running).now_or_never(), None);
+        drop(first);
+        assert_eq!((running.now_or_never(), work.wait_until_idle().now_or_never()), (Some(()), None));
+    }
+
+    #[test]
+    fn ack_is_pending_until_it_arrives_or_times_out() {
+        const HOUR: Duration = Duration::from_secs(3600);
+        let work = ClientWork::default();
+        [HOUR * 3, HOUR].into_iter().for_each(|timeout| work.expect_ack(timeout));
+        work.record_acks(1);
+        work.expire_acks(Instant::now() + HOUR * 2);
+        assert!(!work.handlers.is_idle());
+        work.expire_acks(Instant::now() + HOUR * 3);
+        assert!(work.handlers.is_idle());
+    }
+}

@@ -1,0 +1,232 @@
+//! Validation of the relations between settings.
+
+use std::path::Path;
+
+use moim_raft::propose::TEXT_BYTES_MAX;
+
+use super::{Auth, Config, Problem, endpoint, keys::KEYS, value};
+use crate::{client, protocol::reserved, socketio::namespaces::ServedNamespaces};
+
+impl Config {
+    /// Warnings about settings that are allowed, but rarely intended.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
+            found.push(format!(
+                "trusted-proxies = {all} believes what every client says about its own address: name the balancers alone"
+            ));
+        }
+        let hook = endpoint::parse_url(&self.hook.url).ok().filter(|_| self.auth == Some(Auth::Hook));
+        if let Some(url) =
+            hook.filter(|url| !endpoint::is_confidential(url) && endpoint::forwards_ambient_headers(self))
+        {
+            found.push(format!(
+                "hook.url: cookies of users go to {} in clear text: write https://",
+                url.host().unwrap_or_default()
+            ));
+        }
+        found
+    }
+
+    /// True if a file that these settings name is not there. Its disk may not be mounted yet.
+    pub fn names_missing_file(&self) -> bool {
+        let is_missing = |name: &str| !name.is_empty() && !name.contains("://") && !Path::new(name).exists();
+        let files = KEYS.iter().filter(|key| key.kind.starts_with("FILE")).map(|key| (key.show)(self));
+        files.into_iter().any(|names| names.split(',').any(is_missing))
+    }
+
+    /// Checks the relations between settings, which would otherwise cause an error much later.
+    pub(crate) fn check(&self) -> Result<(), Problem> {
+        let shown = value::duration::show;
+        let rule = |holds: bool, text: String| if holds { Ok(()) } else { Err(Problem::new(text)) };
+
+        let addresses = [("client", self.client), ("admin", self.admin), ("peer", self.peer)];
+        for (i, (a, left)) in addresses.iter().enumerate() {
+            for (b, right) in &addresses[i + 1..] {
+                rule(
+                    left.port() == 0 || left.port() != right.port(),
+                    format!("--{a} and --{b} are both on port {}; give each its own", left.port()),
+                )?;
+            }
+        }
+        rule(
+            self.admin.ip().is_loopback() || self.admin_tokens_file.is_some(),
+            format!(
+                "--admin {} can be reached from other machines, so operators need tokens: name them in a file and give it as \
+                 --admin-tokens-file (\"moim token admin\" makes a token and its line), or choose a loopback address",
+                self.admin
+            ),
+        )?;
+        rule(
+            self.peer.ip().is_loopback() || self.cluster_secret_file.is_some(),
+            format!(
+                "--peer {} can be reached from other machines, so nodes must prove that they belong together: \
+                 give every node the same --cluster-secret-file, or a loopback --peer",
+                self.peer
+            ),
+        )?;
+        rule(
+            !self.peer.ip().is_unspecified() || self.advertise_peer.is_some(),
+            format!("--peer {} is no address to connect to; say how others reach it with --advertise-peer", self.peer),
+        )?;
+        if let Some(expect) = self.expect {
+            rule(expect >= 1, "--expect 0 is no cluster; leave it out to join one that exists".into())?;
+            rule(
+                expect == 1 || !self.join.is_empty(),
+                format!("--expect {expect} needs --join with the peer addresses of the {expect} nodes"),
+            )?;
+            rule(
+                self.join.is_empty() || expect <= self.join.len() + 1,
+                format!("--expect {expect} cannot come true: --join names only {}; name them all", self.join.len()),
+            )?;
+        }
+        rule(
+            self.auth != Some(Auth::Jwt) || !self.jwt.keys.is_empty(),
+            "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \"moim token secret > \
+             jwt.secret\" makes a first one"
+                .into(),
+        )?;
+        if self.auth == Some(Auth::Hook) {
+            endpoint::hook_settings(self).map_err(Problem::new)?;
+            rule(!self.hook.timeout.is_zero(), "hook.timeout must be longer than 0s, or nobody could connect".into())?;
+        }
+        let pattern = self.namespaces.iter().find(|name| name.contains('{'));
+        rule(
+            self.auth != Some(Auth::Jwt) || pattern.is_none() || !self.rights.namespaces.is_empty(),
+            format!(
+                "the namespaces of {} are for different clients, so say which of them a token without the claim \
+                 \"namespaces\" is good for: --rights-namespaces, where \"*\" stands for any characters",
+                pattern.map_or("", |name| name)
+            ),
+        )?;
+        rule(
+            self.node.isolation > self.node.timeout,
+            format!(
+                "node.isolation ({}) must be longer than node.timeout ({}), or nodes disconnect clients before they are declared down",
+                shown(&self.node.isolation),
+                shown(&self.node.timeout)
+            ),
+        )?;
+        rule(
+            self.session.ttl >= self.node.isolation * 3,
+            format!(
+                "session.ttl ({}) must be at least three times node.isolation ({}), or sessions end while their node is \
+                 still being missed; set it to {} or more",
+                shown(&self.session.ttl),
+                shown(&self.node.isolation),
+                shown(&(self.node.isolation * 3))
+            ),
+        )?;
+        rule(
+            self.drain.delay + self.drain.window < self.drain.deadline,
+            format!(
+                "drain.delay ({}) and drain.window ({}) must together be shorter than drain.deadline ({})",
+                shown(&self.drain.delay),
+                shown(&self.drain.window),
+                shown(&self.drain.deadline)
+            ),
+        )?;
+        for (name, time) in [
+            ("node.timeout", self.node.timeout),
+            ("ping.interval", self.ping.interval),
+            ("ping.timeout", self.ping.timeout),
+        ] {
+            rule(!time.is_zero(), format!("{name} must be longer than 0s"))?;
+        }
+        for (name, count) in [
+            ("limits.sessions-per-user", self.limits.sessions_per_user),
+            ("limits.connections-per-user", self.limits.connections_per_user),
+            ("limits.connections", self.limits.connections),
+            ("limits.connections-per-address", self.limits.connections_per_address),
+            ("limits.handshakes", self.limits.handshakes),
+            ("limits.events", self.limits.events),
+            ("limits.bytes", self.limits.bytes),
+        ] {
+            rule(count > 0, format!("{name} must be 1 or more, or nobody could connect"))?;
+        }
+        for (name, is_zero) in [
+            ("history.size", self.history.size == 0),
+            ("history.ttl", self.history.ttl.is_zero()),
+            ("limits.text", self.limits.text == 0),
+            ("limits.rooms-per-user", self.limits.rooms_per_user == 0),
+        ] {
+            rule(
+                !is_zero,
+                format!("{name} = 0 does not mean \"no limit\": nothing would be kept or taken; write a large number"),
+            )?;
+        }
+        rule(
+            self.limits.text <= TEXT_BYTES_MAX,
+            format!(
+                "limits.text ({}) must be {} or less, which is all that the log takes of one message",
+                value::bytes::show(&self.limits.text),
+                value::bytes::show(&TEXT_BYTES_MAX)
+            ),
+        )?;
+        rule(
+            (1 << 10..=16 << 20).contains(&self.limits.packet_bytes()),
+            format!(
+                "limits.packet ({}) must be 1KiB to 16MiB; send larger files over HTTP",
+                value::bytes::show(&self.limits.packet_bytes())
+            ),
+        )?;
+        for (name, bytes) in [
+            ("limits.queue-bytes", self.limits.queue_bytes),
+            ("history.bytes", self.history.bytes),
+            ("replay.bytes", self.replay.bytes),
+        ] {
+            rule(
+                bytes > self.limits.text,
+                format!("{name} ({}) must hold at least one message of limits.text", value::bytes::show(&bytes)),
+            )?;
+        }
+        rule(
+            self.disk.warn <= self.disk.stop && (10..100).contains(&self.disk.stop),
+            format!(
+                "disk.warn ({}%) must not be above disk.stop ({}%), and that is 10% to 99%",
+                self.disk.warn, self.disk.stop
+            ),
+        )?;
+        rule(!self.namespaces.is_empty(), "namespaces must name at least one, such as /".into())?;
+        ServedNamespaces::new(self.namespaces.iter().map(String::as_str))
+            .map_err(|why| Problem::new(format!("namespaces: {why}")))?;
+        client::AllowedOrigins::new(&self.origins).map_err(|why| Problem::new(format!("origins: {why}")))?;
+        let peer_tls = &self.peer_tls;
+        for (name, cert, key) in [
+            ("tls", &self.tls.cert, &self.tls.key),
+            ("admin-tls", &self.admin_tls.cert, &self.admin_tls.key),
+            ("peer-tls", &peer_tls.cert, &peer_tls.key),
+        ] {
+            rule(
+                cert.is_some() == key.is_some(),
+                format!("{name}.cert and {name}.key go together: give the certificate and its private key, or neither"),
+            )?;
+        }
+        rule(
+            peer_tls.ca.is_none() || peer_tls.cert.is_some(),
+            "peer-tls.ca demands certificates of all nodes, so this one needs its own too: give it peer-tls.cert and \
+             peer-tls.key"
+                .into(),
+        )?;
+        rule(
+            peer_tls.names.is_empty() || peer_tls.ca.is_some(),
+            "peer-tls.names are those of certificates that nodes demand: name the authority that signs them with peer-tls.ca"
+                .into(),
+        )?;
+        rule(
+            peer_tls.cert.is_none() || self.cluster_secret_file.is_some(),
+            "peer-tls goes with the cluster's secret, without which nodes do not encrypt: give every node the same \
+             --cluster-secret-file"
+                .into(),
+        )?;
+        self.proxies()?;
+        let taken = self.relay.iter().find(|name| reserved::is_reserved(name));
+        rule(
+            taken.is_none(),
+            format!(
+                "relay: \"{}\" is an event of moim or of Socket.IO; choose another name",
+                taken.map_or("", |name| name)
+            ),
+        )
+    }
+}

@@ -1,0 +1,119 @@
+//! Registration of handlers on one socket. All handlers of the same event are called, in the order of their
+//! registration.
+
+use std::{borrow::Cow, sync::Arc};
+
+use futures_util::FutureExt;
+use socketioxide::{
+    handler::{self, MessageHandler, Value},
+    socket::{DisconnectReason, Socket},
+};
+
+use super::SocketRef;
+use crate::{
+    chat::app::socket_handlers::{OnDisconnect, OnEvent, RegisteredHandlers},
+    handlers::{
+        DisconnectHandler,
+        event::{EventHandler, boxed_handler},
+        state::find_missing_state,
+    },
+    socketio::PeerAdapter,
+};
+
+impl SocketRef {
+    /// Registers a handler of an event. It also gets the events that the client sent before. The handlers of one
+    /// client's events begin in the order in which the client sent them; one that waits does not hold up the next.
+    pub fn on<H, T>(&self, event: impl Into<Cow<'static, str>>, handler: H)
+    where
+        H: EventHandler<T>,
+        T: 'static,
+    {
+        self.check_states::<H, T>();
+        let (event, handler) = (event.into(), boxed_handler(handler));
+        match &self.handlers {
+            Some(handlers) => handlers.register(|all| all.by_name.entry(event).or_default().push(handler)),
+            None => self.socket.on(event, SessionlessHandler(handler)),
+        }
+    }
+
+    /// Registers a handler of all events that have no handler of their own. The chat gets none of this client's
+    /// events then.
+    pub fn on_fallback<H, T>(&self, handler: H)
+    where
+        H: EventHandler<T>,
+        T: 'static,
+    {
+        self.check_states::<H, T>();
+        let handler = boxed_handler(handler);
+        match &self.handlers {
+            Some(handlers) => handlers.register(|all| all.fallback.push(handler)),
+            None => self.socket.on_fallback(SessionlessHandler(handler)),
+        }
+    }
+
+    /// Logs an error if a handler takes a [`State`](crate::State) that does not exist.
+    fn check_states<H: EventHandler<T>, T>(&self) {
+        let missing =
+            self.handlers.as_ref().and_then(|handlers| find_missing_state(&handlers.chat.team.states, &H::takes()));
+        if let Some(missing) = missing {
+            tracing::error!(
+                ns = self.ns(),
+                "a handler of this namespace cannot run: {missing} was not given with state(value)"
+            );
+        }
+    }
+
+    /// Registers a handler of this socket's end. It begins after the handlers of all events that the client sent before. If the
+    /// client is back already with the same id, the connect handlers of its new socket wait for it, for up to 5 seconds.
+    pub fn on_disconnect<H, T>(&self, handler: H)
+    where
+        H: DisconnectHandler<T>,
+        T: 'static,
+    {
+        self.add_end_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| &mut all.disconnect);
+    }
+
+    /// The same as [`on_disconnect`](Self::on_disconnect), for a handler that begins before all of those.
+    pub fn on_disconnecting<H, T>(&self, handler: H)
+    where
+        H: DisconnectHandler<T>,
+        T: 'static,
+    {
+        self.add_end_handler(Box::new(move |socket, reason| handler.read(socket, reason)), |all| {
+            &mut all.disconnecting
+        });
+    }
+
+    fn add_end_handler(&self, handler: OnDisconnect, list: fn(&mut RegisteredHandlers) -> &mut Vec<OnDisconnect>) {
+        match &self.handlers {
+            Some(handlers) => handlers.register(|all| list(all).push(handler)),
+            None => self.socket.on_disconnect(SessionlessHandler(handler)),
+        }
+    }
+}
+
+/// Handler of a socket without a session. socketioxide calls it.
+struct SessionlessHandler<H>(H);
+
+impl MessageHandler<PeerAdapter, Self> for SessionlessHandler<OnEvent> {
+    fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, ack: Option<i64>) {
+        match (self.0)(socket, data, ack) {
+            Ok(run) => _ = tokio::spawn(run),
+            Err(wrong) => tracing::debug!(wrong, "an event does not have the arguments of its handler"),
+        }
+    }
+}
+
+impl handler::DisconnectHandler<PeerAdapter, Self> for SessionlessHandler<OnDisconnect> {
+    fn call_with_defer(
+        &self,
+        socket: Arc<Socket<PeerAdapter>>,
+        reason: DisconnectReason,
+        remove: fn(Arc<Socket<PeerAdapter>>),
+    ) {
+        match (self.0)(&socket, reason) {
+            Ok(run) => _ = tokio::spawn(run.map(move |()| remove(socket))),
+            Err(_) => remove(socket),
+        }
+    }
+}

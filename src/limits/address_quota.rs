@@ -1,0 +1,210 @@
+//! Per-address quotas on pools of permits that any client can acquire, such as those for requests to the application's
+//! backend. No address can starve the others.
+//!
+//! - [`AddressQuota::try_acquire`] refuses an address that holds as many permits as are free. So one address gets half
+//!   of them, and two get a third each.
+//! - A waiter in [`AddressQuota::acquire`] is served before all waiters whose address holds more permits.
+
+use std::{
+    collections::{BTreeSet, HashMap, VecDeque},
+    net::{IpAddr, Ipv6Addr},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// A pool of permits that addresses share fairly. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct AddressQuota(Arc<Pool>);
+
+#[derive(Debug)]
+struct Pool {
+    size: usize,
+    state: Mutex<PoolState>,
+}
+
+#[derive(Debug, Default)]
+struct PoolState {
+    in_use: usize,
+    by_address: HashMap<IpAddr, AddressState>,
+    /// Addresses with waiters, in the order in which they get the next permits: by the number of permits that each
+    /// holds, then by the arrival of its first waiter.
+    next_waiting: BTreeSet<(usize, u64, IpAddr)>,
+    arrivals: u64,
+}
+
+/// Number of permits that one address holds, and its queue of waiters.
+#[derive(Debug, Default)]
+struct AddressState {
+    held: usize,
+    waiting: VecDeque<(u64, oneshot::Sender<QuotaPermit>)>,
+}
+
+/// A permit of an [`AddressQuota`]. Dropping it releases the permit.
+#[derive(Debug)]
+pub struct QuotaPermit {
+    pool: Arc<Pool>,
+    address: IpAddr,
+}
+
+impl AddressQuota {
+    pub fn new(size: usize) -> Self {
+        Self(Arc::new(Pool { size, state: Mutex::default() }))
+    }
+
+    /// Acquires a permit for a client at `address`. Returns `None` if none is free, or the address has reached its
+    /// quota.
+    pub fn try_acquire(&self, address: IpAddr) -> Option<QuotaPermit> {
+        let address = client_network(address);
+        let mut state = self.0.state.lock();
+        let (held, free) = (state.held(address), self.0.size.saturating_sub(state.in_use));
+        (held < free).then(|| self.0.grant(&mut state, address))
+    }
+
+    /// Waits for a permit for a client at `address`.
+    pub async fn acquire(&self, address: IpAddr) -> QuotaPermit {
+        let address = client_network(address);
+        let receiver = {
+            let mut state = self.0.state.lock();
+            if state.in_use < self.0.size {
+                return self.0.grant(&mut state, address);
+            }
+            let (sender, receiver) = oneshot::channel();
+            state.arrivals += 1;
+            let arrival = state.arrivals;
+            state.update(address, |entry| entry.waiting.push_back((arrival, sender)));
+            receiver
+        };
+        receiver.await.expect("a pool keeps each waiter until a permit is free")
+    }
+
+    /// True if all permits are in use.
+    #[cfg(test)]
+    fn is_exhausted(&self) -> bool {
+        self.0.state.lock().in_use >= self.0.size
+    }
+}
+
+impl Pool {
+    fn grant(self: &Arc<Self>, state: &mut PoolState, address: IpAddr) -> QuotaPermit {
+        state.in_use += 1;
+        state.update(address, |entry| entry.held += 1);
+        QuotaPermit { pool: self.clone(), address }
+    }
+}
+
+impl PoolState {
+    fn held(&self, address: IpAddr) -> usize {
+        self.by_address.get(&address).map_or(0, |entry| entry.held)
+    }
+
+    /// Updates the state of an address, and its position in `next_waiting`.
+    fn update<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressState) -> T) -> T {
+        let mut entry = self.by_address.remove(&address).unwrap_or_default();
+        let queue_key =
+            |entry: &AddressState| entry.waiting.front().map(|(arrival, _)| (entry.held, *arrival, address));
+        if let Some(before) = queue_key(&entry) {
+            self.next_waiting.remove(&before);
+        }
+        let changed = change(&mut entry);
+        self.next_waiting.extend(queue_key(&entry));
+        if entry.held > 0 || !entry.waiting.is_empty() {
+            self.by_address.insert(address, entry);
+        }
+        changed
+    }
+
+    /// Pops the earliest waiter among those whose address holds the fewest permits.
+    fn next_waiting(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
+        while let Some((_, _, address)) = self.next_waiting.first().copied() {
+            match self.update(address, |entry| entry.waiting.pop_front()) {
+                Some((_, sender)) if !sender.is_closed() => return Some((address, sender)),
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+impl Drop for QuotaPermit {
+    fn drop(&mut self) {
+        let mut state = self.pool.state.lock();
+        state.in_use -= 1;
+        state.update(self.address, |entry| entry.held -= 1);
+        let Some((address, sender)) = state.next_waiting() else { return };
+        let permit = self.pool.grant(&mut state, address);
+        // Unlock first: if the waiter has gone, its permit is dropped, which takes the lock.
+        drop(state);
+        drop(sender.send(permit));
+    }
+}
+
+/// The network that counts as one client: a single IPv4 address, or all IPv6 addresses with the same first 64 bits.
+pub fn client_network(client: IpAddr) -> IpAddr {
+    match client.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        v4 => v4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn no_address_gets_all_permits() {
+        let pool = AddressQuota::new(100);
+        let take = |address: &str| std::iter::from_fn(|| pool.try_acquire(ip(address))).collect::<Vec<_>>();
+        let greedy = take("203.0.113.9");
+        let second = take("2001:db8::1");
+        assert!(pool.try_acquire(ip("2001:db8::2")).is_none(), "it is of the same network");
+        let third = take("203.0.113.8");
+        assert_eq!([greedy.len(), second.len(), third.len()], [50, 25, 13]);
+        drop((greedy, second, third));
+        assert!(pool.0.state.lock().by_address.is_empty());
+    }
+
+    #[tokio::test]
+    async fn waiter_whose_address_holds_fewer_permits_is_served_first() {
+        let pool = AddressQuota::new(2);
+        let (greedy, other) = (ip("203.0.113.9"), ip("203.0.113.8"));
+        let mut held = vec![pool.acquire(greedy).await, pool.acquire(greedy).await];
+        let mut third = Box::pin(pool.acquire(greedy));
+        let mut gone = Box::pin(pool.acquire(other));
+        let mut late = Box::pin(pool.acquire(other));
+        assert!((&mut third).now_or_never().is_none() && (&mut gone).now_or_never().is_none());
+        assert!((&mut late).now_or_never().is_none() && pool.is_exhausted());
+        drop(gone);
+        held.pop();
+        assert!((&mut third).now_or_never().is_none());
+        let late = late.now_or_never().expect("its address holds none");
+        held.pop();
+        let third = third.now_or_never().expect("a permit is free");
+        drop((late, third));
+        assert!(!pool.is_exhausted() && pool.0.state.lock().by_address.is_empty());
+    }
+
+    /// This test runs without a runtime, because tokio's cooperative budget makes a task yield after a number of polls.
+    #[test]
+    fn thousands_of_waiters_all_get_a_permit() {
+        for addresses in [1, 5000] {
+            let pool = AddressQuota::new(2);
+            let at = |n: u32| IpAddr::from((n % addresses).to_be_bytes());
+            let held = [0, 1].map(|n| pool.acquire(at(n)).now_or_never().expect("a permit is free"));
+            let mut waiting: Vec<_> = (0..5000).map(|n| Box::pin(pool.acquire(at(n)))).collect();
+            assert!(waiting.iter_mut().all(|each| each.now_or_never().is_none()));
+            drop(held);
+            for each in waiting {
+                each.now_or_never().expect("the earlier waiters have released their permits");
+            }
+            assert!(pool.0.state.lock().by_address.is_empty());
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! A node's capacity for client connections. It is exhausted when `limits.connections` are open, or when the process
+//! has no file descriptor to spare.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+use tokio::{
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, Semaphore},
+};
+
+use super::{
+    descriptors,
+    hits::{Limit, LimitHits},
+};
+
+/// Slots for all connections of a node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ConnectionCapacity(Arc<CapacityInner>);
+
+#[derive(Debug)]
+struct CapacityInner {
+    size: usize,
+    slots: Arc<Semaphore>,
+    /// True after a connection was rejected for lack of file descriptors, until one is free again.
+    lacks_files: AtomicBool,
+    limit_hits: LimitHits,
+}
+
+impl ConnectionCapacity {
+    pub fn new(size: usize, limit_hits: LimitHits) -> Self {
+        let size = size.min(Semaphore::MAX_PERMITS);
+        Self(Arc::new(CapacityInner {
+            size,
+            slots: Arc::new(Semaphore::new(size)),
+            lacks_files: false.into(),
+            limit_hits,
+        }))
+    }
+
+    /// Acquires a slot for a new connection. Returns `None` if the connection must be rejected, which is counted and
+    /// logged.
+    pub fn try_admit(&self, connection: &TcpStream) -> Option<OwnedSemaphorePermit> {
+        let limit = match self.try_acquire() {
+            None => Limit::Connections,
+            Some(slot) if !descriptors::is_reserved(connection) => return Some(slot),
+            Some(_) => Limit::Files,
+        };
+        self.0.lacks_files.fetch_or(limit == Limit::Files, Relaxed);
+        if let Some(refused) = self.0.limit_hits.record(limit) {
+            tracing::warn!(refused, "{}", self.describe_limit(limit));
+        }
+        None
+    }
+
+    /// Acquires a slot for a connection that is already open.
+    pub fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+        self.0.slots.clone().try_acquire_owned().ok()
+    }
+
+    /// True if more than half of the slots are taken.
+    pub fn is_busy(&self) -> bool {
+        self.0.slots.available_permits() < self.0.size / 2
+    }
+
+    /// Reason why the next client would be rejected; `None` if there is capacity for it.
+    pub fn full_reason(&self) -> Option<String> {
+        if self.0.slots.available_permits() == 0 {
+            return Some(self.describe_limit(Limit::Connections));
+        }
+        // Probe the system only after it has run out of descriptors.
+        let lacks_files = self.0.lacks_files.load(Relaxed) && descriptors::is_exhausted();
+        self.0.lacks_files.store(lacks_files, Relaxed);
+        lacks_files.then(|| self.describe_limit(Limit::Files))
+    }
+
+    fn describe_limit(&self, limit: Limit) -> String {
+        match limit {
+            Limit::Files => format!(
+                "this process has all of its {} files open, so further clients are rejected: allow more (`ulimit -n`, or \
+                 LimitNOFILE= of systemd)",
+                descriptors::file_limit()
+            ),
+            _ => format!(
+                "limits.connections ({}) is reached, so further clients are rejected: allow more, or add a node",
+                self.0.size
+            ),
+        }
+    }
+}
+
+impl Default for ConnectionCapacity {
+    fn default() -> Self {
+        Self::new(20_000, LimitHits::default())
+    }
+}

@@ -1,0 +1,67 @@
+//! Loads what a node's settings name, before it opens a port: the files with keys, certificates, tokens and secrets.
+
+use std::path::{Path, PathBuf};
+
+use moim_raft::{Result, Secret};
+
+use crate::{
+    auth::{Authenticator, operators::Operators},
+    client::{AllowedOrigins, TrustedProxies},
+    config::{Config, Problem, value},
+    handlers::Handlers,
+    socketio::namespaces::ServedNamespaces,
+    tls::{Tls, peer::PeerTls},
+};
+
+/// Parts of a node that are made from its settings alone.
+pub(crate) struct LoadedSettings {
+    pub auth: Authenticator,
+    pub origins: AllowedOrigins,
+    pub proxies: TrustedProxies,
+    pub operators: Operators,
+    pub tls: Option<Tls>,
+    pub admin_tls: Option<Tls>,
+    pub peer_tls: Option<PeerTls>,
+    pub secret: Secret,
+    pub namespaces: ServedNamespaces,
+}
+
+impl LoadedSettings {
+    /// # Errors
+    /// If a file cannot be used, or a setting has a value that no node can work with.
+    pub fn new(config: &Config, handlers: &Handlers) -> Result<Self, Problem> {
+        handlers.check_states().map_err(Problem::new)?;
+        Ok(Self {
+            auth: Authenticator::open(config).map_err(Problem::new)?,
+            origins: AllowedOrigins::new(&config.origins).map_err(Problem::new)?,
+            proxies: config.proxies()?,
+            operators: Operators::open(config.admin_tokens_file.as_deref()).map_err(Problem::new)?,
+            tls: config.tls.open("tls").map_err(Problem::new)?,
+            admin_tls: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
+            peer_tls: config.peer_tls.open().map_err(Problem::new)?,
+            secret: read_secret(config.cluster_secret_file.as_deref()).map_err(|e| Problem::new(e.why()))?,
+            namespaces: ServedNamespaces::new(handlers.app().served_namespaces(&config.namespaces))
+                .map_err(|why| Problem::new(format!("namespaces: {why}")))?,
+        })
+    }
+}
+
+/// Checks everything that a node checks before it opens a port.
+///
+/// # Errors
+/// The reason why a node with these settings would not start.
+pub fn check_config(config: &Config) -> Result<(), Problem> {
+    LoadedSettings::new(config, &Handlers::default()).map(|_| ())
+}
+
+/// Reads the cluster's secrets. Commas separate several files, unless one file has that very name.
+pub(super) fn read_secret(files: Option<&Path>) -> Result<Secret> {
+    let Some(files) = files else { return Ok(Secret::default()) };
+    let several = files.to_str().filter(|_| !files.exists());
+    Secret::open(match several {
+        Some(names) => {
+            value::list::parse(names).map_err(moim_raft::Error::refused)?.into_iter().map(PathBuf::from).collect()
+        }
+        None => vec![files.to_owned()],
+    })
+}

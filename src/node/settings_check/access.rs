@@ -1,0 +1,130 @@
+//! Compares the settings that decide which clients are admitted. Each node has its own, so the nodes broadcast theirs,
+//! and each node logs where another one differs.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    auth::Authenticator,
+    config::{Config, keys},
+    peer::PeerNotice,
+    socketio::{Hub, TargetNodes},
+};
+use parking_lot::Mutex;
+
+/// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
+const COMPARED_SETTINGS: [&str; 13] = [
+    "auth",
+    "can",
+    "user-info",
+    "jwt.issuer",
+    "jwt.audience",
+    "jwt.leeway",
+    "jwt.guests",
+    "hook.headers",
+    "hook.keep",
+    "rights.namespaces",
+    "rights.rooms",
+    "rights.read",
+    "origins",
+];
+/// Setting whose keys are compared by a fingerprint: the files may have different names.
+const JWT_KEYS_SETTING: &str = "jwt.keys";
+/// Minimum interval between two broadcasts of the settings.
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Compares the access settings of this node with those of the others.
+#[derive(Default)]
+pub struct AccessCheck {
+    sent_at: Mutex<Option<Instant>>,
+    /// Differences of each other node, by its name, and whether they were received more than once.
+    differences: Mutex<HashMap<String, (Vec<String>, bool)>>,
+}
+
+impl AccessCheck {
+    /// Broadcasts this node's settings, at most once per `BROADCAST_INTERVAL`. Call it periodically.
+    pub fn broadcast(&self, config: &Config, auth: &Authenticator, hub: &Hub) {
+        let mut sent_at = self.sent_at.lock();
+        if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= BROADCAST_INTERVAL) {
+            *sent_at = Some(Instant::now());
+            // An error means that the lists are too long for a message. Then they are not compared.
+            let notice = PeerNotice::Access { node: config.name.clone(), settings: access_settings(config, auth) };
+            hub.tell(TargetNodes::All, &notice).ok();
+        }
+    }
+
+    /// Compares the settings of another node with this one's. Logs a difference once, when it is received for the
+    /// second time, because keys are rotated on one node after the other.
+    pub fn compare(&self, config: &Config, auth: &Authenticator, node: String, theirs: &[(String, String)]) {
+        let differs = |(name, own): (String, String)| {
+            let (_, there) = theirs.iter().find(|(known, there)| *known == name && *there != own)?;
+            Some(match &*name {
+                JWT_KEYS_SETTING => format!("{name} holds other keys there"),
+                _ => format!("{name} is \"{own}\" here and \"{there}\" there"),
+            })
+        };
+        let found: Vec<String> = access_settings(config, auth).into_iter().filter_map(differs).collect();
+        let mut differences = self.differences.lock();
+        let before = differences.get(&node).filter(|(before, _)| *before == found);
+        if !found.is_empty() && before.is_some_and(|(_, again)| !again) {
+            tracing::warn!(
+                "{node} does not admit the same clients as this node: {}. Give all nodes the same",
+                found.join(", ")
+            );
+        }
+        let again = before.is_some();
+        differences.insert(node, (found, again));
+    }
+}
+
+fn access_settings(config: &Config, auth: &Authenticator) -> Vec<(String, String)> {
+    let compared = COMPARED_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
+    let shown = compared.map(|key| (key.name.to_owned(), (key.show)(config)));
+    shown.chain([(JWT_KEYS_SETTING.to_owned(), auth.fingerprint())]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Rights;
+
+    #[test]
+    fn node_with_different_rights_is_detected() {
+        let (own, access) = (Config::default(), AccessCheck::default());
+        let auth = Authenticator::open(&own).unwrap();
+        assert_eq!(access_settings(&own, &auth).len(), COMPARED_SETTINGS.len() + 1);
+        let compare = |rooms: &str| {
+            let rights = Rights { rooms: vec![rooms.to_owned()], ..own.rights.clone() };
+            access.compare(&own, &auth, "b".to_owned(), &access_settings(&Config { rights, ..own.clone() }, &auth));
+            access.differences.lock()["b"].clone()
+        };
+        let difference = vec!["rights.rooms is \"*\" here and \"lobby\" there".to_owned()];
+        assert_eq!(compare("lobby"), (difference.clone(), false));
+        assert_eq!(compare("lobby"), (difference, true));
+        assert_eq!(compare("*"), (Vec::new(), false));
+    }
+
+    #[test]
+    fn keys_are_compared_and_not_the_names_of_their_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = |files: &[(&str, &str)]| {
+            let mut config = Config::default();
+            for (name, secret) in files {
+                let path = folder.path().join(name);
+                std::fs::write(&path, secret.repeat(32)).unwrap();
+                config.jwt.keys.push(path.display().to_string());
+            }
+            (Authenticator::open(&config).unwrap(), config)
+        };
+        let ((here, config), access) = (open(&[("a", "x"), ("b", "y")]), AccessCheck::default());
+        let differences = |there: &[(&str, &str)]| {
+            let (there, of_it) = open(there);
+            access.compare(&config, &here, "b".to_owned(), &access_settings(&of_it, &there));
+            access.differences.lock()["b"].0.clone()
+        };
+        assert_eq!(differences(&[("c", "y"), ("d", "x")]), [""; 0]);
+        assert_eq!(differences(&[("c", "y")]), ["jwt.keys holds other keys there"]);
+    }
+}

@@ -1,0 +1,209 @@
+//! An upgrade in place: the process replaces itself with the new version of its program, and its clients stay
+//! connected.
+//!
+//! A TCP connection belongs to the kernel, not to the program. So the old process (the *predecessor*) pauses its
+//! clients, stops in the usual way, and execs the new program (the *successor*) under the same process id, with the
+//! connections still open:
+//!
+//! ```text
+//! new clients wait in the kernel's queue ─▶ the clients that cannot be kept are closed
+//!   ─▶ the node stops reading from clients, and writes all acks that are due   (everything can be undone up to here)
+//!   ─▶ the player stops at a position ─▶ everything that was written before has left this process
+//!   ─▶ the store closes ─▶ the new program runs, starts, and is in its cluster
+//!   ─▶ it resumes the clients' sessions from that position ─▶ reading from clients resumes
+//! ```
+//!
+//! Invariants:
+//! - No client misses an event, gets one twice or loses an ack: an event that has not left the predecessor does not
+//!   count as played, and the successor plays it again.
+//! - A client that cannot be paused in time is cut off, and recovers as after any restart.
+//! - The predecessor finishes the application's handlers and requests, or the upgrade is refused.
+//!
+//! Clients in namespaces with application handlers are kept only if the application opts in. WebSockets that speak TLS
+//! with this node are closed as in a drain, because their keys end with the process. So are proxied WebSockets and
+//! polling sessions, as long as one node runs a version that cannot keep them.
+
+pub(crate) mod app;
+mod client_resumer;
+mod kept_client;
+mod next_settings;
+mod predecessor;
+mod presence;
+pub mod program;
+mod proxied;
+pub mod record;
+mod successor;
+
+pub use predecessor::PendingExec;
+pub use successor::Inheritance;
+pub(crate) use {next_settings::check_settings, predecessor::wait_for_upgrade, successor::take_over};
+
+use std::{fmt, net::SocketAddr};
+
+use moim_raft::{Store, command::Position};
+use presence::OnlineUsers;
+use program::Program;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::task::TaskTracker;
+
+use crate::client::accept::listener::AcceptControl;
+
+/// The program and the inherited state of a process that can be upgraded in place.
+pub struct UpgradeContext {
+    pub program: Program,
+    /// Everything that the predecessor has left open. `None` after an ordinary start.
+    pub inheritance: Option<Inheritance>,
+}
+
+/// Reason why the process was not replaced. The node continues as before.
+#[derive(Debug)]
+pub enum UpgradeRefused {
+    /// The node would not start with the current settings.
+    Settings(String),
+    /// The upgrade is not possible now: something has to be repaired first, or a later retry can succeed.
+    NotNow(String),
+    /// This node can only be restarted.
+    NeedsRestart(String),
+}
+
+impl fmt::Display for UpgradeRefused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Settings(why) | Self::NotNow(why) | Self::NeedsRestart(why)) = self;
+        f.write_str(why)
+    }
+}
+
+/// Sends the response to an operator's upgrade request.
+pub(crate) type UpgradeResponder = oneshot::Sender<Result<(), UpgradeRefused>>;
+
+/// State of the upgrade in place, which the parts of a running node share.
+pub struct UpgradeState {
+    /// The program that may replace this process. `None` if this process cannot be replaced.
+    program: Option<Program>,
+    /// Locked while an operator waits for the response.
+    request_sender: tokio::sync::Mutex<mpsc::Sender<UpgradeResponder>>,
+    /// While this is false, new clients wait in the kernel's queue.
+    accept_switch: watch::Sender<bool>,
+    /// Accepted connections whose first request has no response yet.
+    new_connections: TaskTracker,
+    /// Last position that the player has to play, once it has to stop.
+    stop_position: watch::Sender<Option<Position>>,
+    /// Position at which the player has stopped.
+    played: watch::Sender<Option<Position>>,
+    /// True if this process has taken over the clients of another one.
+    is_successor: bool,
+    outcome: watch::Sender<Option<Outcome>>,
+    /// Reason why the other nodes reject this node with its new settings.
+    join_refusal: watch::Sender<Option<String>>,
+    /// Address of the successor's admin port, if it changes.
+    next_admin: watch::Sender<Option<SocketAddr>>,
+}
+
+/// Effect of an upgrade in place on the clients.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Outcome {
+    /// Number of connections that were kept.
+    pub kept: usize,
+    /// Number of connections that were closed.
+    pub closed: usize,
+    /// Time for which the kept clients were neither read nor written to, in milliseconds.
+    pub silence_ms: u64,
+    /// Reason why the new program could not start. The former one continues with its settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<String>,
+}
+
+impl UpgradeState {
+    /// Creates a node's upgrade state, and the receiver of operators' requests. `accepts` is true if clients are
+    /// accepted from the start. A successor accepts new clients only when it can serve them.
+    pub fn new(accepts: bool, program: Option<Program>) -> (Self, mpsc::Receiver<UpgradeResponder>) {
+        let (sender, requests) = mpsc::channel(1);
+        let state = Self {
+            program,
+            request_sender: sender.into(),
+            accept_switch: watch::Sender::new(accepts),
+            new_connections: TaskTracker::new(),
+            stop_position: watch::Sender::default(),
+            played: watch::Sender::default(),
+            is_successor: !accepts,
+            outcome: watch::Sender::default(),
+            join_refusal: watch::Sender::default(),
+            next_admin: watch::Sender::default(),
+        };
+        (state, requests)
+    }
+
+    /// Requests an upgrade. Returns when nothing can stop it any more.
+    ///
+    /// # Errors
+    /// Returns the reason if the upgrade is refused.
+    pub async fn request(&self) -> Result<(), UpgradeRefused> {
+        let busy = || UpgradeRefused::NotNow("it is being upgraded or stopped already; see moim status".to_owned());
+        let sender = self.request_sender.try_lock().map_err(|_| busy())?;
+        let (responder, response) = oneshot::channel();
+        sender.send(responder).await.map_err(|_| busy())?;
+        response.await.unwrap_or_else(|_| Err(busy()))
+    }
+
+    /// Effect of the upgrade with which this process began; `None` if it began otherwise, or the upgrade is not finished.
+    pub fn outcome(&self) -> Option<Outcome> {
+        self.outcome.borrow().clone()
+    }
+
+    /// Address of the successor's admin port, if it changes.
+    pub fn next_admin(&self) -> Option<SocketAddr> {
+        *self.next_admin.borrow()
+    }
+
+    /// Waits until a rollback to the predecessor is necessary, and returns the reason.
+    pub(crate) async fn wait_for_failure(&self) -> String {
+        wait_for_value(&self.join_refusal).await
+    }
+
+    /// True until all inherited clients are served.
+    pub(crate) fn is_resuming(&self) -> bool {
+        self.is_successor && self.outcome.borrow().is_none()
+    }
+
+    /// Waits until all inherited clients are served.
+    async fn wait_until_resumed(&self) {
+        if self.is_successor {
+            _ = wait_for_value(&self.outcome).await;
+        }
+    }
+
+    /// The switch that pauses accepting on the client port, and the tracker of new connections.
+    pub(crate) fn accept_switch(&self) -> AcceptControl {
+        AcceptControl { enabled: self.accept_switch.subscribe(), new_connections: self.new_connections.clone() }
+    }
+
+    /// Waits until the player has to stop, and returns the last position that it has to play.
+    pub(crate) async fn stop_position(&self) -> Position {
+        wait_for_value(&self.stop_position).await
+    }
+
+    /// Records the position at which the player has stopped.
+    pub(crate) fn set_played(&self, upto: Position) {
+        self.played.send_replace(Some(upto));
+    }
+
+    /// Stops the player after everything that is applied now. Returns the position at which it has stopped, and the users
+    /// that were online then.
+    async fn stop_player(&self, store: &Store) -> (Position, OnlineUsers) {
+        // Nothing is applied while the state is read. So the player receives the stop position before it can pass it.
+        let online = store.read(|state| {
+            self.stop_position.send_replace(Some(state.position()));
+            state.online_users()
+        });
+        (wait_for_value(&self.played).await, online)
+    }
+}
+
+/// Waits until the channel holds a value, and returns it.
+async fn wait_for_value<T: Clone + Default>(value: &watch::Sender<Option<T>>) -> T {
+    let known = value.subscribe().wait_for(Option::is_some).await.map(|value| value.clone());
+    // No error is possible, because the caller has the sender.
+    known.ok().flatten().unwrap_or_default()
+}

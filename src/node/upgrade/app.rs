@@ -1,0 +1,107 @@
+//! The upgrade in place of an application.
+//!
+//! An application has its own command line, so it gets the upgrade's flags in an environment variable. It reads them
+//! when it builds its server. It may also open the client port itself afterwards, so the inherited one is closed then.
+
+use std::{
+    env,
+    io::{self, Write},
+    os::{fd::RawFd, unix::process::parent_id},
+    process::{self, Output},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+};
+
+use moim_raft::level::Level;
+
+use super::{
+    Inheritance, UpgradeRefused,
+    next_settings::NextSettings,
+    program::{self, CHECK_FLAG, Capabilities, Program, SETTINGS_FLAG, TAKE_OVER_FLAG},
+    record::predecessor_settings,
+};
+use crate::{config::Config, node::Node};
+
+/// Environment variable with the id of the process that is upgraded, and the flags. Its name differs in form from those
+/// of settings. The id keeps other processes that inherit the variable from acting on it.
+pub(super) const UPGRADE_ENV_VAR: &str = "_MOIM_UPGRADE";
+
+/// Number of servers in this process.
+static SERVER_COUNT: AtomicUsize = AtomicUsize::new(0);
+
+/// The upgrade state of one server of an application.
+pub struct AppUpgrade {
+    /// `None` if the program cannot be found.
+    pub program: Option<Program>,
+    pub inheritance: Option<Inheritance>,
+    is_check: bool,
+}
+
+impl AppUpgrade {
+    /// Takes ownership of everything that the predecessor has left. After a rollback, `config` is replaced with the
+    /// predecessor's settings.
+    ///
+    /// # Errors
+    /// If the descriptors are not those that a predecessor leaves.
+    pub fn from_env(config: &mut Config) -> io::Result<Self> {
+        static ENV_WAS_READ: AtomicBool = AtomicBool::new(false);
+        let flags = env::var(UPGRADE_ENV_VAR).ok().filter(|_| !ENV_WAS_READ.swap(true, Relaxed)).unwrap_or_default();
+        let descriptor = |name: &str| -> Option<RawFd> {
+            let ours = flags.strip_prefix(&format!("{} ", process::id()))?;
+            ours.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
+        };
+        let inheritance = descriptor(TAKE_OVER_FLAG).map(Inheritance::open).transpose()?;
+        if let Some(settings) = descriptor(SETTINGS_FLAG) {
+            *config = predecessor_settings(settings)?;
+        }
+        let mut program = Program::of_this_process().ok();
+        program.iter_mut().for_each(|program| program.is_app = true);
+        SERVER_COUNT.fetch_add(1, Relaxed);
+        Ok(Self { program, inheritance, is_check: flags == format!("{} {CHECK_FLAG}", parent_id()) })
+    }
+
+    /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
+    /// settings are validated.
+    pub fn respond_to_check(&self, config: &Config) -> io::Result<()> {
+        if self.is_check {
+            let mut out = io::stdout().lock();
+            writeln!(out, "\n{}", serde_json::to_string(&Capabilities::from_config(config))?)?;
+            process::exit(0);
+        }
+        Ok(())
+    }
+
+    /// Rolls back to the predecessor. Returns only if there is none, or if that fails.
+    pub fn roll_back(&self, why: &str) {
+        if let (Some(program), Some(inheritance)) =
+            (&self.program, self.inheritance.as_ref().filter(|inheritance| inheritance.can_roll_back()))
+        {
+            let error = inheritance.roll_back_with(program, why);
+            tracing::error!("the former program could not resume: {error}");
+        }
+    }
+}
+
+impl Drop for AppUpgrade {
+    fn drop(&mut self) {
+        SERVER_COUNT.fetch_sub(1, Relaxed);
+    }
+}
+
+pub(super) fn has_several_servers() -> bool {
+    SERVER_COUNT.load(Relaxed) > 1
+}
+
+/// Parses an application's response to the check. It is the last line, because the application may print others first.
+pub(super) fn parse_check_output(
+    mut output: Output,
+    level: Option<Level>,
+    node: &Node,
+) -> Result<Option<NextSettings>, UpgradeRefused> {
+    if !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(" in use") {
+        let why = "opens a port before it calls Builder::build, or has an earlier version of moim";
+        return Err(UpgradeRefused::NeedsRestart(why.to_owned()));
+    }
+    output.stdout = String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default().into();
+    // The setting `client` is not probed, because the application may serve a port of its own choice.
+    Ok(program::parse_check_output(&output, level)?.map(|next| NextSettings { client: node.config.client, ..next }))
+}

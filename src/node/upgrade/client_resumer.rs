@@ -1,0 +1,126 @@
+//! Resumes the successor's own clients from their records. Each counts against the connection limits.
+
+use std::{io, net::SocketAddr, os::fd::OwnedFd};
+
+use futures_util::FutureExt;
+use http::{HeaderName, HeaderValue, Request, Uri};
+use moim_raft::command::Position;
+use tokio::{
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, mpsc},
+};
+
+use super::record::{ClientRecord, PollingRecord};
+use crate::{
+    chat::connect::inherited::{InheritedSeat, InheritedSeats},
+    client::{
+        accept::listener::InheritedConnection,
+        address_limit::AddressSlot,
+        engineio::inherited::{InheritedPolling, InheritedWebSocket},
+    },
+    socketio::service::Service,
+};
+
+/// Resumes inherited clients, and counts those that are served again.
+pub(super) struct ClientResumer<'a> {
+    /// Position up to which everything has been written to the clients.
+    played: Position,
+    service: Service,
+    serving: &'a mpsc::Sender<InheritedConnection>,
+    /// One message for each client that is served again.
+    resumed_tx: mpsc::UnboundedSender<()>,
+    resumed_rx: mpsc::UnboundedReceiver<()>,
+}
+
+impl<'a> ClientResumer<'a> {
+    pub fn new(played: Position, service: Service, serving: &'a mpsc::Sender<InheritedConnection>) -> Self {
+        let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
+        Self { played, service, serving, resumed_tx, resumed_rx }
+    }
+
+    /// Starts resuming polling sessions. Returns when their requests can find them.
+    pub async fn resume_polling(&self, sessions: Vec<PollingRecord>) {
+        // Nothing is sent on this channel. It ends when each session has dropped its sender.
+        let (unnamed, mut all_named) = mpsc::channel::<()>(1);
+        for PollingRecord { secret, client, unpolled, uri, headers, seats } in sessions {
+            let (opened, unnamed) = (handshake_request(&uri, &headers, seats, self.played), unnamed.clone());
+            let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
+            let serve = move |_slot, permit| async move {
+                let (request, namespaces) = opened?;
+                let session = InheritedPolling { secret, client, unpolled, namespaces, request };
+                service.take_over_polling(session, permit, || drop(unnamed)).await.map(|()| _ = resumed_tx.send(()))
+            };
+            serve_within_limits(self.serving, client, serve).await;
+        }
+        drop(unnamed);
+        all_named.recv().await;
+    }
+
+    /// Starts resuming WebSockets.
+    pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, ClientRecord)>) {
+        for (fd, ClientRecord { peer, client, unread, uri, headers, seats, relayed_as, .. }) in clients {
+            // A session that began with long-polling is a WebSocket from its beginning now. The order of the keys stays,
+            // because it tells clients apart.
+            let opened = handshake_request(
+                &uri.replace("transport=polling", "transport=websocket"),
+                &headers,
+                seats,
+                self.played,
+            );
+            let (service, resumed_tx) = (self.service.clone(), self.resumed_tx.clone());
+            let serve = move |slot, permit| async move {
+                let ((request, namespaces), tcp) = (opened?, TcpStream::from_std(fd.into())?);
+                let websocket =
+                    InheritedWebSocket { tcp, peer, client, unread, namespaces, request, proxied_id: relayed_as };
+                // An error of the channel means that nobody waits for the result any more.
+                service.take_over_websocket(websocket, slot, permit, move || _ = resumed_tx.send(())).await
+            };
+            serve_within_limits(self.serving, client, serve).await;
+        }
+    }
+
+    /// Waits until each client is served again or closed. Returns the number of those that are served.
+    pub async fn count_resumed(self) -> usize {
+        let Self { resumed_tx, mut resumed_rx, .. } = self;
+        drop(resumed_tx);
+        let mut kept = 0;
+        while resumed_rx.recv().await.is_some() {
+            kept += 1;
+        }
+        kept
+    }
+}
+
+/// Runs `serve` on the client port, with a connection slot and a permit for the address of `client`.
+pub(super) async fn serve_within_limits<F: Future<Output = io::Result<()>> + Send + 'static>(
+    serving: &mpsc::Sender<InheritedConnection>,
+    client: SocketAddr,
+    serve: impl FnOnce(OwnedSemaphorePermit, AddressSlot) -> F + Send + 'static,
+) {
+    let serve =
+        Box::new(|slot, permit| serve(slot, permit).map(|served| _ = served.inspect_err(|e| log_not_kept(e))).boxed());
+    // An error means that the node stops.
+    _ = serving.send(InheritedConnection { client: client.ip(), serve }).await;
+}
+
+pub(super) fn log_not_kept(error: &dyn std::error::Error) {
+    tracing::info!(%error, "the connection of a client could not be kept, and is closed. The client reconnects");
+}
+
+/// Builds the request that reopens a client's session, and lists the namespaces that the client is in.
+fn handshake_request(
+    uri: &str,
+    headers: &[(String, String)],
+    seats: Vec<InheritedSeat>,
+    played: Position,
+) -> io::Result<(Request<()>, Vec<String>)> {
+    let mut request = Request::new(());
+    *request.uri_mut() = uri.parse::<Uri>().map_err(io::Error::other)?;
+    let headers = headers.iter().filter_map(|(name, value)| {
+        Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
+    });
+    headers.for_each(|(name, value)| _ = request.headers_mut().append(name, value));
+    let namespaces = seats.iter().map(|seat| seat.ns.as_str().to_owned()).collect();
+    request.extensions_mut().insert(InheritedSeats::new(seats, played));
+    Ok((request, namespaces))
+}

@@ -1,0 +1,192 @@
+//! One client of the predecessor: pauses it, and detaches its connection from the process.
+
+use std::{
+    os::fd::{AsFd, AsRawFd},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::FutureExt;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::record::{ClientRecord, PollingRecord};
+use crate::{
+    auth::Rights,
+    chat::{
+        app::{AppHandlers, SocketHandlers, handshake::HandshakeAuth},
+        connect::inherited::InheritedSeat,
+        delivery::{graceful_close, seat::Seat, seats::Seats},
+    },
+    client::{
+        Transport,
+        transport::connection::{Connection, DetachedConnection},
+    },
+    socketio::service::Service,
+};
+
+/// Timeout for clients that cannot be kept to receive everything that is due to them.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A client that may be kept.
+pub(super) struct KeptClient {
+    pub transport: Transport,
+    /// The client's WebSocket. `None` if it polls.
+    connection: Option<Connection>,
+    /// One seat for each namespace that the client is in. Set when the client is paused.
+    seats: Vec<Arc<Seat>>,
+    /// Permits that block further commands of the client.
+    command_permits: Vec<OwnedSemaphorePermit>,
+    pub is_paused: bool,
+    /// True if pausing the client timed out. False for a client that has left.
+    pub is_late: bool,
+}
+
+impl KeptClient {
+    /// `None` if a client with these seats cannot be kept.
+    pub fn new(app: &AppHandlers, transport: &Transport, seats: &[Arc<Seat>], keeps_all_kinds: bool) -> Option<Self> {
+        let connection = transport.websocket();
+        let can_move = match &connection {
+            Some(websocket) => websocket.is_plain() && (keeps_all_kinds || !transport.is_proxied()),
+            None => keeps_all_kinds && transport.polling_secret().is_some(),
+        };
+        let is_kept = can_move && can_be_kept(app, seats);
+        let (transport, seats) = (transport.clone(), Vec::new());
+        is_kept.then(|| Self {
+            transport,
+            connection,
+            seats,
+            command_permits: Vec::new(),
+            is_paused: false,
+            is_late: false,
+        })
+    }
+
+    /// Stops reading from the client after its last packet, and waits until its CONNECTs have their replies. The client
+    /// enters no further namespace after that.
+    pub async fn stop_reading(&mut self, within: Duration) {
+        // A client that polled may have got its WebSocket since it was sorted.
+        self.connection = self.transport.websocket();
+        let has_stopped = async {
+            match &self.connection {
+                Some(connection) => {
+                    connection.pause();
+                    self.transport.wait_until(|| connection.is_paused()).await;
+                }
+                None => self.transport.pause().await,
+            }
+            self.transport.edits_applied().await;
+        };
+        self.is_late = timeout(within, has_stopped).await.is_err();
+    }
+
+    /// Waits until everything that the client has sent is handled and acked. `seats` are its current seats.
+    pub async fn pause(&mut self, app: &AppHandlers, mut seats: Vec<Arc<Seat>>, within: Duration) {
+        let acked = async {
+            self.transport.wait_until(|| seats.iter().all(|seat| seat.is_idle())).await;
+            for seat in &seats {
+                seat.replay_finished().await;
+                self.command_permits.push(seat.quiesce().await);
+            }
+        };
+        self.is_late |= timeout(within, acked).await.is_err();
+        // The client may have left a namespace whose seat is still in the table.
+        seats.retain(|seat| seat.is_live());
+        self.is_paused = !self.is_late && !self.transport.is_closed() && can_be_kept(app, &seats);
+        self.seats = seats;
+    }
+
+    /// Resumes reading from the client and running its commands.
+    pub fn resume(&self) {
+        match &self.connection {
+            Some(connection) => connection.resume(),
+            None => self.transport.resume(),
+        }
+    }
+
+    /// Detaches the client from this process. `None` on a timeout.
+    pub async fn detach(&self, all: &Seats, service: &Service, within: Duration) -> Option<DetachedClient> {
+        let seats = self.seats.iter().map(|seat| {
+            Some(InheritedSeat {
+                holder: seat.holder.clone(),
+                ns: seat.ns.clone(),
+                recovery: seat.wants_offsets(),
+                // The rights are gone if the session has left this node meanwhile.
+                rights: Rights::clone(&*all.rights(&seat.holder)?),
+                expires: seat.expires(),
+                key: seat.signing_key(),
+                auth: seat.socket()?.extensions.get::<HandshakeAuth>().and_then(|auth| auth.without_pid()),
+            })
+        });
+        let (seats, request) = (seats.collect::<Option<Vec<_>>>()?, self.seats.first()?.socket()?.req_parts().clone());
+        let handlers: Vec<_> = self.seats.iter().filter_map(|seat| SocketHandlers::of(&*seat.socket()?)).collect();
+        let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
+        let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
+        let (client, uri, headers) = (self.transport.peer(), request.uri.to_string(), headers.collect());
+        let moved = match &self.connection {
+            Some(connection) => {
+                let mut moved = timeout(within, self.flush_and_detach(connection)).await.ok()??;
+                let (fd, peer, unread) =
+                    (moved.as_fd().as_raw_fd(), connection.peer(), std::mem::take(&mut moved.unread));
+                let relayed_as = self.transport.proxied_id();
+                DetachedClient::WebSocket(
+                    moved,
+                    ClientRecord { fd, peer, client, unread, uri, headers, seats, relayed_as },
+                )
+            }
+            None => {
+                timeout(within, self.transport.app_work().commits.wait_for_running()).await.ok()?;
+                let (secret, unpolled) = (self.transport.polling_secret()?, service.take_unpolled(&self.transport)?);
+                DetachedClient::Polling(PollingRecord { secret, client, unpolled, uri, headers, seats })
+            }
+        };
+        handlers.iter().for_each(|each| each.clear_for_upgrade());
+        Some(moved)
+    }
+
+    /// Waits until everything that was written has left this process, and detaches the connection.
+    async fn flush_and_detach(&self, connection: &Connection) -> Option<DetachedConnection> {
+        self.seats.first()?.wait_until_written().await.ok()?;
+        let mut moved = None;
+        let has_moved = || {
+            moved = connection.detach();
+            moved.is_some()
+        };
+        self.transport.wait_until(has_moved).await;
+        moved
+    }
+}
+
+/// A client that was detached from this process.
+pub(super) enum DetachedClient {
+    WebSocket(DetachedConnection, ClientRecord),
+    Polling(PollingRecord),
+}
+
+/// True if a client with these seats can be kept. The application must opt in, because everything that its handlers
+/// hold in memory is lost with this process.
+fn can_be_kept(app: &AppHandlers, seats: &[Arc<Seat>]) -> bool {
+    !seats.is_empty()
+        && !seats
+            .iter()
+            .any(|seat| app.for_namespace(seat.ns.as_str()).is_some_and(|handlers| !handlers.keeps_connections))
+}
+
+/// Closes the transport of a client that cannot be kept, after its handlers or at `deadline`. Does not wait for the
+/// next poll of a polling client: that would reach only the successor, which responds that the client must open a new
+/// session.
+pub(super) async fn close_client(
+    transport: Transport,
+    seats: Vec<Arc<Seat>>,
+    step_timeout: Duration,
+    deadline: Instant,
+) {
+    _ = timeout_at(deadline, graceful_close::wait_for_handlers(&transport)).await;
+    let _quiet = match transport.is_websocket() {
+        true => timeout(CLOSE_TIMEOUT, graceful_close::close(transport.clone(), seats)).map(|_| Vec::new()).await,
+        false => graceful_close::notify_and_flush(&transport, &seats, step_timeout.min(CLOSE_TIMEOUT)).await,
+    };
+    transport.cut();
+}

@@ -1,0 +1,274 @@
+//! The predecessor, which is the process that is replaced: pauses its clients.
+
+mod exec;
+
+use std::{
+    collections::HashMap,
+    iter,
+    sync::{Arc, Weak},
+    time::{Duration, SystemTime},
+};
+
+use futures_util::future::join_all;
+use moim_raft::Ticket;
+use tokio::{
+    net::TcpListener,
+    sync::mpsc,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+pub use self::exec::PendingExec;
+use super::{
+    UpgradeRefused, UpgradeResponder,
+    kept_client::{CLOSE_TIMEOUT, KeptClient, close_client},
+    program::Program,
+};
+use crate::{
+    chat::{
+        Chat,
+        delivery::{graceful_close, seat::Seat},
+    },
+    client::Transport,
+    node::Node,
+};
+
+/// Timeout for clients that are connecting to enter their namespaces.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for committing one command. With a slower log, the clients would be paused for too long.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of each step for each client. The time that the log takes for two commands is added to it.
+const STEP_TIMEOUT: Duration = Duration::from_millis(250);
+/// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
+const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
+/// Timeout for syncing the machine's disks, while the clients are still served.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the other nodes to report whether they can keep proxied WebSockets.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Waits until an operator requests an upgrade and every client is paused for it. Refuses each request if there is no
+/// program to replace this process.
+pub async fn wait_for_upgrade(
+    node: &Node,
+    mut requests: mpsc::Receiver<UpgradeResponder>,
+    listener: Weak<TcpListener>,
+) -> PausedNode<'_> {
+    loop {
+        let (Some(responder), Some(listener)) = (requests.recv().await, listener.upgrade()) else {
+            return std::future::pending().await;
+        };
+        let begun = match &node.upgrade.program {
+            Some(program) => PausedNode::begin(node, program, listener).await,
+            None => Err(UpgradeRefused::NeedsRestart("this process cannot replace itself".to_owned())),
+        };
+        match begun {
+            Ok(paused) => {
+                // An error means that the operator has gone.
+                _ = responder.send(Ok(()));
+                return paused;
+            }
+            Err(refused) => {
+                tracing::warn!("not upgraded in place: {refused}");
+                _ = responder.send(Err(refused));
+            }
+        }
+    }
+}
+
+/// A node whose clients are paused. Dropping this value resumes them, and undoes the other preparations.
+pub struct PausedNode<'a> {
+    node: &'a Node,
+    program: Program,
+    listener: Arc<TcpListener>,
+    clients: Vec<KeptClient>,
+    /// Timeout of each step for each client.
+    step_timeout: Duration,
+    silent_since: SystemTime,
+    /// Number of clients that were closed because they cannot be kept.
+    closed: usize,
+    /// True if the successor has reported its settings.
+    has_next_settings: bool,
+    /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
+    keeps_all_kinds: bool,
+    is_final: bool,
+}
+
+impl<'a> PausedNode<'a> {
+    /// # Errors
+    /// If the node cannot be upgraded now. Its clients are then served as before.
+    async fn begin(node: &'a Node, program: &Program, listener: Arc<TcpListener>) -> Result<Self, UpgradeRefused> {
+        let deadline = Instant::now() + APP_WORK_TIMEOUT;
+        node.upgrade.wait_until_resumed().await;
+        ensure_ready(node)?;
+        let next = program.check(node, node.store.read(|state| state.level())).await?;
+        if let Some(next) = &next {
+            next.validate(node).await?;
+            node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
+        }
+        take_token(node).await?;
+        sync_disks().await;
+        let keeps_all_kinds =
+            next.as_ref().is_some_and(|next| next.keeps_all_kinds) && node.store.can_park_tunnels(PEER_TIMEOUT).await;
+        let mut paused = Self {
+            node,
+            program: program.clone(),
+            listener,
+            clients: Vec::new(),
+            step_timeout: STEP_TIMEOUT,
+            silent_since: SystemTime::now(),
+            closed: 0,
+            has_next_settings: next.is_some(),
+            keeps_all_kinds,
+            is_final: false,
+        };
+        node.store.transfer_leadership().await;
+        // The token is taken once more, to measure the current commit latency.
+        let started = Instant::now();
+        timeout(COMMIT_TIMEOUT, take_token(node)).await.unwrap_or_else(|_| Err(too_slow_error()))?;
+        paused.step_timeout += started.elapsed() * 2;
+        // Polling clients get their acks only while connections are accepted.
+        let mut working = node.chat.transports.all();
+        working.retain(|transport| !transport.app_work().handlers.is_idle());
+        wait_for_app(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers))).await?;
+        node.upgrade.accept_switch.send_replace(false);
+        paused.wait_for_connects().await;
+        wait_for_app(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
+        paused.close_unkept_clients(deadline).await;
+        wait_for_app(deadline, node.drain.wait_for_handlers()).await?;
+        paused.silent_since = SystemTime::now();
+        tracing::info!(
+            clients = paused.clients.len(),
+            "upgrading in place: waiting until the answers to all clients are written"
+        );
+        paused.pause_clients().await;
+        wait_for_app(deadline, node.drain.wait_for_handlers()).await?;
+        // The node may have lost its quorum meanwhile. Then no command completes, and the successor could not resume
+        // the clients.
+        ensure_ready(node)?;
+        let any = |is: fn(&KeptClient) -> bool| paused.clients.iter().any(is);
+        if any(|client| client.is_late) && !any(|client| client.is_paused) {
+            return Err(too_slow_error());
+        }
+        Ok(paused)
+    }
+
+    /// Waits until the clients that were accepted last are in their namespaces.
+    async fn wait_for_connects(&self) {
+        let Node { chat, upgrade, .. } = self.node;
+        // Polling clients cannot finish connecting, because each of their requests may need a new connection.
+        let arrives =
+            |seated: &SeatsByTransport, each: &Transport| each.is_websocket() && !seated.contains_key(&each.id());
+        let is_seated = |seated: &SeatsByTransport| !chat.transports.all().iter().any(|each| arrives(seated, each));
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        loop {
+            // The client port may still accept one more connection.
+            sleep(POLL_INTERVAL).await;
+            if Instant::now() > deadline || upgrade.new_connections.is_empty() && is_seated(&seats_by_transport(chat)) {
+                return;
+            }
+        }
+    }
+
+    /// Sorts the clients into those that are kept and the others, which are closed as in a drain.
+    async fn close_unkept_clients(&mut self, deadline: Instant) {
+        let Node { chat, proxy, .. } = self.node;
+        let (mut seated, mut closing) = (seats_by_transport(chat), Vec::new());
+        for transport in chat.transports.all() {
+            let seats = seated.remove(&transport.id()).unwrap_or_default();
+            match KeptClient::new(&chat.team, &transport, &seats, self.keeps_all_kinds) {
+                Some(client) => self.clients.push(client),
+                None => closing.push(close_client(transport, seats, self.step_timeout, deadline)),
+            }
+        }
+        let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
+        self.closed = closing.len() + proxied_count();
+        let proxied = async {
+            match self.keeps_all_kinds {
+                true => proxy.drain_except_plain().await,
+                false => proxy.drain(iter::repeat_with(Instant::now)).await,
+            }
+            while proxied_count() > 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // Clients that are still here after that are cut off when the process ends.
+        _ = tokio::join!(join_all(closing), timeout(CLOSE_TIMEOUT, proxied));
+    }
+
+    /// Pauses the clients that are kept.
+    async fn pause_clients(&mut self) {
+        let (chat, step_timeout) = (&self.node.chat, self.step_timeout);
+        join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
+        // The seats are read only now, because a client may have entered another namespace since it was sorted.
+        let mut seated = seats_by_transport(chat);
+        let paused = self.clients.iter_mut().map(|client| {
+            let seats = seated.remove(&client.transport.id()).unwrap_or_default();
+            client.pause(&chat.team, seats, step_timeout)
+        });
+        join_all(paused).await;
+        // Marks that are not in the log within the timeout are lost, as after a crash.
+        _ = timeout(step_timeout, chat.marks.flush(&chat.store)).await;
+        // Clients whose end is not in the log within the timeout stay online until `presence.grace` is over.
+        _ = timeout(step_timeout, self.wait_for_session_ends()).await;
+    }
+
+    /// Waits until the log has the end of every session whose client has left. The successor does not know these
+    /// sessions.
+    async fn wait_for_session_ends(&self) {
+        while self.node.chat.seats.all().iter().any(|seat| seat.has_ended()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Drop for PausedNode<'_> {
+    fn drop(&mut self) {
+        if self.is_final {
+            return;
+        }
+        self.clients.iter().for_each(|client| client.resume());
+        self.node.upgrade.accept_switch.send_replace(true);
+        let Node { store, health, .. } = self.node;
+        // An operator may have begun a drain meanwhile, which needs the token.
+        if !health.is_draining() {
+            store.propose(store.undrain_command(store.incarnation()), Ticket::detached());
+        }
+    }
+}
+
+/// Syncs all of the machine's pending writes, such as the new program. Otherwise sled would wait for them when the
+/// successor opens its checkpoint, while the clients are paused.
+async fn sync_disks() {
+    // The successor waits for the rest if this takes longer.
+    _ = timeout(SYNC_TIMEOUT, tokio::task::spawn_blocking(rustix::fs::sync)).await;
+}
+
+/// The seats of each transport, by its id.
+type SeatsByTransport = HashMap<u64, Vec<Arc<Seat>>>;
+
+fn seats_by_transport(chat: &Chat) -> SeatsByTransport {
+    chat.seats.transports().into_iter().map(|(transport, seats)| (transport.id(), seats)).collect()
+}
+
+/// Waits for work of the application until `deadline`. Work that is already done succeeds even after the deadline.
+async fn wait_for_app(deadline: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
+    let why = "handlers or requests of this program are still running; try again later, or restart the node, which waits for \
+               them up to drain.deadline";
+    timeout_at(deadline, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
+}
+
+fn too_slow_error() -> UpgradeRefused {
+    UpgradeRefused::NotNow("the log, or this machine, is too slow now; try again later".to_owned())
+}
+
+fn ensure_ready(node: &Node) -> Result<(), UpgradeRefused> {
+    match node.health.reasons().into_iter().next() {
+        None => Ok(()),
+        Some(reason) => Err(UpgradeRefused::NotNow(format!("{}; upgrade it when it is ready", reason.why))),
+    }
+}
+
+/// Takes the drain token. The successor releases it when it is ready.
+async fn take_token(node: &Node) -> Result<(), UpgradeRefused> {
+    node.drain.take_token(false).await.map_err(|refused| UpgradeRefused::NotNow(refused.0))
+}

@@ -1,0 +1,118 @@
+//! The predecessor's last steps, which cannot be undone: it detaches its clients, and execs the successor.
+
+use std::{
+    io,
+    os::fd::{AsFd, AsRawFd},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use tokio::{net::TcpListener, time::timeout};
+
+use super::{PEER_TIMEOUT, PausedNode};
+use crate::{
+    client::transport::connection::DetachedConnection,
+    node::{
+        Node,
+        upgrade::{
+            kept_client::{DetachedClient, KeptClient},
+            program::Program,
+            proxied::DetachedProxyState,
+            record,
+            record::{PredecessorProcess, UpgradeRecord},
+        },
+    },
+    socketio::service::Service,
+};
+
+/// Timeout for the player to play everything that is applied.
+const PLAYER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node that has ended, and the connections that it leaves open for its successor.
+pub struct PendingExec {
+    program: Program,
+    record: Box<UpgradeRecord>,
+    listener: Arc<TcpListener>,
+    clients: Vec<DetachedConnection>,
+    proxied: DetachedProxyState,
+    /// This process, for a rollback if the successor cannot start.
+    predecessor: Option<PredecessorProcess>,
+}
+
+impl PendingExec {
+    /// Replaces this process with the successor. Returns only if no program can be run.
+    pub fn replace(mut self) -> io::Error {
+        self.record.former = self.predecessor.as_ref().map(PredecessorProcess::record);
+        let predecessor =
+            self.predecessor.iter().flat_map(|predecessor| [predecessor.program.as_fd(), predecessor.settings.as_fd()]);
+        let clients = self.clients.iter().map(DetachedConnection::as_fd).chain(self.proxied.fds());
+        let kept: Vec<_> = clients.chain([self.listener.as_fd()]).chain(predecessor).collect();
+        match self.record.write() {
+            Ok(record) => self.program.replace(&record, &kept),
+            Err(error) => error,
+        }
+    }
+}
+
+impl PausedNode<'_> {
+    /// Stops the player and detaches all connections from this process. This cannot be undone. Clients that are not
+    /// paused are cut off.
+    pub async fn detach_clients(mut self, service: &Service) -> PendingExec {
+        self.is_final = true;
+        let Node { store, chat, upgrade, .. } = self.node;
+        let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
+        let is_paused = |client: &&KeptClient| client.is_paused && stopped.is_some();
+        self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport.cut());
+        let moving =
+            self.clients.iter().filter(is_paused).map(|client| client.detach(&chat.seats, service, self.step_timeout));
+        let (mut moved, mut clients, mut polling) = (Vec::new(), Vec::new(), Vec::new());
+        for client in join_all(moving).await.into_iter().flatten() {
+            match client {
+                DetachedClient::WebSocket(connection, record) => {
+                    moved.push(connection);
+                    clients.push(record);
+                }
+                DetachedClient::Polling(record) => polling.push(record),
+            }
+        }
+        let kept = clients.len() + polling.len();
+        let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
+        let proxied = match self.keeps_all_kinds {
+            true => {
+                DetachedProxyState::detach(
+                    self.node,
+                    tunnels.map(|(moved, _)| moved.tcp()).collect(),
+                    self.step_timeout + PEER_TIMEOUT,
+                )
+                .await
+            }
+            false => DetachedProxyState::default(),
+        };
+        tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
+        let (played, online) = stopped.unwrap_or_default();
+        let record = Box::new(UpgradeRecord {
+            version: record::VERSION,
+            played,
+            online,
+            silent_since: self.silent_since,
+            closed: self.closed + self.clients.len() - kept + proxied.closed,
+            listener: Some(self.listener.as_raw_fd()),
+            clients,
+            polling,
+            relayed: proxied.record(),
+            former: None,
+            failed: None,
+        });
+        // A successor of an earlier version does not report its settings, and cannot roll back.
+        let predecessor = self.has_next_settings.then(|| PredecessorProcess::current(&self.node.config).ok()).flatten();
+        PendingExec {
+            program: self.program.clone(),
+            record,
+            listener: self.listener.clone(),
+            clients: moved,
+            proxied,
+            predecessor,
+        }
+    }
+}

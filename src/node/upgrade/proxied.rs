@@ -1,0 +1,142 @@
+//! Proxied WebSockets, in an upgrade in place of the proxying node or of the session's node.
+//!
+//! The session's node keeps the tunnel like any client's connection. The proxying node keeps two connections, the
+//! client's and the tunnel. Both have the store park the tunnel if it is encrypted.
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, future, stream};
+use moim_raft::net::{ParkedTunnel, TunnelId};
+use serde::{Deserialize, Serialize};
+use tokio::{net::TcpStream, sync::mpsc};
+
+use super::{
+    client_resumer::{log_not_kept, serve_within_limits},
+    record::adopt_socket,
+};
+use crate::{
+    client::{
+        accept::listener::InheritedConnection, proxy::ProxiedWebSocket, transport::connection::DetachedConnection,
+    },
+    node::Node,
+};
+
+/// Maximum number of tunnels that are reconnected concurrently. Each needs a TLS handshake.
+const CONCURRENT_RESUMES_MAX: usize = 32;
+
+/// The part of the record about proxied WebSockets.
+#[derive(Default, Serialize, Deserialize)]
+pub struct ProxyRecord {
+    /// WebSockets that this node proxies.
+    passing: Vec<ProxiedSocketRecord>,
+    /// Parked tunnels, both of these WebSockets and of this node's own sessions.
+    tunnels: Vec<TunnelRecord>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ProxiedSocketRecord {
+    client: RawFd,
+    peer: SocketAddr,
+    tunnel: RawFd,
+    to: u64,
+    id: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct TunnelRecord {
+    id: TunnelId,
+    node: u64,
+    end: RawFd,
+}
+
+/// Proxied WebSockets and parked tunnels that a process leaves to its successor.
+#[derive(Default)]
+pub(super) struct DetachedProxyState {
+    websockets: Vec<ProxiedWebSocket<DetachedConnection>>,
+    tunnels: Vec<ParkedTunnel>,
+    /// Number of proxied WebSockets that could not be kept.
+    pub closed: usize,
+}
+
+impl DetachedProxyState {
+    /// Detaches the proxied WebSockets from this process, and parks their tunnels and the `local` ones, which belong to
+    /// this node's own clients. `within` is the timeout of each of the two steps.
+    pub async fn detach(node: &Node, local: Vec<&TcpStream>, within: Duration) -> Self {
+        let count = node.proxy.websocket_count();
+        let websockets = node.proxy.detach_websockets(within).await;
+        let end = |tunnel: &TcpStream| tunnel.local_addr().ok().zip(tunnel.peer_addr().ok());
+        let ends = local.into_iter().chain(websockets.iter().map(|each| &each.tunnel)).filter_map(end).collect();
+        let tunnels = node.store.park_tunnels(ends, within).await;
+        Self { closed: count.saturating_sub(websockets.len()), websockets, tunnels }
+    }
+
+    pub fn record(&self) -> ProxyRecord {
+        let websockets = self.websockets.iter().map(|websocket| {
+            let ([client, tunnel], ProxiedWebSocket { peer, to, id, .. }) =
+                (websocket.fds().map(|fd| fd.as_raw_fd()), websocket);
+            ProxiedSocketRecord { client, peer: *peer, tunnel, to: *to, id: id.clone() }
+        });
+        let tunnels =
+            self.tunnels.iter().map(|each| TunnelRecord { id: each.id, node: each.node, end: each.end.as_raw_fd() });
+        ProxyRecord { passing: websockets.collect(), tunnels: tunnels.collect() }
+    }
+
+    /// The descriptors that have to stay open.
+    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.websockets.iter().flat_map(ProxiedWebSocket::fds).chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+    }
+}
+
+/// Proxied WebSockets and parked tunnels that the predecessor has left open.
+#[derive(Default)]
+pub(super) struct InheritedProxyState {
+    /// Each WebSocket with the connection of its client, and its tunnel.
+    websockets: Vec<(ProxiedSocketRecord, [OwnedFd; 2])>,
+    tunnels: Vec<ParkedTunnel>,
+}
+
+impl InheritedProxyState {
+    /// Takes ownership of the descriptors in the record.
+    pub fn adopt(record: &ProxyRecord) -> io::Result<Self> {
+        let websockets =
+            |each: &ProxiedSocketRecord| Ok((each.clone(), [adopt_socket(each.client)?, adopt_socket(each.tunnel)?]));
+        let tunnel =
+            |each: &TunnelRecord| Ok(ParkedTunnel { id: each.id, node: each.node, end: adopt_socket(each.end)? });
+        Ok(Self {
+            websockets: record.passing.iter().map(websockets).collect::<io::Result<_>>()?,
+            tunnels: record.tunnels.iter().map(tunnel).collect::<io::Result<_>>()?,
+        })
+    }
+
+    /// Number of WebSockets that this node proxies.
+    pub fn websockets(&self) -> usize {
+        self.websockets.len()
+    }
+
+    /// The descriptors that have to stay open.
+    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let websockets = self.websockets.iter().flat_map(|(_, fds)| fds).map(AsFd::as_fd);
+        websockets.chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+    }
+
+    /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the number of WebSockets that were lost.
+    pub async fn resume(self, node: &Node, serving: &mpsc::Sender<InheritedConnection>) -> usize {
+        for (ProxiedSocketRecord { peer, to, id, .. }, fds) in self.websockets {
+            let proxy = node.proxy.clone();
+            let serve = move |slot, permit| async move {
+                let (_permit, [client, tunnel]) = (permit, fds.map(|fd| TcpStream::from_std(fd.into())));
+                proxy.take_over(ProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id }, slot).await
+            };
+            serve_within_limits(serving, peer, serve).await;
+        }
+        let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
+        let failed =
+            resumed.buffer_unordered(CONCURRENT_RESUMES_MAX).filter_map(|resumed| future::ready(resumed.err()));
+        failed.map(|error| log_not_kept(&error)).count().await
+    }
+}

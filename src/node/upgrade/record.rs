@@ -1,0 +1,184 @@
+//! The record that a process leaves for its successor: the descriptors of its clients, and the data of each client.
+//!
+//! The record is a file in memory, whose descriptor the successor gets as an argument. Nobody else can read it: it
+//! holds the headers and the `auth` of the clients, and the Engine.IO ids of those that poll or are proxied.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Seek, SeekFrom, Write},
+    net::SocketAddr,
+    os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+    time::SystemTime,
+};
+
+use moim_raft::command::Position;
+use rustix::io::{FdFlags, fcntl_setfd};
+use serde::{Deserialize, Serialize};
+use socketioxide::socket::Sid;
+
+use super::{presence::OnlineUsers, proxied::ProxyRecord};
+use crate::{chat::connect::inherited::InheritedSeat, config::Config};
+
+/// Version of the format. A process upgrades only to a program with the same version.
+pub const VERSION: u32 = 1;
+/// Name of the file in memory. The system shows it as the target of the descriptor.
+const MEMFD_NAME: &str = "moim-handover";
+
+#[derive(Serialize, Deserialize)]
+pub struct UpgradeRecord {
+    pub version: u32,
+    /// Position up to which everything has been written to the clients.
+    pub played: Position,
+    /// Users that were online at that position.
+    pub online: OnlineUsers,
+    /// Time at which the predecessor stopped reading from its clients.
+    pub silent_since: SystemTime,
+    /// Number of clients that could not be kept.
+    pub closed: usize,
+    /// The client port. `None` if it has to be opened again.
+    pub listener: Option<RawFd>,
+    pub clients: Vec<ClientRecord>,
+    #[serde(default)]
+    pub polling: Vec<PollingRecord>,
+    #[serde(default)]
+    pub relayed: ProxyRecord,
+    /// The predecessor, for a rollback if the successor cannot start.
+    #[serde(default)]
+    pub former: Option<PredecessorRecord>,
+    /// Reason why the successor could not start. Set in a rollback, where the reader is the program that served the
+    /// clients before.
+    #[serde(default)]
+    pub failed: Option<String>,
+}
+
+/// Descriptors of a program and of its settings.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct PredecessorRecord {
+    program: RawFd,
+    settings: RawFd,
+}
+
+/// The program of a process, and its settings as a file in memory.
+pub struct PredecessorProcess {
+    pub program: OwnedFd,
+    pub settings: OwnedFd,
+}
+
+/// One WebSocket.
+#[derive(Serialize, Deserialize)]
+pub struct ClientRecord {
+    pub fd: RawFd,
+    /// Peer of the connection, and the address of the client, which may be behind a balancer.
+    pub peer: SocketAddr,
+    pub client: SocketAddr,
+    /// Bytes that were read from the connection and not handled.
+    pub unread: Vec<u8>,
+    /// URI and headers of the request that opened the client's session. Later CONNECTs are checked against them.
+    pub uri: String,
+    pub headers: Vec<(String, String)>,
+    pub seats: Vec<InheritedSeat>,
+    /// Id by which another node names the session, if that node proxies the WebSocket.
+    #[serde(default)]
+    pub relayed_as: Option<Sid>,
+}
+
+/// One polling session.
+#[derive(Serialize, Deserialize)]
+pub struct PollingRecord {
+    /// Id by which the client's requests name the session.
+    pub secret: Sid,
+    pub client: SocketAddr,
+    /// Packets that the client has not polled yet, as one body.
+    pub unpolled: String,
+    /// The same as in a [`ClientRecord`].
+    pub uri: String,
+    pub headers: Vec<(String, String)>,
+    pub seats: Vec<InheritedSeat>,
+}
+
+impl UpgradeRecord {
+    /// Writes the record to a file in memory.
+    pub fn write(&self) -> io::Result<File> {
+        let mut file = memory_file()?;
+        let mut writer = io::BufWriter::new(&mut file);
+        serde_json::to_writer(&mut writer, self)?;
+        writer.flush()?;
+        drop(writer);
+        Ok(file)
+    }
+
+    /// Reads the record that the predecessor has left.
+    ///
+    /// # Errors
+    /// If the descriptor does not belong to a record, or the record has another format.
+    pub fn read(fd: RawFd) -> io::Result<Self> {
+        let mut file = File::from(adopt_fd(fd, MEMFD_NAME)?);
+        file.seek(SeekFrom::Start(0))?;
+        // Read as a whole, because parsing from a reader takes several times as long, and the clients wait.
+        let record: Self = serde_json::from_str(&io::read_to_string(file)?)?;
+        match record.version {
+            VERSION => Ok(record),
+            other => Err(io::Error::other(format!("the record has version {other}, and this program knows {VERSION}"))),
+        }
+    }
+}
+
+impl PredecessorProcess {
+    /// The program and the settings of this process.
+    pub fn current(config: &Config) -> io::Result<Self> {
+        let program = File::open("/proc/self/exe")?.into();
+        let mut settings = memory_file()?;
+        serde_json::to_writer(&mut settings, &config.written())?;
+        Ok(Self { program, settings: settings.into() })
+    }
+
+    pub fn record(&self) -> PredecessorRecord {
+        PredecessorRecord { program: self.program.as_raw_fd(), settings: self.settings.as_raw_fd() }
+    }
+
+    /// Takes ownership of the descriptors in the record.
+    pub fn adopt(PredecessorRecord { program, settings }: PredecessorRecord) -> io::Result<Self> {
+        Ok(Self { program: adopt_fd(program, "/")?, settings: adopt_fd(settings, MEMFD_NAME)? })
+    }
+}
+
+/// Reads the settings that the predecessor has left in this descriptor.
+///
+/// # Errors
+/// If they are not there, or this program does not know one of them.
+pub fn predecessor_settings(fd: RawFd) -> io::Result<Config> {
+    let mut file = File::from(adopt_fd(fd, MEMFD_NAME)?);
+    file.seek(SeekFrom::Start(0))?;
+    let written: BTreeMap<String, String> = serde_json::from_reader(io::BufReader::new(file))?;
+    Config::read_back(&written).map_err(io::Error::other)
+}
+
+#[cfg(target_os = "linux")]
+fn memory_file() -> io::Result<File> {
+    Ok(File::from(rustix::fs::memfd_create(MEMFD_NAME, rustix::fs::MemfdFlags::CLOEXEC)?))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn memory_file() -> io::Result<File> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "an upgrade in place needs Linux"))
+}
+
+/// Takes ownership of an inherited socket.
+pub fn adopt_socket(fd: RawFd) -> io::Result<OwnedFd> {
+    adopt_fd(fd, "socket:")
+}
+
+/// Takes ownership of an inherited descriptor, if it is of this kind. Sets close-on-exec, so that child programs do not
+/// inherit it.
+fn adopt_fd(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
+    let target = std::fs::read_link(format!("/proc/self/fd/{fd}"))?;
+    if !target.to_string_lossy().contains(kind) {
+        return Err(io::Error::other(format!("descriptor {fd} is not what the process before this one left")));
+    }
+    // SAFETY: The descriptor is open, as the link shows. Nothing else in this process owns it: it was open before the
+    // program began, and a record names each descriptor once.
+    let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+    fcntl_setfd(&fd, FdFlags::CLOEXEC)?;
+    Ok(fd)
+}

@@ -1,0 +1,190 @@
+//! Creates the parts of a node from its settings, and wires them together.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use moim_raft::{
+    Secret, Store,
+    command::NodeInfo,
+    limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
+    state::replay::ReplayLimit,
+};
+use tokio::time::Instant;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{
+    Node,
+    drain::Drainer,
+    settings_check::{self, AccessCheck},
+    upgrade::UpgradeState,
+};
+use crate::{
+    auth::{Authenticator, operators::Operators},
+    chat,
+    chat::{
+        Chat,
+        delivery::{graceful_close, lost_sessions::LostSessions, player::PlayObservers, seats::Seats},
+        request::history_quota::HistoryQuota,
+        wire::server_events::EventEncoder,
+    },
+    client::{AddressLimit, AdmissionGate, BalancerProbes, Proxy, Transports, proxy, rate_limit::ClientRates},
+    config::Config,
+    handlers::Handlers,
+    limits::capacity::ConnectionCapacity,
+    observe::{health::Health, metrics::Metrics, timeline::Timeline},
+    socketio::{Hub, QueueLimit, namespaces::ServedNamespaces},
+};
+
+/// Number of log entries after which a snapshot is made, even if they are tiny. Each entry takes 16 bytes of memory
+/// as long as the log holds it.
+const ENTRIES_PER_SNAPSHOT: u64 = 1_000_000;
+
+impl Node {
+    pub(crate) fn new(
+        config: Config,
+        auth: Authenticator,
+        operators: Operators,
+        handlers: Handlers,
+        namespaces: ServedNamespaces,
+        store: Store,
+        upgrade: UpgradeState,
+    ) -> Self {
+        let encoder = EventEncoder::default();
+        let metrics = Arc::new(Metrics::default());
+        let (queue_bytes_max, slow) = (config.limits.queue_bytes, metrics.slow_consumers());
+        let seats = Arc::new(Seats::new(store.node(), queue_bytes_max, encoder.clone(), &metrics));
+        // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
+        let (app, keep) = (handlers.app().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
+        let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
+        let hub = Hub::new(store.clone(), QueueLimit { queue_bytes_max, slow_clients: slow }, namespaces, keeps_events);
+        let observing = metrics.clone();
+        store.set_observer(Box::new(move |observation| observing.observe(observation)));
+        let settings = chat::ChatSettings {
+            node_name: config.name.clone(),
+            text_bytes_max: config.limits.text,
+            queue_bytes_max: config.limits.queue_bytes,
+            replay: ReplayLimit { entries: config.replay.limit, bytes: config.replay.bytes },
+            relay: config.relay.clone(),
+            can: config.can.clone(),
+            connections_per_user: config.limits.connections_per_user,
+            handshakes: config.limits.handshakes,
+        };
+        let growth = HistoryQuota::new(config.limits.history_per_user);
+        let allowed = ClientRates::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
+        let chat = Chat(Arc::new(chat::SharedState {
+            auth,
+            store: store.clone(),
+            seats,
+            growth,
+            transports: Transports::new(allowed),
+            losses: LostSessions::default(),
+            marks: Default::default(),
+            encoder,
+            hub,
+            team: handlers.app().clone(),
+            metrics,
+            settings,
+            turns: Default::default(),
+            unserved: Default::default(),
+            tasks: TaskTracker::new(),
+            told_to_stop: CancellationToken::new(),
+            stopping: CancellationToken::new(),
+        }));
+        let capacity = ConnectionCapacity::new(config.limits.connections, chat.metrics.limit_hits.clone());
+        let health = Health::new(store.clone(), capacity.clone());
+        let reading = store.clone();
+        let proxy = Proxy::new(proxy_callbacks(&chat, config.drain.handler_timeout()))
+            .with_upgrade_check(move |node| reading.is_upgrading(node));
+        let drain = Drainer {
+            chat: chat.clone(),
+            proxy: proxy.clone(),
+            balancers: BalancerProbes::default(),
+            health: health.clone(),
+            settings: config.drain.clone(),
+            tasks: TaskTracker::new(),
+            routes: Default::default(),
+        };
+        let started_at = std::time::Instant::now();
+        Self {
+            config,
+            operators,
+            handlers,
+            store,
+            chat,
+            health,
+            capacity,
+            proxy,
+            drain: Arc::new(drain),
+            records: PlayObservers::default(),
+            timeline: Timeline::default(),
+            upgrade,
+            certificates: Vec::new(),
+            started_at,
+            access_check: AccessCheck::default(),
+        }
+    }
+
+    pub(crate) fn address_limits(&self) -> AddressLimit {
+        AddressLimit::new(self.config.limits.connections_per_address, self.chat.metrics.limit_hits.clone())
+    }
+
+    pub(crate) fn admission_gate(&self) -> AdmissionGate {
+        let (admit, ready) = (self.health.clone(), self.health.clone());
+        AdmissionGate {
+            admit: Arc::new(move || admit.admit()),
+            ready: Arc::new(move || ready.check()),
+            is_full: false,
+            live: Arc::new(|| Ok(())),
+            balancers: self.drain.balancers.clone(),
+        }
+    }
+}
+
+/// Callbacks through which the proxy reaches other nodes and their clients.
+fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
+    let (dialing, reading, leaving) = (chat.store.clone(), chat.store.clone(), chat.clone());
+    proxy::ProxyCallbacks {
+        node_id: chat.store.node(),
+        dial: Arc::new(move |node| {
+            let store = dialing.clone();
+            async move { store.tunnel(node).await.map_err(std::io::Error::other) }.boxed()
+        }),
+        is_up: Arc::new(move |node| reading.read(|state| state.node(node)).is_some_and(|node| node.live)),
+        close_transport: Arc::new(move |transport| {
+            let seats = leaving.seats.on_transport(&transport);
+            graceful_close::close_after_work(transport, seats, Instant::now() + for_work).boxed()
+        }),
+    }
+}
+
+/// Settings of the store.
+pub(crate) fn store_config(
+    config: &Config,
+    secret: Secret,
+    certificates: moim_raft::Certificates,
+) -> moim_raft::Config {
+    moim_raft::Config {
+        data: config.data.clone(),
+        info: NodeInfo {
+            levels: moim_raft::level::KNOWN,
+            name: config.name.clone(),
+            client: config.client.to_string(),
+            admin: config.admin_address(),
+            peer: config.peer_address(),
+            version: crate::VERSION.to_owned(),
+        },
+        join: config.join.clone(),
+        expect: config.expect.unwrap_or(usize::MAX),
+        secret,
+        certificates,
+        limits: settings_check::state_limits(config),
+        node_timeout: config.node.timeout,
+        replace_after: config.node.replace_after,
+        session_ttl: config.session.ttl,
+        presence_grace: config.presence.grace,
+        heartbeat: HEARTBEAT_INTERVAL,
+        election: ELECTION_TIMEOUT,
+        snapshot_every: ENTRIES_PER_SNAPSHOT,
+        disk: moim_raft::space::DiskThresholds { warn: config.disk.warn, stop: config.disk.stop },
+    }
+}

@@ -1,0 +1,329 @@
+//! Ring buffers of the newest events, and the cursors of their readers.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use moim_raft::{
+    NodeId,
+    clock::wall_clock,
+    command::{Position, Stamp},
+    state::AppliedCommand,
+};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+
+use super::{ClusterEvent, EVENT_TYPES, EventKind};
+
+/// Maximum number of concurrent readers. Each holds a connection of the admin port.
+const READERS_MAX: usize = 64;
+/// Maximum number of buffered events, and of the bytes of their texts.
+const EVENTS_MAX: usize = 50_000;
+const EVENT_BYTES_MAX: usize = 16 << 20;
+
+/// Buffer of the newest events.
+pub struct EventBuffer {
+    /// One permit for each reader.
+    pub readers: Arc<Semaphore>,
+    rings: Mutex<EventRings>,
+    changes: watch::Sender<u64>,
+}
+
+/// Selects the events that a reader gets: all, or only node events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventScope {
+    All,
+    Nodes,
+}
+
+impl EventScope {
+    /// The scope that has all events of these types. An empty list means all types.
+    pub fn for_types(types: &[String]) -> Self {
+        let is_node_event = |name: &String| EVENT_TYPES[EVENT_TYPES.len() - 5..].contains(&name.as_str());
+        if !types.is_empty() && types.iter().all(is_node_event) { Self::Nodes } else { Self::All }
+    }
+}
+
+#[derive(Default)]
+struct EventRings {
+    all: Ring,
+    nodes: Ring,
+    /// Position of the last command that was played.
+    played: Position,
+}
+
+/// The newest events of a scope.
+#[derive(Default)]
+struct Ring {
+    events: VecDeque<Arc<ClusterEvent>>,
+    bytes: usize,
+    /// Sequence number of the next event, counted from the node's start.
+    next: u64,
+    /// All events of commands after this position are kept. `None` before the first one.
+    since: Option<Position>,
+}
+
+impl Default for EventBuffer {
+    fn default() -> Self {
+        Self { readers: Arc::new(Semaphore::new(READERS_MAX)), rings: Mutex::default(), changes: watch::channel(0).0 }
+    }
+}
+
+/// A reader's position in the buffer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Cursor {
+    scope: EventScope,
+    /// Sequence number of the next event to read.
+    next: u64,
+    /// Everything up to here has been read.
+    pub after: Position,
+}
+
+/// The events that one read returns.
+#[derive(Debug, Default)]
+pub struct EventBatch {
+    pub events: Vec<Arc<ClusterEvent>>,
+    /// True if unread events before these were evicted.
+    pub missed: bool,
+}
+
+impl EventBuffer {
+    /// Records the effects of a command.
+    pub fn record(&self, applied: &AppliedCommand) {
+        let made = applied.effects.iter().filter_map(EventKind::from_effect);
+        self.add(applied.position, made.map(|kind| ClusterEvent { position: applied.position, at: applied.at, kind }));
+    }
+
+    /// Records a change of the leader. It belongs to the last command before it.
+    pub fn record_leader(&self, term: u64, node: Option<NodeId>) {
+        let position = self.rings.lock().played;
+        // The entry has no time of its own.
+        let at = wall_clock();
+        self.add(position, [ClusterEvent { position, at, kind: EventKind::Leader { term, node } }]);
+    }
+
+    /// Drops all events, because the state has skipped commands.
+    pub fn clear(&self) {
+        let mut rings = self.rings.lock();
+        let EventRings { all, nodes, .. } = &mut *rings;
+        [all, nodes].into_iter().for_each(Ring::clear);
+        self.changes.send_modify(|version| *version += 1);
+    }
+
+    fn add(&self, position: Position, events: impl IntoIterator<Item = ClusterEvent>) {
+        let mut rings = self.rings.lock();
+        let EventRings { all, nodes, played } = &mut *rings;
+        *played = position;
+        for ring in [&mut *all, &mut *nodes] {
+            ring.since.get_or_insert(Position(position.0.saturating_sub(1)));
+        }
+        let before = all.next;
+        for event in events.into_iter().map(Arc::new) {
+            if event.kind.is_node_event() {
+                nodes.push(event.clone());
+            }
+            all.push(event);
+        }
+        all.trim();
+        nodes.trim();
+        if all.next > before {
+            self.changes.send_modify(|version| *version += 1);
+        }
+    }
+
+    /// False until the first command was played.
+    pub fn has_begun(&self) -> bool {
+        self.rings.lock().all.since.is_some()
+    }
+
+    /// Cursor after everything that was played.
+    pub fn cursor_at_end(&self, scope: EventScope) -> Cursor {
+        let rings = self.rings.lock();
+        Cursor { scope, next: rings.ring(scope).next, after: rings.played }
+    }
+
+    /// Cursor at the oldest buffered event.
+    pub fn cursor_at_start(&self, scope: EventScope) -> Cursor {
+        let rings = self.rings.lock();
+        let ring = rings.ring(scope);
+        Cursor { scope, next: ring.first(), after: ring.since.unwrap_or_default() }
+    }
+
+    /// Cursor after the command at `position`. The flag is true if later events are not buffered any more.
+    pub fn cursor_after(&self, scope: EventScope, position: Position) -> (Cursor, bool) {
+        let rings = self.rings.lock();
+        let ring = rings.ring(scope);
+        let mut found = ring.events.partition_point(|event| event.position <= position);
+        // The reader may have missed a leader change that followed the command, so that event is repeated.
+        while found > 0 && ring.events[found - 1].is_leader_at(position) {
+            found -= 1;
+        }
+        let missed = ring.since.is_none_or(|since| position < since);
+        (Cursor { scope, next: ring.first() + found as u64, after: position }, missed)
+    }
+
+    /// Reads about `count` events from `cursor`, and advances it. The events of one command are never split.
+    pub fn read(&self, cursor: &mut Cursor, count: usize) -> EventBatch {
+        let rings = self.rings.lock();
+        let Ring { events, .. } = rings.ring(cursor.scope);
+        let first = rings.ring(cursor.scope).first();
+        let missed = cursor.next < first;
+        let begin = cursor.next.max(first).saturating_sub(first) as usize;
+        let mut end = events.len().min(begin + count);
+        while end > begin && end < events.len() && events[end].position == events[end - 1].position {
+            end += 1;
+        }
+        let read: Vec<_> = events.range(begin.min(end)..end).cloned().collect();
+        cursor.next = first + end as u64;
+        let reached = if end == events.len() { Some(rings.played) } else { read.last().map(|event| event.position) };
+        // A lagging node plays commands that the reader has already seen on another node.
+        let events = read.into_iter().filter(|event| event.position > cursor.after || event.is_leader_at(cursor.after));
+        let read = EventBatch { events: events.collect(), missed };
+        cursor.after = cursor.after.max(reached.unwrap_or_default());
+        read
+    }
+
+    /// Number of starts of each node after this time, as far as this node has seen them.
+    pub fn starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
+        let mut starts = BTreeMap::new();
+        for event in self.rings.lock().nodes.events.iter().rev().take_while(|event| event.at >= since) {
+            if let EventKind::Up(node) = event.kind {
+                *starts.entry(node).or_default() += 1;
+            }
+        }
+        starts
+    }
+
+    /// A receiver whose value changes with every event.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+}
+
+impl EventRings {
+    fn ring(&self, scope: EventScope) -> &Ring {
+        match scope {
+            EventScope::All => &self.all,
+            EventScope::Nodes => &self.nodes,
+        }
+    }
+}
+
+impl Ring {
+    /// Sequence number of the oldest buffered event.
+    fn first(&self) -> u64 {
+        self.next - self.events.len() as u64
+    }
+
+    fn push(&mut self, event: Arc<ClusterEvent>) {
+        self.bytes += event.kind.bytes();
+        self.next += 1;
+        self.events.push_back(event);
+    }
+
+    fn trim(&mut self) {
+        while self.events.len() > EVENTS_MAX || self.bytes > EVENT_BYTES_MAX {
+            let Some(oldest) = self.events.pop_front() else { break };
+            self.bytes -= oldest.kind.bytes();
+            self.since = Some(oldest.position);
+        }
+    }
+
+    /// Drops all events and skips one sequence number, so that every reader is notified that it missed events.
+    fn clear(&mut self) {
+        *self = Self { next: self.next + 1, ..Self::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_raft::command::{Effect, Namespace, Reply, SessionEpoch, Sid, UnseatReason, User};
+
+    use super::*;
+
+    fn nodes_up(position: u64, nodes: &[NodeId]) -> AppliedCommand {
+        let effects = nodes.iter().map(|node| Effect::Up { node: *node, incarnation: 1 }).collect();
+        AppliedCommand { position: Position(position), at: position, reply: Reply::Done, effects }
+    }
+
+    fn positions(read: &EventBatch) -> Vec<u64> {
+        read.events.iter().map(|event| event.position.0).collect()
+    }
+
+    #[test]
+    fn reader_resumes_after_a_command_and_gets_all_events_of_the_next() {
+        let events = EventBuffer::default();
+        for (position, nodes) in [(7, &[1][..]), (8, &[2, 3]), (9, &[]), (10, &[4])] {
+            events.record(&nodes_up(position, nodes));
+        }
+        let (mut cursor, missed) = events.cursor_after(EventScope::All, Position(7));
+        assert!(!missed);
+        assert_eq!(positions(&events.read(&mut cursor, 1)), [8, 8], "a command's events stay together");
+        assert_eq!(positions(&events.read(&mut cursor, 9)), [10]);
+        assert_eq!(cursor, events.cursor_at_end(EventScope::All));
+        assert!(events.read(&mut cursor, 9).events.is_empty());
+        assert!(
+            !events.cursor_after(EventScope::All, Position(6)).1 && events.cursor_after(EventScope::All, Position(5)).1,
+            "it began with command 7"
+        );
+    }
+
+    #[test]
+    fn leader_event_has_the_previous_position_and_is_repeated() {
+        let events = EventBuffer::default();
+        events.record(&nodes_up(7, &[1]));
+        let mut live = events.cursor_at_end(EventScope::All);
+        events.record_leader(3, Some(1));
+        assert_eq!(positions(&events.read(&mut live, 9)), [7]);
+        events.record(&nodes_up(8, &[1]));
+        assert_eq!(positions(&events.read(&mut live, 9)), [8]);
+        assert_eq!(positions(&events.read(&mut events.cursor_after(EventScope::All, Position(7)).0, 9)), [7, 8]);
+    }
+
+    #[test]
+    fn slow_reader_is_notified_of_missed_events() {
+        let events = EventBuffer::default();
+        events.record(&nodes_up(1, &[1]));
+        let mut cursor = events.cursor_at_start(EventScope::All);
+        for position in 2..=EVENTS_MAX as u64 + 2 {
+            events.record(&nodes_up(position, &[1]));
+        }
+        let read = events.read(&mut cursor, 1);
+        assert!(read.missed && positions(&read) == [3], "{read:?}");
+        assert!(!events.read(&mut cursor, 1).missed);
+        events.clear();
+        assert!(events.read(&mut cursor, 1).missed);
+        assert!(events.cursor_after(EventScope::All, Position(9)).1);
+    }
+
+    #[test]
+    fn lagging_node_returns_no_event_twice() {
+        let events = EventBuffer::default();
+        events.record(&nodes_up(1, &[1]));
+        let (mut cursor, missed) = events.cursor_after(EventScope::All, Position(3));
+        assert!(!missed);
+        (2..=4).for_each(|position| events.record(&nodes_up(position, &[1])));
+        assert_eq!(positions(&events.read(&mut cursor, 9)), [4]);
+    }
+
+    #[test]
+    fn client_events_do_not_evict_node_events() {
+        let events = EventBuffer::default();
+        let lost = |position| {
+            let epoch = SessionEpoch { sid: Sid::from_random([7; 16]), generation: 1 };
+            let (ns, user) = (Namespace::new("/").unwrap(), User::new("ada").unwrap());
+            let effects = vec![Effect::Unseated { holder: epoch, ns, user, why: UnseatReason::Lost }];
+            AppliedCommand { position: Position(position), at: position, reply: Reply::Done, effects }
+        };
+        events.record(&nodes_up(1, &[7]));
+        (2..=EVENTS_MAX as u64 + 2).for_each(|position| events.record(&lost(position)));
+        let [up, lost] = ["up", "lost"].map(str::to_owned);
+        let read = |types: &[String]| events.read(&mut events.cursor_at_start(EventScope::for_types(types)), 1);
+        assert_eq!(positions(&read(std::slice::from_ref(&up))), [1]);
+        assert_eq!((events.starts_since(1), events.starts_since(2)), (BTreeMap::from([(7, 1)]), BTreeMap::new()));
+        assert_eq!([positions(&read(&[])), positions(&read(&[up, lost]))], [[3], [3]]);
+        let types = EVENT_TYPES.map(|name| EventScope::for_types(&[name.to_owned()]));
+        assert_eq!(types.iter().filter(|scope| **scope == EventScope::Nodes).count(), 5);
+    }
+}

@@ -1,0 +1,99 @@
+//! Log lines at the default level about the state of the cluster: a node's readiness or the reason against it, the leader,
+//! and nodes that leave and return.
+//!
+//! Operators read the logs of all nodes side by side after an incident. So each log also has what its node saw of the others.
+
+use std::collections::BTreeMap;
+
+use moim_raft::Store;
+
+use super::health::{self, Health};
+
+/// The cluster as a node sees it at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct StatusSnapshot {
+    /// A word and a sentence; `None` if the node is ready.
+    not_ready: Option<(&'static str, String)>,
+    /// Name and term of the leader, if this node has contact with one.
+    leader: Option<(String, u64)>,
+    /// The other nodes by name: whether each counts as live, and its number of starts.
+    others: BTreeMap<String, (bool, u64)>,
+}
+
+/// Logs changes of the cluster's status. Holds the last snapshot that was logged.
+#[derive(Default)]
+pub struct StatusLog(Option<StatusSnapshot>);
+
+impl StatusLog {
+    /// Logs the changes since the last call. Called periodically.
+    pub fn log_changes(&mut self, health: &Health, store: &Store) {
+        let status = store.status();
+        let name = |id| status.peers.iter().find(|(peer, _)| *peer == id).map(|(_, peer)| peer.name.clone());
+        let leader = health::live_leader(&status).and_then(name).map(|name| (name, status.term));
+        let nodes = store.read(|state| state.nodes());
+        let others = nodes.iter().filter(|node| node.id != status.node && !node.removed);
+        let now = StatusSnapshot {
+            not_ready: health.reasons().into_iter().next().map(|reason| (reason.word, reason.why)),
+            leader,
+            others: others.filter_map(|node| Some((name(node.id)?, (node.live, node.incarnation)))).collect(),
+        };
+        let before = self
+            .0
+            .take()
+            .unwrap_or_else(|| StatusSnapshot { not_ready: Some(("", String::new())), ..StatusSnapshot::default() });
+        for line in describe_changes(&before, &now) {
+            tracing::info!("{line}");
+        }
+        // The last leader stays known while there is none, so that its return is not logged as a change.
+        self.0 = Some(StatusSnapshot { leader: now.leader.clone().or(before.leader), ..now });
+    }
+}
+
+fn describe_changes(before: &StatusSnapshot, now: &StatusSnapshot) -> Vec<String> {
+    let mut lines = Vec::new();
+    let word = |snapshot: &StatusSnapshot| snapshot.not_ready.as_ref().map(|(word, _)| *word);
+    match &now.not_ready {
+        _ if word(before) == word(now) => {}
+        Some((word, why)) => lines.push(format!("not ready ({word}): {why}")),
+        None => lines.push("ready for clients".to_owned()),
+    }
+    if let Some((name, term)) = now.leader.as_ref().filter(|_| now.leader != before.leader) {
+        lines.push(format!("{name} leads, in term {term}"));
+    }
+    for (name, live) in &now.others {
+        match (before.others.get(name), live) {
+            (Some((true, _)), (false, _)) => lines.push(format!("{name} is gone")),
+            (Some((false, _)), (true, _)) => lines.push(format!("{name} is back")),
+            // The node restarted before the others noticed its absence.
+            (Some((true, before)), (true, now)) if now > before => lines.push(format!("{name} has started again")),
+            _ => {}
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_change_is_logged_once() {
+        let others = |live| BTreeMap::from([("b".to_owned(), (live, 3))]);
+        let isolated = Some(("isolated", "no leader was heard for 3000 ms".to_owned()));
+        let snapshot = |not_ready: &Option<_>, leader: Option<(&str, u64)>, live| StatusSnapshot {
+            not_ready: not_ready.clone(),
+            leader: leader.map(|(name, term)| (name.to_owned(), term)),
+            others: others(live),
+        };
+        let (calm, gone) = (snapshot(&None, Some(("b", 4)), true), snapshot(&isolated, None, true));
+        let later = snapshot(&Some(("isolated", "no leader was heard for 3250 ms".to_owned())), None, true);
+        let (alone, back) = (snapshot(&None, Some(("a", 5)), false), snapshot(&None, Some(("a", 5)), true));
+        assert_eq!(describe_changes(&calm, &gone), ["not ready (isolated): no leader was heard for 3000 ms"]);
+        assert!(describe_changes(&gone, &later).is_empty());
+        assert_eq!(describe_changes(&later, &alone), ["ready for clients", "a leads, in term 5", "b is gone"]);
+        assert_eq!(describe_changes(&alone, &back), ["b is back"]);
+        assert!(describe_changes(&back, &back).is_empty());
+        let again = StatusSnapshot { others: BTreeMap::from([("b".to_owned(), (true, 4))]), ..back.clone() };
+        assert_eq!(describe_changes(&back, &again), ["b has started again"]);
+    }
+}

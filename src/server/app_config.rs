@@ -1,0 +1,82 @@
+//! Settings of an application that builds its own [`Server`](crate::Server).
+
+use std::{env, path::Path};
+
+use super::Error;
+use crate::config::{
+    Auth, Config, Problem, Settings, endpoint,
+    keys::{KEYS, Key},
+};
+
+impl Config {
+    /// Reads the settings from the environment: the `MOIM_…` variables override the file that `MOIM_CONFIG` names.
+    ///
+    /// # Errors
+    /// Names the variable or the line that cannot be used, and the nearest known name.
+    pub fn from_env() -> Result<Self, Error> {
+        let file = env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty());
+        let settings =
+            file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(Path::new(&file)))?;
+        Ok(settings.environment_of(env::vars_os())?.into_unchecked()?)
+    }
+
+    /// Checks settings that an application has put together.
+    ///
+    /// # Errors
+    /// The error names the setting that is missing or does not fit, and says what to do about it.
+    pub(crate) fn check_for_app(&mut self) -> Result<(), Problem> {
+        if self.auth.is_none() {
+            return Err(Problem::new(
+                "the settings do not say how users are known. Set `auth` (MOIM_AUTH): `Auth::Open` believes every client, \
+                 for development; `Auth::Jwt` checks signed tokens; `Auth::Hook` asks your backend",
+            ));
+        }
+        if self.auth == Some(Auth::Hook)
+            && self.origins == Self::default().origins
+            && endpoint::forwards_ambient_headers(self)
+        {
+            // Clients that authenticate with cookies may only come from the server's own origin.
+            self.origins.clear();
+        }
+        self.check()
+    }
+}
+
+/// Rewrites the flags in an error message as the fields that an application sets: `jwt.keys` for `--jwt-keys`.
+pub fn flags_to_fields(text: &str) -> String {
+    let mut keys: Vec<&Key> = KEYS.iter().collect();
+    // The longest first, because `--peer` also begins `--peer-tls-cert`.
+    keys.sort_by_key(|key| std::cmp::Reverse(key.name.len()));
+    keys.iter().fold(text.to_owned(), |text, key| {
+        text.replace(&format!("--{}", key.flag()), &format!("`{}`", key.name.replace('-', "_")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_names_config_fields_instead_of_flags() {
+        let mut config = Config { auth: Some(Auth::Jwt), ..Config::default() };
+        let why = Error::from(config.check_for_app().expect_err("it has no keys")).to_string();
+        assert!(why.starts_with("`auth` jwt needs the keys") && why.contains("with `jwt.keys`"), "{why}");
+        config.jwt.keys = vec!["secret".to_owned()];
+        config.peer = ([0, 0, 0, 0], 3200).into();
+        let why = Error::from(config.check_for_app().expect_err("it has no secret")).to_string();
+        assert!(why.contains("the same `cluster_secret_file`, or a loopback `peer`"), "{why}");
+    }
+
+    #[test]
+    fn cookie_auth_defaults_to_same_origin() {
+        let mut config = Config { auth: Some(Auth::Hook), ..Config::default() };
+        config.hook.url = "https://shop.example/who".to_owned();
+        config.check_for_app().expect("nothing is missing");
+        assert_eq!(config.origins, [""; 0]);
+
+        config.hook.headers.clear();
+        config.origins = vec!["*".to_owned()];
+        config.check_for_app().expect("no cookie is asked for");
+        assert_eq!(config.origins, ["*"]);
+    }
+}

@@ -1,0 +1,172 @@
+//! Background tasks of a running node: they play the log, handle notices from other nodes, and run periodic checks.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use moim_raft::{Error, Play, command::Namespace};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    admin, chat,
+    chat::delivery::player,
+    node::{Node, settings_check::LimitsCheck},
+    observe::status_log::StatusLog,
+    peer,
+    peer::PeerNotice,
+    socketio::SocketIo,
+};
+
+/// Interval at which seats, settings and the drain token are checked.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for a new cluster to agree on its [level](moim_raft::level). Its leader cannot set one while a node is
+/// missing that has never started.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Node {
+    /// Waits until this node proposes commands of the cluster's level. A new cluster agrees on its level shortly after its
+    /// nodes have started. The log would refuse requests of the first clients before that, if they need newer commands.
+    async fn wait_for_level(&self) {
+        while self.store.read(|state| state.level()) != Some(self.store.proposal_level()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the node has started in its cluster, then plays, until `stop` or an error. `inherited` are the
+    /// namespaces of the clients that this process takes over.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        plays: mpsc::Receiver<Play>,
+        mut bus: mpsc::Receiver<Bytes>,
+        io: SocketIo,
+        inherited: BTreeSet<Namespace>,
+        stop: CancellationToken,
+    ) -> Error {
+        let mut started = self.store.started();
+        let never = async {
+            stop.cancelled().await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            _ = started.wait_for(|started| *started) => {}
+            () = never => {}
+        }
+        _ = timeout(LEVEL_TIMEOUT, self.wait_for_level()).await;
+        if let Some(cluster) = self.store.cluster() {
+            self.chat.encoder.set_cluster_id(&cluster);
+        }
+        // The application finds the server through the hub for as long as this function runs.
+        let io = Arc::new(io);
+        self.chat.hub.belongs_to(&io);
+        for ns in self.chat.team.served_namespaces(&self.config.namespaces) {
+            if let Err(e) = chat::connect::register_with_inherited(&self.chat, &io, ns, &inherited) {
+                return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
+            }
+        }
+        chat::connect::register_unserved(&self.chat, &io);
+        self.health.set_serving();
+        self.handlers.attach_node(&self.chat);
+        let leader = |term| {
+            let status = self.store.status();
+            status.leader.filter(|_| status.term == term)
+        };
+        let play = async {
+            let last = self.upgrade.stop_position();
+            let played = player::play(plays, self.chat.seats.clone(), &self.records, leader, last).await;
+            self.upgrade.set_played(played);
+        };
+        let volatile = async {
+            while let Some(bytes) = bus.recv().await {
+                self.handle_notice(&bytes);
+            }
+        };
+        let forever = CancellationToken::new();
+        let losses = self.chat.losses.run(&self.store, &forever);
+        let marks = self.chat.marks.run(&self.store);
+        let timeline = admin::record_timeline(&self);
+        let keys = async { tokio::join!(self.chat.auth.watch(), self.chat.watch_removed_keys()) };
+        tokio::join!(play, volatile, losses, marks, self.health.watch(), self.run_maintenance(), keys, timeline);
+        Error::fatal("the store has closed its feed")
+    }
+
+    /// Handles a notice that another node sent on the bus.
+    fn handle_notice(&self, bytes: &[u8]) {
+        match peer::decode(bytes) {
+            Some(PeerNotice::Broadcast { ns, to, volatile, event }) => {
+                self.chat.hub.broadcast(&ns, to, volatile, event)
+            }
+            Some(PeerNotice::Volatile(event)) => self.chat.receive_volatile(event),
+            Some(PeerNotice::Access { node, settings }) => {
+                self.access_check.compare(&self.config, &self.chat.auth, node, &settings)
+            }
+            None => tracing::debug!("another node sent a notice that this version does not know"),
+        }
+    }
+
+    /// Runs the periodic checks. Never ends.
+    pub(super) async fn run_maintenance(&self) {
+        let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut was_isolated, mut limits_check, mut status_log) =
+            (false, LimitsCheck::default(), StatusLog::default());
+        let mut level = 0;
+        loop {
+            tick.tick().await;
+            limits_check.log_differences(&self.config, &self.store);
+            status_log.log_changes(&self.health, &self.store);
+            self.access_check.broadcast(&self.config, &self.chat.auth, &self.chat.hub);
+            self.chat.metrics.update_from_status(&self.store.status());
+            for seat in self.chat.seats.abandoned() {
+                self.chat.release_seat(&seat);
+                // The transport is cut, so that the client connects again. The end of a new session alone would leave
+                // the transport open, and the client would wait for ever.
+                seat.evict();
+            }
+            self.chat.end_orphaned_sessions();
+            let before = std::mem::replace(&mut level, self.store.proposal_level());
+            self.chat.save_sockets(level > before);
+            let isolated = self.isolated_for() >= self.config.node.isolation;
+            if isolated && !was_isolated {
+                tracing::warn!(
+                    "this node has had no contact with a leader for node.isolation. All its clients are disconnected, and recover on other nodes"
+                );
+                self.disconnect_clients();
+            }
+            was_isolated = isolated;
+            self.release_drain_token();
+        }
+    }
+
+    /// The longer of two times: since this node last received from a leader, and since a leader last received from this
+    /// node.
+    fn isolated_for(&self) -> Duration {
+        let status = self.store.status();
+        // A node that has had no contact yet is isolated since its start.
+        let silent = status.silent_for.unwrap_or_else(|| self.started_at.elapsed());
+        silent.max(status.stuck_for.unwrap_or_default())
+    }
+
+    fn disconnect_clients(&self) {
+        self.chat.seats.evict_all();
+        for transport in self.chat.transports.all() {
+            transport.cut();
+        }
+    }
+
+    /// Releases this node's drain token, once the node is ready again after a restart.
+    fn release_drain_token(&self) {
+        let me = self.store.node();
+        let held = self.store.read(|state| state.drain_token()).filter(|held| held.node == me);
+        let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
+        // The next node must not be replaced while tunnels to it are parked.
+        if self.health.reasons().is_empty() && !self.upgrade.is_resuming() {
+            // Fencing: the command names the token that was read, because an operator may have requested another drain
+            // meanwhile.
+            self.store.propose(self.store.undrain_command(held.incarnation), moim_raft::Ticket::detached());
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! The lifecycle of a node: starts its parts in order, waits until something ends it, and stops the parts in reverse
+//! order.
+//!
+//! ```text
+//! listeners ─▶ store ─▶ (in a cluster, caught up, started) ─▶ namespaces, player ─▶ ready
+//! drain ─▶ client port ─▶ tasks ─▶ store
+//! ```
+//!
+//! Invariants:
+//! - No handshake is accepted before the namespaces are registered and the node has caught up, or after balancers had
+//!   time to notice a drain.
+//! - Every task has an owner that waits for it.
+//! - A node that can no longer keep its guarantees exits with an error.
+
+use std::sync::{Arc, Weak};
+
+use axum::Router;
+use futures_util::{FutureExt, future::BoxFuture};
+use moim_raft::{Error, Feeds, Result};
+use sd_notify::NotifyState;
+use tokio::{net::TcpListener, sync::mpsc, time::timeout};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
+
+use super::{
+    exit::{Ended, ExitReason, map_store_error},
+    store_runtime::StoreRuntime,
+    systemd::{self, notify},
+};
+use crate::{
+    admin,
+    chat::app::session_end::run_session_end_handlers,
+    client,
+    client::ConnectionSources,
+    config::Config,
+    handlers::Handlers,
+    limits::descriptors,
+    node::{
+        Node,
+        loaded_settings::LoadedSettings,
+        ports,
+        ports::Ports,
+        upgrade,
+        upgrade::{Inheritance, UpgradeContext, UpgradeResponder, UpgradeState, program::Program},
+        wiring::store_config,
+    },
+    observe::metrics::PortCertificate,
+    socketio::service,
+    tls::{Tls, peer::PeerTls},
+    web,
+};
+
+/// Maximum number of inherited connections that are queued to be served.
+const INHERITED_QUEUE_MAX: usize = 64;
+
+/// Everything that a node is started with.
+pub struct NodeLauncher {
+    pub config: Config,
+    pub handlers: Handlers,
+    pub loaded: LoadedSettings,
+    pub ports: Ports,
+    /// The application's routes on the client port, instead of the chat page.
+    pub app: Option<Router>,
+    /// The program that may replace this process.
+    pub program: Option<Program>,
+    /// Connections inherited from the predecessor.
+    pub from_predecessor: Option<Inheritance>,
+}
+
+/// Runs a node with the chat and these handlers until `shutdown`, then drains and stops it within `drain.deadline`.
+///
+/// # Errors
+/// `Refused` for settings that cannot be used; `Fatal` when the node can no longer keep its guarantees.
+pub async fn run(
+    config: Config,
+    handlers: Handlers,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<ExitReason> {
+    run_in_place(config, handlers, shutdown, std::future::pending(), None).await?.into_exit_reason()
+}
+
+/// The same as [`run`], for a process that can be [upgraded in place](crate::node::upgrade). The drain ends when
+/// `hurry` completes: clients that are still connected then are cut off.
+///
+/// # Errors
+/// The same as for [`run`].
+pub async fn run_in_place(
+    config: Config,
+    handlers: Handlers,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+    hurry: impl Future<Output = ()> + Send + 'static,
+    in_place: Option<UpgradeContext>,
+) -> Result<Ended> {
+    let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
+    let (program, inheritance) = in_place.map(|UpgradeContext { program, inheritance }| (program, inheritance)).unzip();
+    let from_predecessor = inheritance.flatten();
+    let ports =
+        Ports::open(&config, from_predecessor.as_ref().and_then(|inheritance| inheritance.listener(config.client)))?;
+    let launcher = NodeLauncher { config, handlers, loaded, ports, app: None, program, from_predecessor };
+    launcher.run(shutdown.boxed(), hurry.boxed()).await
+}
+
+/// A node that has started.
+struct RunningNode {
+    node: Arc<Node>,
+    store_runtime: StoreRuntime,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+    /// Ends with an error only.
+    serving: AbortOnDropHandle<Error>,
+    /// Receives the upgrade requests of operators.
+    upgrade_requests: mpsc::Receiver<UpgradeResponder>,
+    listener: Weak<TcpListener>,
+    service: service::Service,
+    /// Connections inherited from the predecessor, which gets them back in a rollback.
+    inheritance: Option<Inheritance>,
+}
+
+impl NodeLauncher {
+    /// Runs the node until `shutdown`, then drains and stops it. The drain ends when `hurry` completes.
+    pub fn run(
+        self,
+        shutdown: BoxFuture<'static, ()>,
+        hurry: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<Ended>> {
+        let run = async {
+            let handlers = self.handlers.clone();
+            handlers.set_failure(None);
+            let _watchdog = AbortOnDropHandle::new(tokio::spawn(systemd::feed_watchdog()));
+            let outcome = match self.start_node().await {
+                Ok(running) => running.run(shutdown, hurry).await,
+                Err(error) => map_store_error(error),
+            };
+            handlers.set_failure(Ended::failure_reason(&outcome));
+            outcome
+        };
+        run.boxed()
+    }
+
+    /// # Errors
+    /// `Refused` if the data folder cannot be used.
+    async fn start_node(self) -> Result<RunningNode> {
+        let Self { config, handlers, loaded, ports, app, program, from_predecessor } = self;
+        let LoadedSettings { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = loaded;
+        // The store alone opens about a hundred files.
+        descriptors::raise_limit_quietly();
+        let listener = Arc::new(ports::into_tokio(ports.client)?);
+        let admin_port = ports::into_tokio(ports.admin)?;
+        let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
+        let config_of_store = store_config(&config, secret, certificates);
+        let (store_runtime, store, Feeds { plays, bus, tunnels }) =
+            systemd::with_extended_timeout(StoreRuntime::open(config_of_store, ports.peer)).await?;
+        let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
+        tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
+        config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        for port in
+            [config.client.port(), config.admin.port()].into_iter().filter(|port| web::is_refused_by_browsers(*port))
+        {
+            tracing::warn!("browsers refuse port {port}: they can reach it only through a balancer on another port");
+        }
+        // New clients wait after an upgrade in place, until this node can serve them.
+        let (upgrade, upgrade_requests) = UpgradeState::new(from_predecessor.is_none(), program);
+        let expiry = [
+            ("client", tls.as_ref().map(Tls::expiry)),
+            ("admin", admin_tls.as_ref().map(Tls::expiry)),
+            ("peer", peer_tls.as_ref().map(PeerTls::expiry)),
+        ];
+        let certificates =
+            expiry.into_iter().filter_map(|(port, expiry)| Some(PortCertificate { port, expiry: expiry? }));
+        let node = Node {
+            certificates: certificates.collect(),
+            ..Node::new(config, auth, operators, handlers, namespaces, store, upgrade)
+        };
+        let node = Arc::new(node);
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
+        tasks.spawn(run_session_end_handlers(node.chat.clone(), stop.child_token()));
+        tasks.spawn(admin::serve(admin_port, admin_tls.clone(), node.clone(), stop.child_token()));
+        let (watching, watch_stop) = (node.clone(), stop.child_token());
+        tasks.spawn(async move { watch_stop.run_until_cancelled(watching.operators.watch()).await });
+        let responding = node.clone();
+        node.store
+            .set_request_handler(Box::new(move |request| admin::respond_to_peer(responding.clone(), request).boxed()));
+
+        let socketio = service::SocketIoSettings {
+            ping_interval: node.config.ping.interval,
+            ping_timeout: node.config.ping.timeout,
+            max_payload: node.config.limits.packet_bytes(),
+            ..Default::default()
+        };
+        let (transports, hub) = (node.chat.transports.clone(), node.chat.hub.clone());
+        // A planned stop does not wait for requests to moim's own pages.
+        let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
+        let pages = app.map_or_else(web::routes, web::routes_with_app);
+        let (service, io) = service::service(&socketio, transports, node.proxy.clone(), pages, hub);
+        let gate = node.admission_gate();
+        let limits = client::PortLimits {
+            origins,
+            proxies,
+            capacity: node.capacity.clone(),
+            address_limit: node.address_limits(),
+            tls: tls.clone(),
+            idle_timeout: node.config.limits.idle,
+            ..Default::default()
+        };
+        // The store is open by now, so a node that was refused has logged only the reason.
+        descriptors::raise_limit(node.config.limits.connections);
+        for tls in [tls, admin_tls].into_iter().flatten() {
+            let stop = stop.clone();
+            tasks.spawn(async move { _ = stop.run_until_cancelled(tls.watch()).await });
+        }
+        if let Some(peer_tls) = peer_tls {
+            let stop = stop.clone();
+            tasks.spawn(async move { _ = stop.run_until_cancelled(peer_tls.watch()).await });
+        }
+        let (waiting, inherited) = mpsc::channel(INHERITED_QUEUE_MAX);
+        let inheritance = from_predecessor.clone();
+        let accepted = inheritance.as_ref().map(Inheritance::take_accepted).unwrap_or_default();
+        let inherited_namespaces = inheritance.as_ref().map(Inheritance::namespaces).unwrap_or_default();
+        if let Some(inheritance) = from_predecessor {
+            let (node, service, stop) = (node.clone(), service.clone(), stop.clone());
+            tasks.spawn(async move {
+                _ = stop.run_until_cancelled(upgrade::take_over(&node, inheritance, service, waiting)).await;
+            });
+        }
+        let open = Arc::downgrade(&listener);
+        let localhost = ports::open_ipv6_localhost(&listener);
+        let sources = ConnectionSources {
+            listener,
+            localhost,
+            accepted,
+            routes,
+            accept_control: node.upgrade.accept_switch(),
+            tunnels,
+            inherited,
+        };
+        tasks.spawn(client::serve(sources, service.clone(), gate, limits, stop.child_token()));
+
+        // This runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
+        // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
+        // wake-up.
+        let serving = AbortOnDropHandle::new(tokio::spawn(node.clone().serve(
+            plays,
+            bus,
+            io,
+            inherited_namespaces,
+            stop.clone(),
+        )));
+        notify(NotifyState::Ready);
+        Ok(RunningNode {
+            node,
+            store_runtime,
+            stop,
+            tasks,
+            serving,
+            upgrade_requests,
+            listener: open,
+            service,
+            inheritance,
+        })
+    }
+}
+
+impl RunningNode {
+    async fn run(self, mut shutdown: BoxFuture<'static, ()>, hurry: BoxFuture<'static, ()>) -> Result<Ended> {
+        let Self { node, store_runtime, stop, tasks, mut serving, upgrade_requests, listener, service, inheritance } =
+            self;
+        let outcome = tokio::select! {
+            paused = upgrade::wait_for_upgrade(&node, upgrade_requests, listener) => Ok(Ended::Upgrade(paused.detach_clients(&service).await)),
+            error = node.store.wait_for_fatal() => map_store_error(error),
+            why = node.upgrade.wait_for_failure() => Err(Error::fatal(why)),
+            error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
+            () = &mut shutdown => tokio::select! {
+                () = drain(&node) => Ok(Ended::Exit(ExitReason::Shutdown)),
+                () = hurry => {
+                    tracing::warn!("a second signal stops this node at once. The remaining clients are disconnected");
+                    Ok(Ended::Exit(ExitReason::Shutdown))
+                }
+                error = node.store.wait_for_fatal() => map_store_error(error),
+                error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
+            },
+        };
+        drop(service);
+        node.health.set_stopping();
+        // systemd kills a process that reports `Stopping`, even if another program continues in it.
+        let is_last = match &outcome {
+            Ok(Ended::Upgrade(_)) => false,
+            Ok(Ended::Exit(ExitReason::Shutdown)) => true,
+            _ => !inheritance.is_some_and(|inheritance| inheritance.can_roll_back()),
+        };
+        if is_last {
+            notify(NotifyState::Stopping);
+        }
+        node.chat.told_to_stop.cancel();
+        node.chat.stopping.cancel();
+        stop.cancel();
+        tasks.close();
+        tasks.wait().await;
+        node.chat.transports.wait_for_upgrades().await;
+        node.proxy.close().await;
+        node.drain.join_tasks().await;
+        let closed = node.store.close().await;
+        if !serving.is_finished() {
+            serving.abort();
+            _ = serving.await;
+        }
+        drop(store_runtime);
+        tracing::info!("moim has stopped");
+        if node.store.is_removed() {
+            // A removed node must not be started again, even if it has ended for another reason.
+            return closed.map(|()| Ended::Exit(ExitReason::Removed));
+        }
+        match outcome.and_then(|ended| closed.map(|()| ended)) {
+            // A shutdown was requested after the upgrade had begun.
+            Ok(Ended::Upgrade(_)) if shutdown.now_or_never().is_some() => Ok(Ended::Exit(ExitReason::Shutdown)),
+            ended => ended,
+        }
+    }
+}
+
+/// Moves all clients to other nodes, for at most `drain.deadline`.
+async fn drain(node: &Node) {
+    if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
+        match node.drain.has_work() {
+            true => tracing::warn!(
+                "handlers or requests of this program still run at drain.deadline. The node stops without them"
+            ),
+            false => tracing::warn!(
+                "moving the clients took longer than drain.deadline. The remaining ones are disconnected"
+            ),
+        }
+    }
+}

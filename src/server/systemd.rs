@@ -1,0 +1,45 @@
+//! Notifications to systemd, if it supervises this process. They have no effect under another supervisor.
+
+use std::time::Duration;
+
+use moim_raft::{Error, Result};
+use sd_notify::NotifyState;
+use tokio::time::{interval, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Interval between two requests to extend the start timeout.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
+/// Extension that each request asks for, in microseconds.
+const EXTENSION_USEC: u32 = 60_000_000;
+
+/// Reports a state, if the unit has `Type=notify`. The node counts as up when its ports are open. Balancers find out by
+/// themselves whether it is in its cluster.
+pub fn notify(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!("systemd could not be notified of this node's state: {error}");
+    }
+}
+
+/// Awaits the opening of a data folder, and keeps extending systemd's start timeout meanwhile: a large folder may take
+/// longer than `TimeoutStartSec`.
+pub async fn with_extended_timeout<T: Send + 'static>(
+    opening: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    let mut opening = AbortOnDropHandle::new(tokio::spawn(opening));
+    loop {
+        match timeout(EXTEND_INTERVAL, &mut opening).await {
+            Ok(opened) => return opened.map_err(Error::fatal)?,
+            Err(_) => notify(NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)),
+        }
+    }
+}
+
+/// Sends heartbeats to systemd's watchdog, if the unit has `WatchdogSec`. Never returns.
+pub async fn feed_watchdog() {
+    let Some(within) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+    let mut due = interval(within / 3);
+    loop {
+        due.tick().await;
+        notify(NotifyState::Watchdog);
+    }
+}

@@ -1,0 +1,423 @@
+//! The client port as a client sees it: real sockets, real WebSockets, and socketioxide behind them.
+
+use std::{
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
+
+use moim::{
+    client::{PortLimits, polling_id},
+    limits::capacity::ConnectionCapacity,
+    socketio::{Ack, EncodedEvent, Outlet, OutletError, SocketRef, service},
+    workarounds::outbound::{SUBSTITUTIONS_MAX, Substitution},
+};
+use moim_raft::command::Sid;
+use serde_json::value::RawValue;
+use socketioxide::handler::ConnectHandler;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest};
+
+use crate::harness::client_port::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_reply_is_replaced_in_each_namespace() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    node.add_namespace("/group-chat");
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40").await;
+    send(&mut ws, "40/group-chat,").await;
+    let mut seen = Vec::new();
+    for _ in 0..4 {
+        seen.push(next_text(&mut ws).await.unwrap());
+    }
+    assert_connected_to_both(seen);
+    assert_eq!(node.transports.len(), 1, "one transport, however many namespaces");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cut_in_middleware_closes_the_transport_without_connect_error() {
+    let node = Node::start_default().await;
+    let middleware = async |socket: SocketRef| {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        service::transport(&socket).unwrap().cut();
+        Err::<(), _>("no quorum")
+    };
+    node.io.ns("/", (async || ()).with(middleware));
+    for _ in 0..20 {
+        let mut ws = node.websocket().await;
+        send(&mut ws, "40").await;
+        assert_eq!(next_text(&mut ws).await, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn header_timeout_closes_slow_and_silent_connections() {
+    let node = Node::start(PortLimits { header_timeout: Duration::from_millis(300), ..PortLimits::default() }).await;
+    let mut silent = TcpStream::connect(&node.address).await.unwrap();
+    read_response(&mut silent).await;
+    let mut tcp = TcpStream::connect(&node.address).await.unwrap();
+    let (mut reads, mut writes) = tcp.split();
+    let trickle = async {
+        for byte in "GET /livez HTTP/1.1\r\nhost: ".bytes().chain(std::iter::repeat(b'x')) {
+            writes.write_all(&[byte]).await.ok();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let mut seen = Vec::new();
+    tokio::select! {
+        _ = trickle => {}
+        end = timeout(WAIT_TIMEOUT, reads.read_to_end(&mut seen)) => { end.expect("closed").ok(); }
+    }
+    assert!(!String::from_utf8_lossy(&seen).contains("200"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn too_many_headers_are_refused() {
+    let node = Node::start_default().await;
+    let mut tcp = TcpStream::connect(&node.address).await.unwrap();
+    let many: String = (0..100).map(|n| format!("h{n}: 1\r\n")).collect();
+    tcp.write_all(format!("GET /livez HTTP/1.1\r\n{many}\r\n").as_bytes()).await.unwrap();
+    assert_eq!(read_response(&mut tcp).await.0, 431);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_rejects_new_handshakes_and_keeps_sessions() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    node.add_namespace("/group-chat");
+    let mut ws = node.websocket().await;
+    connect(&mut ws, "").await;
+    node.admit.store(false, SeqCst);
+    let path = "/socket.io/?EIO=4&transport=websocket";
+    assert_eq!(node.get(path).await, (503, "draining".to_owned()));
+    // The WebSocket is opened for a moment. A stock client with `tryAllTransports` would stay on long-polling after any
+    // other refusal.
+    let mut rejected = node.websocket().await;
+    send(&mut rejected, "40").await;
+    match next_message(&mut rejected).await {
+        Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
+        other => panic!("{other:?}"),
+    }
+    assert_eq!(node.transports.len(), 1);
+    // An existing session is still served.
+    connect(&mut ws, "/group-chat,").await;
+    node.admit.store(true, SeqCst);
+    node.websocket().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_offered_subprotocol_is_selected() {
+    let node = Node::start_default().await;
+    let path = node.open_polling().await;
+    for query in ["", &path.replace("/socket.io/?EIO=4&transport=polling", "")] {
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", node.address);
+        let mut request = url.into_client_request().unwrap();
+        request.headers_mut().insert("sec-websocket-protocol", "v1.token, v2".parse().unwrap());
+        let tcp = TcpStream::connect(&node.address).await.unwrap();
+        let (_ws, response) = tokio_tungstenite::client_async(request, tcp).await.expect("as a browser would have it");
+        assert_eq!(response.headers()["sec-websocket-protocol"], "v1.token");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_probes_respond_with_one_word() {
+    let node = Node::start_default().await;
+    assert_eq!(node.get("/livez").await, (200, "live".to_owned()));
+    assert_eq!(node.get("/readyz").await, (200, "ready".to_owned()));
+    node.ready.store(false, SeqCst);
+    assert_eq!(node.get("/readyz").await, (503, "behind".to_owned()));
+    assert_eq!(node.get("/nothing").await.0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_transports_and_sids_get_socket_io_errors() {
+    let node = Node::start_default().await;
+    let unknown = (400, r#"{"code":0,"message":"Transport unknown"}"#.to_owned());
+    assert_eq!(node.get("/socket.io/?EIO=4&transport=webtransport").await, unknown);
+    assert_eq!(node.get("/socket.io/").await, unknown);
+    let old = (400, r#"{"code":5,"message":"Unsupported protocol version"}"#.to_owned());
+    assert_eq!(node.get("/socket.io/?EIO=3&transport=polling").await, old);
+    let stale = polling_id::encode(NODE_ID, "AAAAAAAAAAAAAAHs".parse().unwrap());
+    let elsewhere = polling_id::encode(NODE_ID + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
+    for sid in ["AAAAAAAAAAAAAAHs", "x", "", &stale, &elsewhere] {
+        let response = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={sid}")).await;
+        assert_eq!(response, (400, UNKNOWN_SID_BODY.to_owned()), "{sid}");
+    }
+    let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
+    assert_eq!(node.get("/socket.io/?EIO=4&transport=websocket").await, bad, "without an upgrade");
+    let post = node.request("POST", "/socket.io/?EIO=4&transport=polling", "x").await;
+    assert_eq!(post, (400, r#"{"code":2,"message":"Bad handshake method"}"#.to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
+    let node =
+        Node::start(PortLimits { capacity: ConnectionCapacity::new(2, Default::default()), ..PortLimits::default() })
+            .await;
+    let ws = node.websocket().await;
+    let _second = node.websocket().await;
+    assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "full".to_owned()));
+    assert_eq!(node.get("/livez").await, (200, "live".to_owned()), "a supervisor would restart it");
+    drop(ws);
+    let again = async {
+        while node.upgrade("").await.is_err() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, again).await.expect("a closed WebSocket frees its slot");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_returns_when_all_connections_are_closed() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40").await;
+    let _idle = TcpStream::connect(&node.address).await.unwrap();
+    wait_until("adopted", || node.transports.len() == 1).await;
+    node.shutdown.cancel();
+    timeout(WAIT_TIMEOUT, node.server_task).await.expect("in time").unwrap();
+    assert!(node.transports.is_empty());
+    while next_text(&mut ws).await.is_some() {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thousand_connects_leak_no_transport() {
+    let node = Node::start_default().await;
+    node.add_namespace("/");
+    for _ in 0..20 {
+        let mut batch = Vec::new();
+        for n in 0..50 {
+            let mut ws = node.websocket().await;
+            send(&mut ws, "40").await;
+            if n % 2 == 0 {
+                next_text(&mut ws).await.unwrap();
+            }
+            batch.push(ws);
+        }
+        for (n, mut ws) in batch.into_iter().enumerate() {
+            if n % 3 == 0 {
+                ws.close(None).await.ok();
+            }
+        }
+    }
+    wait_until("no record", || node.transports.is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_websocket_is_detected_from_its_stream() {
+    let node = Node::start_default().await;
+    let (transports, mut seen) = mpsc::unbounded_channel();
+    node.io.ns("/", async move |socket: SocketRef| {
+        transports.send((socket.id, service::transport(&socket).unwrap())).ok();
+    });
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40").await;
+    let (sid, transport) = timeout(WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
+    assert!(transport.is_websocket());
+    assert_eq!(transport.peer(), ws.get_ref().local_addr().unwrap());
+    // A session that began as a WebSocket cannot be polled or upgraded, whatever id a client makes up for it.
+    for id in [sid.to_string(), polling_id::encode(NODE_ID, sid)] {
+        let again = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await;
+        assert_eq!(again, (400, UNKNOWN_SID_BODY.to_owned()));
+    }
+    ws.close(None).await.unwrap();
+    timeout(WAIT_TIMEOUT, transport.closed()).await.expect("in time");
+    assert!(node.transports.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn graceful_close_sends_queued_packets_then_code_1012() {
+    let node = Node::start_default().await;
+    node.drain_on_connect();
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40").await;
+    assert!(next_text(&mut ws).await.unwrap().starts_with("40{"));
+    assert_eq!(next_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
+    match next_message(&mut ws).await {
+        Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_counted() {
+    let node = Node::start_default().await;
+    let message = || {
+        let args =
+            [r#"{"text":[1,"é\u0000"]}"#, r#""m1.abcd.0""#].map(|arg| RawValue::from_string(arg.to_owned()).unwrap());
+        EncodedEvent::new("mess\"age", &[&args[0], &args[1]])
+    };
+    let hub = node.hub.clone();
+    node.io.ns("/group-chat", async move |socket: SocketRef| {
+        let transport = service::transport(&socket).unwrap();
+        let outlet = Arc::new(Outlet::new(&hub, socket.clone(), transport).unwrap());
+        socket.on("ask", async move |ack: Ack| {
+            outlet.send_event(&message()).unwrap();
+            outlet.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
+            // This would wait for ever if more bytes were counted than are written.
+            outlet.transport().drained(0).await;
+            outlet.send_volatile(&EncodedEvent::from_json("typing", "{}".to_owned()).unwrap());
+        });
+        socket.emit("ready", &1).ok();
+    });
+    let mut ws = node.websocket().await;
+    connect(&mut ws, "/group-chat,").await;
+    send(&mut ws, r#"42/group-chat,1234["ask"]"#).await;
+    let (event, ack, volatile) =
+        (next_text(&mut ws).await.unwrap(), next_text(&mut ws).await.unwrap(), next_text(&mut ws).await.unwrap());
+    assert_eq!(event, r#"42/group-chat,["mess\"age",{"text":[1,"é\u0000"]},"m1.abcd.0"]"#);
+    assert_eq!(ack, r#"43/group-chat,1234[{"ok":true}]"#);
+    assert_eq!(volatile, r#"42/group-chat,["typing",{}]"#);
+    assert_eq!(message().wire_bytes("/group-chat"), 2 + event.len(), "what is counted is what is written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_delivered_after_a_queue_overflow() {
+    let node = Node::start_default().await;
+    let (done, mut result) = mpsc::unbounded_channel();
+    let (gone, mut ended) = mpsc::unbounded_channel();
+    let hub = node.hub.clone();
+    node.io.ns("/", async move |socket: SocketRef| {
+        let gone = gone.clone();
+        socket.on_disconnect(async move || {
+            gone.send(()).ok();
+        });
+        let transport = service::transport(&socket).unwrap();
+        let outlet = Arc::new(Outlet::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
+        let done = done.clone();
+        socket.on("go", async move |ack: Ack| {
+            let filler = "x".repeat(10_000);
+            let (mut sent, mut stuck) = (0, false);
+            let why = loop {
+                let json = format!(r#"{{"n":{sent},"f":"{filler}"}}"#);
+                match outlet.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
+                    Ok(()) => sent += 1,
+                    Err(why) => break why,
+                }
+                if !stuck {
+                    stuck = timeout(Duration::from_millis(200), outlet.transport().drained(100_000)).await.is_err();
+                }
+            };
+            let small = EncodedEvent::from_json("message", r#"{"n":"after the gap"}"#.to_owned()).unwrap();
+            assert_eq!(outlet.send_event(&small), Err(why));
+            assert_eq!(outlet.send_ack(ack, &RawValue::from_string("true".to_owned()).unwrap()), Err(why));
+            outlet.send_volatile(&small);
+            done.send((sent, why, outlet.error())).ok();
+        });
+        socket.emit("ready", &1).ok();
+    });
+    let mut ws = node.websocket().await;
+    connect(&mut ws, "").await;
+    send(&mut ws, r#"421["go"]"#).await;
+    // The client reads nothing until the server has stopped sending because the queue is full.
+    let (sent, why, lost) = timeout(WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
+    assert_eq!((why, lost), (OutletError::Full, Some(OutletError::Full)));
+    timeout(WAIT_TIMEOUT, ended.recv())
+        .await
+        .expect("socketioxide disconnects it, though its writer was stuck")
+        .unwrap();
+    let mut next = 0;
+    while let Some(packet) = next_text(&mut ws).await {
+        assert!(packet.starts_with(&format!(r#"42["message",{{"n":{next},"#)), "{}", &packet[..packet.len().min(40)]);
+        next += 1;
+    }
+    assert!(next > 0 && next <= sent, "{next} of {sent}");
+}
+
+/// Two concurrent CONNECTs may both create the same namespace from a pattern. socketioxide then keeps the namespace
+/// that was created last.
+#[tokio::test(flavor = "multi_thread")]
+async fn recreating_a_namespace_disconnects_its_clients() {
+    let node = Node::start_default().await;
+    let (requests, mut pending) = mpsc::unbounded_channel();
+    let make = || {
+        let (hub, requests) = (node.hub.clone(), requests.clone());
+        let middleware = async move |socket: SocketRef| {
+            let (admit, admitted) = oneshot::channel();
+            requests.send(admit).ok();
+            admitted.await.ok();
+            let transport = service::transport(&socket).unwrap();
+            match hub.name(&socket, &Sid::parse(socket.id.as_str()).unwrap(), &transport) {
+                true => Ok(()),
+                false => Err("nobody would hear it"),
+            }
+        };
+        let connected = async |socket: SocketRef| {
+            socket.emit("ready", &1).ok();
+        };
+        node.io.ns("/t/1", connected.with(middleware));
+    };
+    make();
+    let (mut inside, mut coming) = (node.websocket().await, node.websocket().await);
+    send(&mut inside, "40/t/1,").await;
+    timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
+    assert!(next_text(&mut inside).await.unwrap().starts_with("40/t/1,{"));
+    assert_eq!(next_text(&mut inside).await.unwrap(), r#"42/t/1,["ready",1]"#);
+    send(&mut coming, "40/t/1,").await;
+    let still_pending = timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap();
+    make();
+    assert_eq!(next_text(&mut inside).await, None, "cut, so that it comes back");
+    still_pending.send(()).unwrap();
+    assert_eq!(next_text(&mut coming).await.unwrap(), r#"44/t/1,{"message":"nobody would hear it"}"#);
+    let mut again = node.websocket().await;
+    send(&mut again, "40/t/1,").await;
+    timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
+    assert!(next_text(&mut again).await.unwrap().starts_with("40/t/1,{"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaving_one_namespace_ends_its_outlet_and_not_the_connection() {
+    let node = Node::start_default().await;
+    let (outlets, mut made) = mpsc::unbounded_channel();
+    let (left, mut gone) = mpsc::unbounded_channel();
+    for path in ["/", "/group-chat"] {
+        let (outlets, left) = (outlets.clone(), left.clone());
+        let hub = node.hub.clone();
+        node.io.ns(path, async move |socket: SocketRef| {
+            let left = left.clone();
+            socket.on_disconnect(async move || {
+                left.send(()).ok();
+            });
+            let transport = service::transport(&socket).unwrap();
+            outlets.send(Outlet::new(&hub, socket, transport).unwrap()).ok();
+        });
+    }
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40").await;
+    let stays = timeout(WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
+    send(&mut ws, "40/group-chat,").await;
+    let leaves = timeout(WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
+    send(&mut ws, "41/group-chat,").await;
+    timeout(WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
+    let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();
+    assert_eq!(leaves.send_event(&event), Err(OutletError::Closed));
+    assert_eq!(leaves.error(), Some(OutletError::Closed));
+    assert_eq!(leaves.transport().queued_bytes(), 0, "nobody waits for bytes that were not written");
+    stays.send_event(&event).unwrap();
+    assert!(next_text(&mut ws).await.unwrap().starts_with("40{"));
+    assert!(next_text(&mut ws).await.unwrap().starts_with("40/group-chat,{"));
+    assert_eq!(next_text(&mut ws).await.unwrap(), r#"42["message",1]"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn too_many_pending_substitutions_cut_the_connection() {
+    let node = Node::start_default().await;
+    node.io.ns("/", async |socket: SocketRef| {
+        let transport = service::transport(&socket).unwrap();
+        for n in 0..SUBSTITUTIONS_MAX {
+            assert!(!transport.is_closed());
+            transport.substitute(Substitution::Exact { from: format!("never {n}").into_bytes(), to: Vec::new() });
+        }
+        assert!(transport.is_closed());
+    });
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40").await;
+    while next_text(&mut ws).await.is_some() {}
+}

@@ -1,0 +1,242 @@
+//! Packets of a client as socketioxide receives them, over a WebSocket and over long-polling: events with any name, and
+//! packets of any length. Also the end of a session that socketioxide aborts.
+
+use std::time::Duration;
+
+use futures_util::{SinkExt, StreamExt};
+use moim::{
+    client::PortLimits,
+    socketio::{AckSender, SocketRef, service},
+    workarounds::event_name::strip_mark,
+};
+use serde_json::Value;
+use socketioxide::{extract::Data, handler::Value as Arguments};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
+
+use crate::harness::client_port::*;
+
+/// A connected client, over one of the two transports.
+enum Client<'a> {
+    WebSocket(Box<WebSocketStream<TcpStream>>),
+    Polling(&'a Node, String),
+}
+
+impl<'a> Client<'a> {
+    async fn connect_both(node: &'a Node) -> [Self; 2] {
+        let mut ws = node.websocket().await;
+        connect(&mut ws, "").await;
+        let path = node.open_polling().await;
+        node.post(&path, "40").await;
+        poll_until(node, &path, "42").await;
+        [Self::WebSocket(Box::new(ws)), Self::Polling(node, path)]
+    }
+
+    /// Sends these packets and waits for one that begins with `start`.
+    async fn send_and_await(&mut self, packets: &[Message], start: &str) -> String {
+        match self {
+            Self::WebSocket(ws) => {
+                for packet in packets {
+                    ws.send(packet.clone()).await.unwrap();
+                }
+                loop {
+                    let packet = next_text(ws).await.expect("the connection stays");
+                    if packet.starts_with(start) {
+                        return packet;
+                    }
+                }
+            }
+            Self::Polling(node, path) => {
+                let body = packets.iter().map(|packet| match packet {
+                    Message::Text(text) => text.to_string(),
+                    // Three bytes of zero in base 64.
+                    _ => "bAAAA".to_owned(),
+                });
+                node.post(path, &body.collect::<Vec<_>>().join("\x1e")).await;
+                poll_until(node, path, start).await
+            }
+        }
+    }
+}
+
+/// Starts a node that acks each event with the name of the handler that got it and the arguments that it read.
+async fn start_acking_node() -> Node {
+    let node = Node::start_default().await;
+    node.io.ns("/", async |socket: SocketRef| {
+        for name in ["반응", "7"] {
+            socket.on(name, async move |ack: AckSender, Data::<Value>(data)| _ = ack.send(&(name, data)));
+        }
+        socket.on("파일", async |ack: AckSender| _ = ack.send("a file"));
+        socket.on_fallback(async |ack: AckSender, arguments: RawArguments| {
+            _ = ack.send(&("fallback", strip_mark(&arguments.0)))
+        });
+        socket.emit("ready", &1).ok();
+    });
+    node
+}
+
+/// An event's arguments as text.
+struct RawArguments(String);
+
+impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for RawArguments {
+    type Error = std::convert::Infallible;
+
+    fn from_message_parts(
+        _: &std::sync::Arc<socketioxide::socket::Socket<moim::socketio::PeerAdapter>>,
+        arguments: &mut Arguments,
+        _: &Option<i64>,
+    ) -> Result<Self, Self::Error> {
+        Ok(Self(arguments.as_str().expect("text").to_string()))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_gets_to_its_handler_whatever_its_name() {
+    let node = start_acking_node().await;
+    let fallback = |arguments: &str| format!(r#"["fallback",{}]"#, Value::from(arguments));
+    for mut client in Client::connect_both(&node).await {
+        for (event, expected) in [
+            (r#"["반응",1]"#, r#"["반응",1]"#.to_owned()),
+            (r#"["\ubc18\uc751",{"a":"\u00e9"}]"#, r#"["반응",{"a":"é"}]"#.to_owned()),
+            ("[7,1]", r#"["7",1]"#.to_owned()),
+            (r#"["other",1]"#, fallback(r#"["other",1]"#)),
+            (r#"["a\"b",1]"#, fallback(r#"["a\"b",1]"#)),
+            (r#"["a\nb"]"#, fallback(r#"["a\nb"]"#)),
+            ("[null]", fallback("[null]")),
+        ] {
+            assert_eq!(
+                client.send_and_await(&[Message::text(format!("421{event}"))], "431").await,
+                format!("431{expected}")
+            );
+        }
+        let head = Message::text(r#"451-2["\ud30c\uc77c",{"_placeholder":true,"num":0}]"#);
+        assert_eq!(client.send_and_await(&[head, Message::binary(vec![0; 3])], "432").await, r#"432["a file"]"#);
+    }
+}
+
+fn event_of_length(length: usize) -> String {
+    format!(r#"421["{}"]"#, "x".repeat(length - 7))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_packet_closes_the_websocket_with_code_1009() {
+    let node = start_acking_node().await;
+    let max_payload = service::SocketIoSettings::default().max_payload;
+    assert_eq!(max_payload, 1_000_000);
+    let [mut client, _] = Client::connect_both(&node).await;
+    assert!(client.send_and_await(&[Message::text(event_of_length(max_payload))], "431").await.len() > max_payload);
+    let head = Message::text(r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#);
+    let half = Message::binary(vec![0; max_payload / 2]);
+    for packets in [vec![Message::text(event_of_length(max_payload + 1))], vec![head, half.clone(), half]] {
+        let mut ws = node.websocket().await;
+        connect(&mut ws, "").await;
+        for packet in packets {
+            ws.send(packet).await.ok();
+        }
+        match next_message(&mut ws).await {
+            Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1009),
+            other => panic!("{other:?}"),
+        }
+    }
+    wait_until("they are gone", || node.transports.len() == 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oversized_or_malformed_post_is_rejected_and_ends_the_session() {
+    let node = start_acking_node().await;
+    let max_payload = service::SocketIoSettings::default().max_payload;
+    let too_long = r#"{"code":3,"message":"Payload too large: at most 1000000 bytes"}"#;
+    for (post, expected) in [
+        (event_of_length(max_payload), (200, "ok")),
+        (event_of_length(max_payload + 1), (413, too_long)),
+        (event_of_length(max_payload * 5), (413, too_long)),
+        ("rubbish".to_owned(), (400, "")),
+    ] {
+        let path = node.open_polling().await;
+        node.post(&path, "40").await;
+        poll_until(&node, &path, "42").await;
+        assert_eq!(node.request("POST", &path, &post).await, (expected.0, expected.1.to_owned()));
+        let is_open = node.request("POST", &path, "3").await.0 == 200;
+        assert_eq!(is_open, expected.0 == 200, "{expected:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn poll_gets_the_same_response_as_an_oversized_post() {
+    let node = start_acking_node().await;
+    let too_long = event_of_length(service::SocketIoSettings::default().max_payload + 1);
+    for poll_is_first in [true, false] {
+        let path = node.open_polling().await;
+        node.post(&path, "40").await;
+        poll_until(&node, &path, "42").await;
+        let (mut poll, mut post);
+        if poll_is_first {
+            poll = node.send_request("GET", &path, "").await;
+            wait_for_poll(&node).await;
+            post = node.send_request("POST", &path, &too_long).await;
+        } else {
+            post = node.send_request("POST", &path, &too_long).await;
+            poll = node.send_request("GET", &path, "").await;
+        }
+        let refused = read_response(&mut post).await;
+        assert_eq!(refused.0, 413);
+        assert_eq!(read_response(&mut poll).await, refused);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn too_many_attachments_end_the_connection() {
+    let node = start_acking_node().await;
+    for count in [service::ATTACHMENTS_MAX, service::ATTACHMENTS_MAX + 1, 1_000_000] {
+        let mut ws = node.websocket().await;
+        connect(&mut ws, "").await;
+        let head = Message::text(format!(r#"45{count}-7["파일",{{"_placeholder":true,"num":0}}]"#));
+        let attachments = vec![Message::binary(vec![0; 3]); count.min(service::ATTACHMENTS_MAX + 1)];
+        for message in [head].into_iter().chain(attachments) {
+            ws.send(message).await.ok();
+        }
+        let expected = (count == service::ATTACHMENTS_MAX).then_some(r#"437["a file"]"#);
+        assert_eq!(next_text(&mut ws).await.as_deref(), expected, "{count}");
+    }
+}
+
+/// python-socketio treats Engine.IO's close packet as permanent, and never reconnects.
+#[tokio::test(flavor = "multi_thread")]
+async fn aborted_session_ends_without_a_close_packet() {
+    let settings = service::SocketIoSettings {
+        ping_interval: Duration::from_millis(300),
+        ping_timeout: Duration::from_millis(300),
+        connect_timeout: Duration::from_millis(700),
+        ..Default::default()
+    };
+    let node = Node::with_settings(PortLimits::default(), settings).await;
+    node.add_namespace("/");
+    // The reasons: no pong, no CONNECT in time, an event of a namespace that the session is not in, and an invalid
+    // packet.
+    let silent: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
+    for packets in silent {
+        let mut ws = node.websocket().await;
+        for packet in packets {
+            send(&mut ws, packet).await;
+        }
+        let mut last = None;
+        while let Some(Ok(message)) = timeout(WAIT_TIMEOUT, ws.next()).await.expect("it ends") {
+            assert_ne!(message, Message::text("1"), "{packets:?}");
+            last = Some(message);
+        }
+        assert!(matches!(last, Some(Message::Close(_))), "{packets:?}: {last:?}");
+    }
+    for packets in silent {
+        let path = node.open_polling().await;
+        let mut responses = Vec::new();
+        for packet in packets {
+            node.request("POST", &path, packet).await;
+        }
+        while responses.last().is_none_or(|(status, _)| *status == 200) {
+            responses.push(node.get(&path).await);
+        }
+        let packets_of = |body: &str| body.split('\x1e').any(|packet| packet == "1");
+        assert!(!responses.iter().any(|(_, body)| packets_of(body)), "{packets:?}: {responses:?}");
+        assert_eq!(responses.pop(), Some((400, UNKNOWN_SID_BODY.to_owned())), "{packets:?}");
+    }
+}

@@ -1,0 +1,238 @@
+//! Fuzz tests with randomly damaged input, made from seeds: packets of clients, packets that are rewritten on their way
+//! to clients, and headers in which balancers report a client's address. `scripts/fuzz.sh` runs them for hours.
+
+use std::time::{Duration, Instant};
+
+use futures_util::SinkExt;
+use http::{HeaderMap, HeaderValue};
+use moim::{
+    client::{PortLimits, TrustedProxies},
+    packet::{
+        body, frame,
+        frame::{Packet, PacketEdit},
+    },
+    socketio::{AckSender, SocketRef},
+    workarounds::event_name,
+};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
+use tokio_tungstenite::tungstenite::Message;
+
+use crate::harness::client_port::*;
+
+/// Number of cases of each test that needs no server, unless `MOIM_TEST_SECONDS` sets a duration.
+const PARSER_CASES: u64 = 2000;
+/// The same for each test that sends its input to a server.
+const SERVER_CASES: u64 = 50;
+
+/// Valid packets, as clients and servers write them.
+const VALID_PACKETS: [&str; 14] = [
+    "2",
+    "3",
+    "40",
+    "40/chat,{\"token\":\"a.b.c\"}",
+    "41",
+    "41/chat,",
+    "42[\"message\",{\"room\":\"lobby\",\"text\":\"\\ud55c\"}]",
+    "42/chat,17[\"join\",\"lobby\"]",
+    "43/chat,17[{\"ok\":true}]",
+    "44{\"message\":\"unauthorized\"}",
+    "451-[\"file\",{\"_placeholder\":true,\"num\":0}]",
+    "40{\"sid\":\"0123456789abcdef\"}",
+    "0{\"sid\":\"0123456789abcdef\",\"upgrades\":[\"websocket\"],\"pingInterval\":25000,\"pingTimeout\":20000,\"maxPayload\":1000000}",
+    "\x1e",
+];
+/// Fragments of packets that have a meaning in the protocols.
+const PACKET_FRAGMENTS: [&str; 16] =
+    ["\"", "\\", "\\u", "[", "]", "{", "}", ",", "-", "/", "0", "9999999999", "4", "5", "\x1e", "\u{10ffff}"];
+
+/// Random number generator xorshift64*. The same seed gives the same numbers.
+struct Random(u64);
+
+impl Random {
+    fn new(seed: u64) -> Self {
+        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        self.0 ^= self.0 >> 12;
+        self.0 ^= self.0 << 25;
+        self.0 ^= self.0 >> 27;
+        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % end.max(1)
+    }
+
+    /// Returns a packet with some characters removed and some fragments inserted at random positions.
+    fn mutated_packet(&mut self) -> String {
+        let mut characters: Vec<char> = VALID_PACKETS[self.below(VALID_PACKETS.len())].chars().collect();
+        for _ in 0..self.below(4) {
+            let (at, other) = (self.below(characters.len()), self.below(characters.len()));
+            match self.below(3) {
+                0 => _ = characters.drain(at.min(other)..at.max(other)),
+                _ => {
+                    _ = characters.splice(at..at, PACKET_FRAGMENTS[self.below(PACKET_FRAGMENTS.len())].chars()).count()
+                }
+            }
+        }
+        characters.into_iter().collect()
+    }
+}
+
+/// Returns the seeds of a test: `usual` many, or as many as fit into `MOIM_TEST_SECONDS`.
+fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
+    let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
+    let (time, begun) = (seconds.map(Duration::from_secs), Instant::now());
+    (1..).take_while(move |seed| time.map_or(*seed <= default_count, |time| begun.elapsed() < time))
+}
+
+#[test]
+fn rewriting_any_packet_preserves_the_framing() {
+    for seed in seeds(PARSER_CASES) {
+        let mut random = Random::new(seed);
+        let packet = random.mutated_packet();
+        event_name::strip_mark(&packet);
+        event_name::plan_rewrite(packet.as_bytes());
+        let (old, new) = (packet.as_bytes(), b"40{\"sid\":\"ours\"}");
+        let edit = |found: Packet<'_>| match found {
+            Packet::Text(found) if found == old => Some(PacketEdit::Replace(new.to_vec())),
+            _ => None,
+        };
+        // The frames around the replaced one must stay as they are.
+        let written = [frame::text_frame(b"before"), frame::text_frame(old), frame::text_frame(b"after")].concat();
+        let expected = [frame::text_frame(b"before"), frame::text_frame(new), frame::text_frame(b"after")].concat();
+        assert_eq!(frame::edit(&written, edit), Some(expected), "seed {seed}: {packet:?}");
+        // Bytes that are not frames may stay or be replaced, but must not cause a panic.
+        let cut = &written[random.below(written.len())..];
+        frame::edit(cut, edit);
+        let body = [VALID_PACKETS[2], &packet, VALID_PACKETS[6]].join("\x1e");
+        assert_eq!(body::packets(body.as_bytes()).count(), 3 + packet.matches('\x1e').count(), "seed {seed}");
+        body::edit(body.as_bytes(), edit);
+        event_name::rewrite_body(body.clone().into());
+        moim::workarounds::outbound::strip_close_packet(body.clone().into());
+        let (first, rest) = body::split(body.clone().into(), 1 + random.below(4));
+        let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
+        assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_survives_mutated_packets() {
+    let node = Node::with_settings(PortLimits::default(), long_ping_timeout()).await;
+    for ns in ["/", "/chat"] {
+        node.io.ns(ns, async |socket: SocketRef| {
+            socket.on("echo", async |ack: AckSender| _ = ack.send("here"));
+            socket.emit("ready", &1).ok();
+        });
+    }
+    let mut other = node.websocket().await;
+    connect(&mut other, "").await;
+    for seed in seeds(SERVER_CASES) {
+        let mut random = Random::new(seed);
+        let mut ws = node.websocket().await;
+        for _ in 0..random.below(20) {
+            if ws.send(Message::text(random.mutated_packet())).await.is_err() {
+                break;
+            }
+        }
+        let path = node.open_polling().await;
+        let body = (0..1 + random.below(5)).map(|_| random.mutated_packet()).collect::<Vec<_>>().join("\x1e");
+        let (status, _) = node.request("POST", &path, &body).await;
+        assert!([200, 400].contains(&status), "seed {seed}: {status} for {body:?}");
+        drop(ws);
+        send(&mut other, "421[\"echo\"]").await;
+        assert_eq!(next_text(&mut other).await.as_deref(), Some("431[\"here\"]"), "seed {seed}");
+    }
+}
+
+/// Fragments of the headers that report a request's source address.
+const HEADER_FRAGMENTS: [&str; 16] = [
+    "6.6.6.6",
+    "10.0.0.9",
+    "[2001:db8::6]:443",
+    "for=6.6.6.6",
+    "For=\"[2001:db8::6]\"",
+    "unknown",
+    "_hidden",
+    "proto=https",
+    ",",
+    ", ",
+    ";",
+    "\"",
+    "=",
+    ":",
+    " ",
+    "\u{e9}",
+];
+
+/// Balancers append to the headers that a client has sent. So the client's address is found, whatever the client
+/// writes.
+#[test]
+fn client_address_is_found_despite_forged_headers() {
+    let trusted = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
+    for seed in seeds(PARSER_CASES) {
+        let mut random = Random::new(seed);
+        let name = ["x-forwarded-for", "forwarded"][random.below(2)];
+        let proxies = TrustedProxies::new(&trusted, name, false).unwrap();
+        let claimed: String =
+            (0..random.below(12)).map(|_| HEADER_FRAGMENTS[random.below(HEADER_FRAGMENTS.len())]).collect();
+        let client = ["203.0.113.9:50123", "203.0.113.9:0", "[2001:db8::1]:443"][random.below(3)];
+        let between: Vec<&str> =
+            (0..random.below(3)).map(|_| ["10.1.2.3", "10.4.5.6:80", "[fd00::7]:80"][random.below(3)]).collect();
+        let mut headers = HeaderMap::new();
+        let mut line = claimed.clone();
+        for hop in [client].into_iter().chain(between) {
+            let hop = if name == "forwarded" { format!("proto=https;for=\"{hop}\"") } else { hop.to_owned() };
+            // A balancer continues the line, or begins another one.
+            match random.below(2) {
+                0 => line = format!("{line}, {hop}"),
+                _ => {
+                    _ = headers
+                        .append(name, HeaderValue::from_bytes(std::mem::replace(&mut line, hop).as_bytes()).unwrap())
+                }
+            }
+        }
+        headers.append(name, HeaderValue::from_bytes(line.as_bytes()).unwrap());
+        let found = proxies.client_address("10.0.0.1:7".parse().unwrap(), &headers).to_string();
+        assert_eq!(found, client, "seed {seed}: {headers:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_survives_mutated_proxy_headers() {
+    let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
+    let node = Node::start(PortLimits { proxies, ..PortLimits::default() }).await;
+    let headers = [
+        b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(),
+        b"PROXY TCP6 2001:db8::1 2001:db8::2 50123 3000\r\n".to_vec(),
+        [
+            &b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x10"[..],
+            &[203, 0, 113, 9, 10, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8, 4, 0, 1, 0],
+        ]
+        .concat(),
+    ];
+    let probe_status = async |header: &[u8], is_whole: bool| {
+        let mut tcp = TcpStream::connect(&node.address).await.unwrap();
+        let request = b"GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+        // An error is no failure: the server may have closed already.
+        tcp.write_all(&[header, request].concat()).await.ok();
+        if !is_whole {
+            // The header may announce more than it has. Then it takes part of the request, and would wait for the rest.
+            tcp.shutdown().await.ok();
+        }
+        read_response(&mut tcp).await.0
+    };
+    for seed in seeds(SERVER_CASES) {
+        let mut random = Random::new(seed);
+        let mut header = headers[random.below(headers.len())].clone();
+        assert_eq!(probe_status(&header, true).await, 200, "seed {seed}");
+        for _ in 0..=random.below(3) {
+            let at = random.below(header.len());
+            match random.below(3) {
+                0 => header.truncate(at),
+                1 => header.insert(at, b" 0:\r\n"[random.below(5)]),
+                _ if header.is_empty() => {}
+                _ => header[at] ^= 1 << random.below(8),
+            }
+        }
+        let status = probe_status(&header, false).await;
+        assert!([0, 200, 400].contains(&status), "seed {seed}: {status} for {header:?}");
+    }
+}

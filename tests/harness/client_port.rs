@@ -1,0 +1,255 @@
+//! A client port for tests: real sockets, real WebSockets, and socketioxide behind them.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use axum::Router;
+use futures_util::{SinkExt, StreamExt};
+use moim::{
+    client::{AdmissionGate, BalancerProbes, ConnectionSources, PortLimits, Proxy, Transports, serve},
+    socketio::{EncodedEvent, Hub, Outlet, SocketIo, SocketRef, service},
+    workarounds::connect_reply,
+};
+use socketioxide::handler::ConnectHandler;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    task::JoinHandle,
+    time::timeout,
+};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{self, Message},
+};
+use tokio_util::sync::CancellationToken;
+
+pub use super::WAIT_TIMEOUT;
+
+pub const UNKNOWN_SID_BODY: &str = r#"{"code":1,"message":"Session ID unknown"}"#;
+pub const NODE_ID: u64 = 0xab;
+
+/// Settings for clients that send no pongs: the ping timeout is longer than any test.
+pub fn long_ping_timeout() -> service::SocketIoSettings {
+    service::SocketIoSettings { ping_timeout: Duration::from_secs(86_400), ..Default::default() }
+}
+
+pub struct Node {
+    pub address: String,
+    pub transports: Transports,
+    pub io: SocketIo,
+    pub hub: Hub,
+    pub admit: Arc<AtomicBool>,
+    pub ready: Arc<AtomicBool>,
+    pub shutdown: CancellationToken,
+    pub server_task: JoinHandle<()>,
+}
+
+impl Node {
+    pub async fn start(limits: PortLimits) -> Self {
+        Self::with_settings(limits, long_ping_timeout()).await
+    }
+
+    pub async fn with_settings(limits: PortLimits, settings: service::SocketIoSettings) -> Self {
+        Self::with_proxy(limits, settings, Proxy::standalone(NODE_ID), mpsc::channel(1).1).await
+    }
+
+    /// Starts a node that forwards requests through `proxy`, and receives those of other nodes from `tunnels`.
+    pub async fn with_proxy(
+        limits: PortLimits,
+        settings: service::SocketIoSettings,
+        proxy: Proxy,
+        tunnels: mpsc::Receiver<TcpStream>,
+    ) -> Self {
+        let (transports, hub) = (Transports::default(), Hub::default());
+        let (service, io) = service::service(&settings, transports.clone(), proxy, Router::new(), hub.clone());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (admit, ready) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(true)));
+        let check = |flag: &Arc<AtomicBool>, word| {
+            let flag = flag.clone();
+            Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) })
+                as moim::client::accept::admission::NodeCheck
+        };
+        let gate = AdmissionGate {
+            is_full: false,
+            admit: check(&admit, "draining"),
+            ready: check(&ready, "behind"),
+            live: Arc::new(|| Ok(())),
+            balancers: BalancerProbes::default(),
+        };
+        let shutdown = CancellationToken::new();
+        let server_task =
+            tokio::spawn(serve(ConnectionSources::new(listener, tunnels), service, gate, limits, shutdown.clone()));
+        Self { address, transports, io, hub, admit, ready, shutdown, server_task }
+    }
+
+    pub async fn start_default() -> Self {
+        Self::start(PortLimits::default()).await
+    }
+
+    /// Adds a handler that notifies every client of a drain and closes its transport gracefully.
+    pub fn drain_on_connect(&self) {
+        let hub = self.hub.clone();
+        self.io.ns("/", async move |socket: SocketRef| {
+            let transport = service::transport(&socket).unwrap();
+            let outlet = Outlet::new(&hub, socket, transport.clone()).unwrap();
+            outlet.send_event(&EncodedEvent::from_json("moim:drain", r#"{"within":1}"#.to_owned()).unwrap()).unwrap();
+            // This would wait for ever if fewer bytes were counted as written than as queued.
+            transport.drained(0).await;
+            transport.close_gracefully().await;
+        });
+    }
+
+    /// Adds a namespace whose middleware replaces socketioxide's CONNECT reply with moim's.
+    pub fn add_namespace(&self, path: &'static str) {
+        let middleware = async move |socket: SocketRef| {
+            let transport = service::transport(&socket).expect("it came through the listener");
+            transport.substitute(connect_reply::replace_reply(
+                socket.ns(),
+                socket.id,
+                connect_reply::build_reply(socket.ns(), "ours", Some("secret")),
+            ));
+            Ok::<(), Infallible>(())
+        };
+        let connected = async |socket: SocketRef| {
+            socket.emit("ready", &1).ok();
+        };
+        self.io.ns(path, connected.with(middleware));
+    }
+
+    pub async fn websocket(&self) -> WebSocketStream<TcpStream> {
+        let mut ws = self.upgrade("").await.expect("upgraded");
+        assert!(next_text(&mut ws).await.unwrap().starts_with("0{"), "OPEN comes first");
+        ws
+    }
+
+    pub async fn upgrade(&self, query: &str) -> tungstenite::Result<WebSocketStream<TcpStream>> {
+        let tcp = TcpStream::connect(&self.address).await.unwrap();
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", self.address);
+        tokio_tungstenite::client_async(url, tcp).await.map(|(ws, _)| ws)
+    }
+
+    /// Status and body of a GET.
+    pub async fn get(&self, path: &str) -> (u16, String) {
+        self.request("GET", path, "").await
+    }
+
+    pub async fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let mut tcp = self.send_request(method, path, body).await;
+        read_response(&mut tcp).await
+    }
+
+    /// Sends a request. The caller reads the response.
+    pub async fn send_request(&self, method: &str, path: &str, body: &str) -> TcpStream {
+        let mut tcp = TcpStream::connect(&self.address).await.unwrap();
+        let length = body.len();
+        let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n");
+        // An error is no failure: the server may have read enough and closed already.
+        tcp.write_all(format!("{head}\r\n{body}").as_bytes()).await.ok();
+        tcp
+    }
+
+    /// Opens a session over long-polling and returns its path.
+    pub async fn open_polling(&self) -> String {
+        let (status, open) = self.get("/socket.io/?EIO=4&transport=polling").await;
+        assert_eq!(status, 200, "{open}");
+        let open: serde_json::Value = serde_json::from_str(open.strip_prefix('0').unwrap()).unwrap();
+        assert_eq!(open["upgrades"], serde_json::json!(["websocket"]));
+        let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().unwrap());
+        // socketioxide sends a ping first.
+        assert_eq!(self.poll(&path).await, ["2"]);
+        self.post(&path, "3").await;
+        path
+    }
+
+    /// Packets of one poll.
+    pub async fn poll(&self, path: &str) -> Vec<String> {
+        let (status, body) = self.get(path).await;
+        assert_eq!(status, 200, "{body}");
+        body.split('\x1e').map(str::to_owned).collect()
+    }
+
+    pub async fn post(&self, path: &str, body: &str) {
+        assert_eq!(self.request("POST", path, body).await, (200, "ok".to_owned()));
+    }
+}
+
+pub async fn read_response(tcp: &mut TcpStream) -> (u16, String) {
+    let mut bytes = Vec::new();
+    timeout(WAIT_TIMEOUT, tcp.read_to_end(&mut bytes)).await.expect("closed in time").ok();
+    let text = String::from_utf8(bytes).unwrap();
+    let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
+    (head.get(9..12).and_then(|status| status.parse().ok()).unwrap_or(0), body.to_owned())
+}
+
+/// The next message, without Engine.IO's pings, which may come at any moment.
+pub async fn next_message(ws: &mut WebSocketStream<TcpStream>) -> Option<tungstenite::Result<Message>> {
+    loop {
+        match timeout(WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
+            Some(Ok(Message::Text(ping))) if ping.as_str() == "2" => continue,
+            message => return message,
+        }
+    }
+}
+
+/// The next text message; `None` if the transport has ended, in whatever way.
+pub async fn next_text(ws: &mut WebSocketStream<TcpStream>) -> Option<String> {
+    match next_message(ws).await {
+        Some(Ok(Message::Text(text))) => Some(text.to_string()),
+        _ => None,
+    }
+}
+
+pub async fn send(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
+    ws.send(Message::text(packet)).await.unwrap();
+}
+
+/// Sends a CONNECT and waits for `ready`. socketioxide sends the CONNECT reply before it runs the connect handler, and
+/// drops events until then.
+pub async fn connect(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
+    send(ws, &format!("40{namespace}")).await;
+    assert!(next_text(ws).await.unwrap().starts_with("40"));
+    assert!(next_text(ws).await.unwrap().contains("ready"));
+}
+
+pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    let waits = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, waits).await.expect(what);
+}
+
+/// Waits until a poll has arrived at its session.
+pub async fn wait_for_poll(node: &Node) {
+    wait_until("a poll waits", || node.transports.all().iter().any(|transport| transport.is_polled())).await;
+}
+
+/// Polls until a packet begins with `start`, and drops those before it.
+pub async fn poll_until(node: &Node, path: &str, start: &str) -> String {
+    loop {
+        if let Some(found) = node.poll(path).await.into_iter().find(|packet| packet.starts_with(start)) {
+            return found;
+        }
+    }
+}
+
+/// Checks the packets that a client receives when it connects to the namespaces `/` and `/group-chat`.
+pub fn assert_connected_to_both(mut packets: Vec<String>) {
+    packets.sort();
+    let wanted = [
+        r#"40/group-chat,{"sid":"ours","pid":"secret"}"#,
+        r#"40{"sid":"ours","pid":"secret"}"#,
+        r#"42/group-chat,["ready",1]"#,
+        r#"42["ready",1]"#,
+    ];
+    assert_eq!(packets, wanted);
+}

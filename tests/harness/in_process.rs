@@ -1,0 +1,57 @@
+//! A node inside the test's own process.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use futures_util::TryFutureExt;
+use moim::{
+    config::{Auth, Config},
+    handlers::Handlers,
+    node::{self, ExitReason},
+};
+use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
+
+/// Settings of a cluster of one node that admits every client and drains at once.
+pub fn config(name: &str, data: PathBuf, [client, admin, peer]: [SocketAddr; 3]) -> Config {
+    let auth = Some(Auth::Open);
+    let mut config =
+        Config { name: name.to_owned(), data, client, admin, peer, expect: Some(1), auth, ..Config::default() };
+    config.drain.delay = Duration::from_millis(50);
+    config.drain.window = Duration::from_millis(50);
+    // Most clients of these tests send no pongs, and a test may take long on a busy machine.
+    config.ping.interval = Duration::from_secs(86_400);
+    config
+}
+
+/// A running node. If this is dropped, the node runs until the runtime ends.
+pub struct RunningNode {
+    stop: Option<oneshot::Sender<()>>,
+    exit_result: JoinHandle<moim_raft::Result<ExitReason>>,
+}
+
+impl RunningNode {
+    pub fn start(config: Config) -> Self {
+        Self::with_handlers(config, Handlers::default())
+    }
+
+    pub fn with_handlers(config: Config, handlers: Handlers) -> Self {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let name = config.name.clone();
+        let run = node::run(config, handlers, async move { _ = stopped.await });
+        // The error is printed here, because a test that waits for a response from this node would never check its
+        // result.
+        let exit_result = tokio::spawn(run.inspect_err(move |error| eprintln!("{name} ended: {error}")));
+        Self { stop: Some(stop), exit_result }
+    }
+
+    /// Stops the node as a signal would. Later calls do nothing.
+    pub fn request_stop(&mut self) {
+        if let Some(stop) = self.stop.take() {
+            stop.send(()).expect("it runs");
+        }
+    }
+
+    /// Waits until the node has exited, by itself or on request.
+    pub async fn exit_result(self, wait_timeout: Duration) -> moim_raft::Result<ExitReason> {
+        timeout(wait_timeout, self.exit_result).await.expect("it ends").expect("no panic")
+    }
+}

@@ -1,0 +1,254 @@
+//! A cluster of one node, as its clients see it: a drain ends when the last client has gone, and a new client waits for
+//! an application handler. `cluster_api` has the tests with three nodes.
+
+mod app_guarantees;
+mod cluster_api;
+mod first_release_compat;
+mod handler_features;
+mod handler_guarantees;
+mod protocol_conformance;
+mod server_builder;
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use moim::{AckSender, SocketIo, SocketRef, config::Config, handlers::Handlers, node::ExitReason};
+use serde_json::Value;
+use tokio::{
+    net::TcpStream,
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use tokio_tungstenite::WebSocketStream;
+
+use crate::harness::{
+    WAIT_TIMEOUT,
+    client_port::{self, connect, next_text, send},
+    http,
+    in_process::{self, RunningNode},
+    ports,
+};
+
+/// Window of a drain: far longer than any wait.
+const DRAIN_WINDOW: Duration = Duration::from_secs(3600);
+/// Delay of a slow connect handler: longer than the timeout with which a seat waits for its socket.
+const HANDLER_DELAY: Duration = Duration::from_secs(6);
+
+struct AppNode {
+    client: SocketAddr,
+    admin: SocketAddr,
+    running: RunningNode,
+    _data: tempfile::TempDir,
+}
+
+impl AppNode {
+    async fn start(handlers: Handlers) -> Self {
+        Self::with_config(handlers, |_| {}).await
+    }
+
+    async fn with_config(handlers: Handlers, change: impl FnOnce(&mut Config)) -> Self {
+        let data = tempfile::tempdir().expect("a folder");
+        let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
+        let mut config: Config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
+        config.drain.window = DRAIN_WINDOW;
+        config.drain.deadline = DRAIN_WINDOW * 2;
+        change(&mut config);
+        let running = RunningNode::with_handlers(config, handlers);
+        http::wait_ready(client).await;
+        Self { client, admin, running, _data: data }
+    }
+
+    async fn websocket(&self) -> WebSocketStream<TcpStream> {
+        websocket(self.client).await
+    }
+
+    /// Connects a client and waits until it is ready.
+    async fn client(&self) -> WebSocketStream<TcpStream> {
+        let mut ws = self.websocket().await;
+        connect(&mut ws, "").await;
+        ws
+    }
+}
+
+/// Opens an Engine.IO session over a WebSocket.
+async fn websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
+    let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
+    let tcp = TcpStream::connect(address).await.expect("accepted");
+    let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
+    assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
+    ws
+}
+
+/// Waits until the transport is closed.
+async fn wait_closed(ws: &mut WebSocketStream<TcpStream>) {
+    while next_text(ws).await.is_some() {}
+}
+
+/// Waits for a packet that begins with `start`, and drops those before it.
+async fn wait_for_packet(ws: &mut WebSocketStream<TcpStream>, start: &str) -> String {
+    loop {
+        let packet = next_text(ws).await.expect("it is still there");
+        if packet.starts_with(start) {
+            return packet;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_ends_when_the_only_client_is_gone() {
+    let mut node = AppNode::start(Handlers::default()).await;
+    let mut ws = node.client().await;
+    node.running.request_stop();
+    wait_closed(&mut ws).await;
+    assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_disconnects_all_clients_at_once() {
+    let mut node = AppNode::start(Handlers::default()).await;
+    let clients = [node.client().await, node.client().await, node.client().await];
+    node.running.request_stop();
+    for mut client in clients {
+        timeout(WAIT_TIMEOUT, wait_closed(&mut client)).await.expect("closed long before the end of the window");
+    }
+    assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_does_not_wait_for_a_client_that_has_left() {
+    let mut peer = None;
+    let mut node = AppNode::with_config(Handlers::default(), |config| peer = Some(config.peer.to_string())).await;
+    let _other = AppNode::with_config(Handlers::default(), |config| {
+        config.name = "node2".to_owned();
+        (config.join, config.expect) = (peer.into_iter().collect(), None);
+    })
+    .await;
+    let (mut one, mut two) = (node.client().await, node.client().await);
+    node.running.request_stop();
+    tokio::select! {
+        () = wait_closed(&mut one) => drop(two),
+        () = wait_closed(&mut two) => drop(one),
+    }
+    assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
+}
+
+/// Handlers of a namespace `/slow`, where each connect takes one permit of this semaphore.
+fn gated_handlers() -> (Handlers, Arc<Semaphore>) {
+    let gate = Arc::new(Semaphore::new(0));
+    let opens = gate.clone();
+    let handlers = Handlers::default().on_connect("/slow", move |_: SocketRef| {
+        let opens = opens.clone();
+        async move { opens.acquire().await.expect("never closed").forget() }
+    });
+    (handlers, gate)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_gets_its_ready_however_long_the_handler_takes() {
+    let (handlers, gate) = gated_handlers();
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40/slow,").await;
+    assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
+    sleep(HANDLER_DELAY).await;
+    gate.add_permits(1);
+    assert!(next_text(&mut ws).await.expect("it is still there").starts_with("42/slow,[\"ready\""));
+    send(&mut ws, "42/slow,1[\"rooms\"]").await;
+    assert_eq!(next_text(&mut ws).await.expect("an ack"), r#"43/slow,1[{"ok":true,"rooms":[]}]"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_whose_user_is_disconnected_while_it_connects_stays_away() {
+    let (handlers, gate) = gated_handlers();
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, r#"40/slow,{"user":"ada"}"#).await;
+    assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
+    let done = http::try_request(node.admin, "POST", "/v1/users/ada/disconnect", http::LOCALHOST_HEADER, "").await;
+    assert!(done.as_ref().is_some_and(|(status, body)| *status == 200 && body.contains("\"sessions\":1")), "{done:?}");
+    gate.add_permits(1);
+    assert_eq!(next_text(&mut ws).await.as_deref(), Some("41/slow,"), "a stock client does not come back after this");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tiny_text_limit_allows_connects_and_reports_too_large() {
+    let node = AppNode::with_config(Handlers::default(), |config| config.limits.text = 8).await;
+    let mut ws = node.websocket().await;
+    let auth = format!(r#"{{"user":"u","token":"{}"}}"#, "x".repeat(8 << 10));
+    connect(&mut ws, &auth).await;
+    send(&mut ws, r#"421["join","r"]"#).await;
+    wait_for_packet(&mut ws, "431[{\"ok\":true").await;
+    for (id, length, expected) in
+        [(2, 6, r#"{"ok":true"#), (3, 7, r#""code":"too_large""#), (4, 60 << 10, r#""code":"too_large""#)]
+    {
+        send(&mut ws, &format!(r#"42{id}["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(length))).await;
+        let ack = wait_for_packet(&mut ws, &format!("43{id}")).await;
+        assert!(ack.contains(expected), "{length}: {ack}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_recovers_messages_that_each_fill_its_queue() {
+    const TEXT_BYTES: usize = 1000 << 10;
+    let node = AppNode::with_config(Handlers::default(), |config| {
+        (config.limits.text, config.limits.queue_bytes) = (TEXT_BYTES + 2, 1 << 20);
+        (config.history.bytes, config.replay.bytes) = (32 << 20, 32 << 20);
+    })
+    .await;
+    let mut away = node.websocket().await;
+    send(&mut away, r#"40{"user":"away"}"#).await;
+    let reply: Value = serde_json::from_str(&next_text(&mut away).await.expect("a CONNECT reply")[2..]).expect("JSON");
+    send(&mut away, r#"421["join","r"]"#).await;
+    wait_for_packet(&mut away, "431").await;
+    drop(away);
+
+    let mut sender = node.client().await;
+    send(&mut sender, r#"421["join","r"]"#).await;
+    wait_for_packet(&mut sender, "431").await;
+    for _ in 0..12 {
+        send(&mut sender, &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(TEXT_BYTES))).await;
+        assert!(wait_for_packet(&mut sender, "432").await.contains(r#""ok":true"#));
+    }
+
+    let mut back = node.websocket().await;
+    // A small receive buffer, because bytes that the kernel takes at once do not wait in the queue.
+    socket2::SockRef::from(back.get_ref()).set_recv_buffer_size(64 << 10).expect("it is open");
+    send(&mut back, &format!(r#"40{{"user":"away","pid":{}}}"#, reply["pid"])).await;
+    assert!(wait_for_packet(&mut back, r#"42["ready""#).await.contains(r#""recovered":true"#));
+    for _ in 0..12 {
+        wait_for_packet(&mut back, r#"42["message""#).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
+    let kept = Arc::new(Mutex::new(None));
+    let handlers = Handlers::default().on_connect("/kept", move |socket: SocketRef| {
+        socket.on("who", async |io: SocketIo, ack: AckSender| {
+            let all = io.of("/kept").expect("it is served").fetch_sockets().await.expect("fetched");
+            ack.send(&all.len()).ok();
+        });
+        drop(kept.lock().expect("no panic").replace(socket));
+        std::future::ready(())
+    });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    connect(&mut ws, "/kept,").await;
+    send(&mut ws, "41/kept,").await;
+    connect(&mut ws, "/kept,").await;
+    send(&mut ws, r#"42/kept,1["who"]"#).await;
+    assert_eq!(wait_for_packet(&mut ws, "43/kept,1").await, "43/kept,1[1]");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_is_disconnected_when_its_handler_panics() {
+    let handlers = Handlers::default().on_connect("/broken", |_: SocketRef| async { panic!("as the test wants it") });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40/broken,").await;
+    assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/broken,{"));
+    assert_eq!(next_text(&mut ws).await, None);
+}

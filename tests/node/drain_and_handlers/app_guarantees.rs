@@ -1,0 +1,131 @@
+//! Guarantees to an application that have no counterpart on Node.js, tested as an application would: with a
+//! [`TestCluster`].
+
+use moim::{Auth, Data, Namespace, Server, State, TestCluster};
+use serde_json::json;
+use socketioxide::{adapter::Adapter, extract};
+use tokio::sync::mpsc;
+
+use super::*;
+
+type Ws = WebSocketStream<TcpStream>;
+
+/// Connects a client, and returns it with the `auth` that resumes its session.
+async fn connect_client(nodes: &TestCluster, node: usize, auth: &Value) -> (Ws, Value) {
+    let mut ws = websocket(nodes.addresses(node).client).await;
+    send(&mut ws, &format!("40{auth}")).await;
+    let reply: Value = serde_json::from_str(&wait_for_packet(&mut ws, "40").await[2..]).expect("JSON");
+    wait_for_packet(&mut ws, r#"42["ready""#).await;
+    (ws, json!({ "pid": reply["pid"] }))
+}
+
+async fn emit_with_ack(ws: &mut Ws, event: Value) -> Value {
+    send(ws, &format!("421{event}")).await;
+    serde_json::from_str::<Value>(&wait_for_packet(ws, "431").await[3..]).expect("JSON")[0].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() {
+    type CallLog = Arc<Mutex<Vec<&'static str>>>;
+    let calls = CallLog::default();
+    let connected = async |socket: SocketRef, State(calls): State<CallLog>| {
+        calls.lock().expect("no panic").push("connect");
+        socket.on_disconnect(async move |socket: SocketRef, chat: Namespace| {
+            // Simulates calls to a database.
+            for _ in 0..3 {
+                chat.publish("door", socket.user()).await.ok();
+            }
+            calls.lock().expect("no panic").push("disconnect");
+        });
+    };
+    let nodes = TestCluster::start(3, |server| server.state(calls.clone()).on("/", connected)).await.expect("started");
+    let (first, auth) = connect_client(&nodes, 0, &json!({})).await;
+    let mut silent = vec![first];
+    for node in [0, 1, 2, 2, 0] {
+        silent.push(connect_client(&nodes, node, &auth).await.0);
+    }
+    drop(silent);
+    nodes.stop().await.expect("no failure");
+    assert_eq!(*calls.lock().expect("no panic"), ["connect", "disconnect"].repeat(6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
+    let sit = async |socket: SocketRef, ack: AckSender| {
+        socket.join("lobby");
+        ack.send(&true).ok();
+    };
+    let nodes = TestCluster::start(2, |server| server.event("/", "sit", sit)).await.expect("started");
+    let (mut member, _) = connect_client(&nodes, 1, &json!({})).await;
+    assert_eq!(emit_with_ack(&mut member, json!(["join", "lobby"])).await["ok"], true);
+    assert_eq!(nodes.cluster(0).namespace("/").send_to_room("lobby", "poll", &(1, 2)).await, Ok(1));
+    assert_eq!(wait_for_packet(&mut member, r#"42["poll""#).await, r#"42["poll",1,2]"#);
+
+    let io = nodes.cluster(1).io().await.expect("it runs");
+    let why = io.to("lobby").emit("poll", &3).await.expect_err("it reaches nobody").to_string();
+    assert!(why.contains("send_to_room"), "{why}");
+    io.to("empty").emit("poll", &4).await.expect("an empty room is no error");
+    io.emit("poll", &"x".repeat(25 << 20)).await.expect_err("it cannot reach the other node");
+    emit_with_ack(&mut member, json!(["sit"])).await;
+    io.to("lobby").emit("poll", &5).await.expect("a handler has put a socket there");
+    assert_eq!(wait_for_packet(&mut member, r#"42["poll""#).await, r#"42["poll",5]"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
+    let (calls_tx, mut calls_rx) = mpsc::unbounded_channel();
+    let module = |name: &'static str| {
+        let calls_tx = calls_tx.clone();
+        let call = move || std::future::ready(_ = calls_tx.send(name));
+        let (ended, requested) = (call.clone(), call.clone());
+        Handlers::default()
+            .event("/", "hello", call)
+            .on_session_end("/", move |_| ended())
+            .on_server_side("hello", move |(): ()| requested())
+    };
+    let nodes = TestCluster::start(2, |server| server.handlers(module("first")).handlers(module("second")));
+    let nodes = nodes.await.expect("started");
+    let mut both = async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
+    let (mut ws, _) = connect_client(&nodes, 0, &json!({})).await;
+    for packet in [r#"42["hello"]"#, "41"] {
+        send(&mut ws, packet).await;
+        timeout(WAIT_TIMEOUT, both()).await.expect("called");
+    }
+    nodes.cluster(0).server_side_emit::<()>("hello", &()).await.expect("sent");
+    timeout(WAIT_TIMEOUT, both()).await.expect("called");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
+    fn join<A: Adapter>(socket: &extract::SocketRef<A>, room: String) {
+        socket.join(room);
+    }
+    let connected = async |socket: SocketRef| {
+        socket.on("sit", async |socket: SocketRef, Data(room)| join(&socket, room));
+        socket.on("sits", async |socket: SocketRef, ack: AckSender| {
+            _ = ack.send(&socket.rooms().contains(&"oak".into()))
+        });
+        socket.on_disconnect(async |socket: SocketRef| socket.leave_all());
+    };
+    let mut nodes = TestCluster::start(3, |server| server.on("/", connected)).await.expect("started");
+    let (mut ws, auth) = connect_client(&nodes, 0, &json!({})).await;
+    send(&mut ws, r#"42["sit","oak"]"#).await;
+    assert_eq!(emit_with_ack(&mut ws, json!(["sits"])).await, true);
+    drop(ws);
+    nodes.stop_node(0).await.expect("no failure");
+    assert_eq!(emit_with_ack(&mut connect_client(&nodes, 1, &auth).await.0, json!(["sits"])).await, true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    let data = file.path().join("data");
+    let config = Config { data, client: any, admin: any, peer: any, auth: Some(Auth::Open), ..Config::default() };
+    let server = Server::builder(config).build().expect("nothing is missing");
+    let (cluster, waits) = (server.cluster(), server.cluster());
+    let waiting = tokio::spawn(async move { waits.started().await });
+    let why = server.run().await.expect_err("a file is no folder").to_string();
+    assert!(timeout(WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
+    assert!(cluster.try_started().await.is_err_and(|error| error.message.ends_with(&why)));
+}

@@ -1,0 +1,244 @@
+//! Features of application handlers: state, events of a namespace, middleware, rights, ids, and namespaces without the
+//! chat.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
+
+use moim::{AckSender, Event, Handlers, SocketIo, SocketRef, State};
+use serde_json::{Value, json};
+use socketioxide::{adapter::Adapter, extract::Data, socket::DisconnectReason};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::{handler_guarantees::list_sessions, *};
+
+/// Connects to a namespace, and returns the CONNECT reply.
+async fn connect_namespace(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
+    send(ws, &format!("40{ns},{auth}")).await;
+    let reply = wait_for_packet(ws, &format!("40{ns},")).await;
+    serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
+}
+
+/// Sends an event with the ack id 7, and returns the ack.
+async fn emit_with_ack(ws: &mut WebSocketStream<TcpStream>, ns: &str, event: Value) -> Value {
+    send(ws, &format!("42{ns},7{event}")).await;
+    let ack = wait_for_packet(ws, &format!("43{ns},7")).await;
+    serde_json::from_str::<Value>(&ack[4 + ns.len()..]).expect("JSON")[0].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
+    #[derive(serde::Deserialize)]
+    struct Auth {
+        team: String,
+    }
+    #[derive(Clone)]
+    struct Team(String);
+    type EventCount = Arc<AtomicU32>;
+
+    let gate = Arc::new(Semaphore::new(0));
+    let (ended, mut ends) = mpsc::unbounded_channel();
+    let handlers = Handlers::default()
+        .state(EventCount::default())
+        .state(gate.clone())
+        .on("/game", async move |socket: SocketRef, Data(auth): Data<Auth>, State(gate): State<Arc<Semaphore>>| {
+            socket.on_disconnect(async move |State(count): State<EventCount>| _ = ended.send(count.load(Relaxed)));
+            gate.acquire().await.expect("never closed").forget();
+            socket.extensions.insert(Team(auth.team));
+        })
+        .event("/game", "team", async |socket: SocketRef, State(count): State<EventCount>, ack: AckSender| {
+            let Team(team) = socket.extensions.get().expect("the connect handler has returned");
+            ack.send(&json!({ "team": team, "count": count.fetch_add(1, Relaxed) })).expect("connected");
+        })
+        .middleware("/game", async |socket: SocketRef, event: Event| match event.name.as_str() {
+            "team" if event.data::<(u32,)>().is_ok_and(|(n,)| n == 13) => {
+                Err(format!("{} has bad luck", socket.user()))
+            }
+            _ => Ok(()),
+        })
+        .middleware("/game", async |_: SocketRef, event: Event| match event.data::<(u32,)>() {
+            Ok((13,)) => Err("this one comes too late"),
+            _ if event.name == "join" => Err("nobody joins"),
+            _ => Ok(()),
+        });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    connect_namespace(&mut ws, "/game", r#"{"user":"ada","team":"red"}"#).await;
+    send(&mut ws, r#"42/game,1["team",1]"#).await;
+    gate.add_permits(1);
+    assert_eq!(wait_for_packet(&mut ws, "43/game,1").await, r#"43/game,1[{"count":0,"team":"red"}]"#);
+    let refused = |message| json!({ "ok": false, "error": { "code": "refused", "message": message, "retry": false } });
+    assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 13])).await, refused("ada has bad luck"));
+    assert_eq!(
+        emit_with_ack(&mut ws, "/game", json!(["join", "lobby"])).await,
+        refused("nobody joins"),
+        "the chat's events too"
+    );
+    assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 2])).await["count"], 1);
+    send(&mut ws, r#"42/game,["join","lobby"]"#).await;
+    assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
+    send(&mut ws, "41/game,").await;
+    assert_eq!(timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called"), Some(2));
+    // A client whose `auth` the handler cannot parse gets an error event.
+    connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
+    assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("missing field `team`"));
+    wait_for_packet(&mut ws, "41/game,").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fallback_handler_gets_the_name_and_the_arguments_of_an_event() {
+    let handlers = Handlers::default().on("/any", async |socket: SocketRef| {
+        socket.on_fallback(async |event: Event, ack: AckSender| {
+            ack.send(&json!([event.name, event.data::<(u32, String)>().ok()])).expect("connected");
+        });
+    });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    connect_namespace(&mut ws, "/any", "").await;
+    assert_eq!(emit_with_ack(&mut ws, "/any", json!(["move", 1, "north"])).await, json!(["move", [1, "north"]]));
+    assert_eq!(emit_with_ack(&mut ws, "/any", json!(["bare"])).await, json!(["bare", null]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_handler_state_fails_the_start() {
+    let handlers = Handlers::default().event("/game", "move", async |_: SocketRef, _: State<u64>| {});
+    let data = tempfile::tempdir().expect("a folder");
+    let addresses = ports::reserve_addresses(3).try_into().expect("three");
+    let run = |handlers| {
+        RunningNode::with_handlers(in_process::config("node1", data.path().join("data"), addresses), handlers)
+    };
+    let error = run(handlers.clone()).exit_result(WAIT_TIMEOUT).await.expect_err("refused").to_string();
+    assert!(error.contains("/game") && error.contains("State<u64>"), "{error}");
+    let mut running = run(handlers.state(7_u64));
+    running.request_stop();
+    running.exit_result(WAIT_TIMEOUT).await.expect("it starts");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namespace_may_be_without_the_chat() {
+    // The slash may be left out.
+    const NS: &str = "t/{tenant}/game";
+    let handlers =
+        Handlers::default().without_chat(NS).event(NS, "where", async |socket: SocketRef, ack: AckSender| {
+            let rights = ["team-1", "news", "other"].map(|room| (socket.may_read(room), socket.may_write(room)));
+            ack.send(&json!({ "ns": socket.ns(), "recovered": socket.recovered(), "rights": rights }))
+                .expect("connected");
+        });
+    let node = AppNode::with_config(handlers, |config| {
+        let patterns = |all: &[&str]| all.iter().map(|pattern| (*pattern).to_owned()).collect();
+        config.rights.namespaces = patterns(&["*"]);
+        config.rights.rooms = patterns(&["team-*"]);
+        config.rights.read = patterns(&["news"]);
+    })
+    .await;
+    let ns = "/t/a/game";
+    let mut ws = node.websocket().await;
+    let reply = connect_namespace(&mut ws, ns, r#"{"user":"ada"}"#).await;
+    send(&mut ws, &format!(r#"42{ns},7["where"]"#)).await;
+    let rights = json!([[true, true], [true, false], [false, false]]);
+    let first = json!([{ "ns": ns, "recovered": false, "rights": rights }]);
+    // The ack is the first packet: there is no `ready`.
+    assert_eq!(next_text(&mut ws).await.expect("an ack"), format!("43{ns},7{first}"));
+    for event in [json!(["join", "r"]), json!(["message", { "room": "r", "text": 1 }]), json!(["rooms"])] {
+        assert_eq!(emit_with_ack(&mut ws, ns, event).await["error"]["code"], "unknown_event");
+    }
+    drop(ws);
+    let mut ws = node.websocket().await;
+    let again = connect_namespace(&mut ws, ns, &json!({ "user": "ada", "pid": reply["pid"] }).to_string()).await;
+    assert_eq!(again, reply);
+    assert_eq!(emit_with_ack(&mut ws, ns, json!(["where"])).await["recovered"], true);
+    // The chat still works in other namespaces.
+    connect(&mut ws, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
+    let handlers = Handlers::default().on("/game", async |socket: SocketRef| socket.join("table")).event(
+        "/game",
+        "ids",
+        async |io: SocketIo, socket: SocketRef, ack: AckSender| {
+            let game = || io.of("/game").expect("it is served");
+            let ids = |sockets: Vec<SocketRef>| sockets.iter().map(|socket| socket.id).collect::<Vec<_>>();
+            let fetched = game().fetch_sockets().await.expect("fetched");
+            let local = game().get_socket(socket.id).expect("it is here");
+            let found = json!({
+                "of": ids(game().sockets()),
+                "nsps": ids(io.nsps().into_iter().flat_map(|ns| ns.sockets()).collect()),
+                "to": ids(socket.to("table").sockets()),
+                "within": ids(socket.volatile().within("table").sockets()),
+                "fetched": fetched.iter().map(|socket| socket.data().id).collect::<Vec<_>>(),
+                "own": [local.id],
+                "rooms": socket.rooms(),
+                "all rooms": game().rooms().await.expect("fetched"),
+                "debug": format!("{socket:?} {local:?} {:?} {:?}", game(), socket.volatile()),
+            });
+            ack.send(&(found, io.sockets().len())).expect("connected");
+        },
+    );
+    let node = AppNode::start(handlers).await;
+    let (mut one, mut two) = (node.websocket().await, node.websocket().await);
+    let id = |reply: Value| reply["sid"].as_str().expect("text").to_owned();
+    let (first, second) =
+        (id(connect_namespace(&mut one, "/game", "").await), id(connect_namespace(&mut two, "/game", "").await));
+    wait_for_packet(&mut one, r#"42/game,["ready""#).await;
+    send(&mut two, r#"42/game,7["ids"]"#).await;
+    let ack = wait_for_packet(&mut two, "43/game,7").await;
+    let (found, main): (Value, usize) = serde_json::from_str(&ack["43/game,7".len()..]).expect("JSON");
+    let sorted = |name: &str| {
+        let mut all: Vec<String> = serde_json::from_value(found[name].clone()).expect("texts");
+        all.sort();
+        all
+    };
+    let mut both = vec![first.clone(), second.clone()];
+    both.sort();
+    for name in ["of", "nsps", "within", "fetched"] {
+        assert_eq!(sorted(name), both, "{name}");
+    }
+    assert_eq!((sorted("to"), sorted("own")), (vec![first], vec![second.clone()]));
+    let with_table = |ids: &[String]| {
+        let mut rooms = [ids, &["table".to_owned()]].concat();
+        rooms.sort();
+        rooms
+    };
+    assert_eq!((sorted("rooms"), sorted("all rooms")), (with_table(std::slice::from_ref(&second)), with_table(&both)));
+    let debug = found["debug"].as_str().expect("text");
+    assert_eq!(debug.matches(&second).count(), 2, "{debug}");
+    assert!(!debug.contains("sid:") && main == 0, "{debug}");
+}
+
+/// Handlers as socketioxide's own examples have them, for any adapter.
+mod generic {
+    use socketioxide::extract::SocketRef;
+
+    use super::*;
+
+    pub async fn connected<A: Adapter>(socket: SocketRef<A>) {
+        socket.on("echo", echo::<A>);
+        socket.on_disconnect(async |_: SocketRef<A>, _: DisconnectReason| {});
+    }
+
+    async fn echo<A: Adapter>(socket: SocketRef<A>, Data(data): Data<Value>) {
+        socket.emit("echo", &data).expect("connected");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_for_any_adapter_run_and_leave_no_session_behind() {
+    let node = AppNode::start(Handlers::default().on("/game", generic::connected)).await;
+    let mut ws = node.client().await;
+    connect_namespace(&mut ws, "/game", "").await;
+    wait_for_packet(&mut ws, r#"42/game,["ready""#).await;
+    send(&mut ws, r#"42/game,["echo","a"]"#).await;
+    assert_eq!(wait_for_packet(&mut ws, r#"42/game,["echo""#).await, r#"42/game,["echo","a"]"#);
+    assert_eq!(list_sessions(&node, "/game").await.len(), 1);
+    send(&mut ws, "41/game,").await;
+    let ended = async {
+        while !list_sessions(&node, "/game").await.is_empty() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, ended).await.expect("its session ends");
+    send(&mut ws, r#"421["rooms"]"#).await;
+    assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#), "the chat still works");
+}

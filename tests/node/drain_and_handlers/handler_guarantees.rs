@@ -1,0 +1,402 @@
+//! moim's guarantees also hold with application handlers: sessions end, no event is lost or overtakes another, and
+//! clients recover.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use moim::{
+    AckSender, SocketIo, SocketRef,
+    handlers::{Handlers, Handshake, Refusal},
+};
+use serde_json::{Value, json};
+use socketioxide::{extract::Data, socket::DisconnectReason};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_tungstenite::tungstenite::Message;
+
+use super::*;
+
+/// The sessions of a namespace, as the admin port shows them.
+pub async fn list_sessions(node: &AppNode, ns: &str) -> Vec<Value> {
+    let path = format!("/v1/sids?ns={ns}&consistency=linearizable");
+    let (status, body) =
+        http::try_request(node.admin, "GET", &path, http::LOCALHOST_HEADER, "").await.expect("a response");
+    assert_eq!(status, 200, "{body}");
+    let body: Value = serde_json::from_str(&body).expect("JSON");
+    body["sids"].as_array().expect("a list").clone()
+}
+
+/// Connects to a namespace, waits for `ready`, and returns the CONNECT reply.
+async fn connect_namespace(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
+    send(ws, &format!("40{ns},{auth}")).await;
+    let reply = wait_for_packet(ws, &format!("40{ns},")).await;
+    wait_for_packet(ws, &format!("42{ns},[\"ready\"")).await;
+    serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
+    let (ended, mut ends) = mpsc::unbounded_channel();
+    let (gate, late) = (Arc::new(Semaphore::new(0)), ended.clone());
+    let (opens, begun) = (gate.clone(), Arc::new(Semaphore::new(0)));
+    let begins = begun.clone();
+    let handlers = Handlers::default().on_connect("/late", move |socket: SocketRef| {
+        begins.add_permits(1);
+        let (opens, late) = (opens.clone(), late.clone());
+        async move {
+            opens.acquire().await.expect("never closed").forget();
+            socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
+                late.send((socket.id.to_string(), reason, false, vec![])).expect("the test listens");
+            });
+        }
+    });
+    let handlers = handlers.on_connect("/game", move |socket: SocketRef| {
+        socket.join("table");
+        let (ended, received) = (ended.clone(), Arc::new(Mutex::new(Vec::new())));
+        let writer = received.clone();
+        socket.on("say", async move |Data::<u32>(word)| writer.lock().expect("no panic").push(word));
+        socket.on("go", async |socket: SocketRef| _ = socket.disconnect());
+        socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
+            let in_table = socket.rooms().iter().any(|room| room == "table");
+            let received = received.lock().expect("no panic").clone();
+            ended.send((socket.id.to_string(), reason, in_table, received)).expect("the test listens");
+        });
+        std::future::ready(())
+    });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.client().await;
+    // The client does this more often than one connection may have sessions.
+    for n in 0..40 {
+        let reply = connect_namespace(&mut ws, "/game", "").await;
+        send(&mut ws, r#"42/game,["say",1]"#).await;
+        send(&mut ws, r#"42/game,["say",2]"#).await;
+        let (last, reason) = match n % 2 {
+            0 => ("41/game,", DisconnectReason::ClientNSDisconnect),
+            _ => (r#"42/game,["go"]"#, DisconnectReason::ServerNSDisconnect),
+        };
+        send(&mut ws, last).await;
+        let end = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+        assert_eq!(end, (reply["sid"].as_str().expect("text").to_owned(), reason, true, vec![1, 2]));
+    }
+    // The chat still works. This join is behind the end of the last session in the log.
+    send(&mut ws, r#"421["join","lobby"]"#).await;
+    assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#));
+    assert_eq!(list_sessions(&node, "/game").await, Vec::<Value>::new());
+    // A disconnect is also reported if it happens before the connect handler has registered a handler for it.
+    send(&mut ws, "40/late,").await;
+    let reply: Value =
+        serde_json::from_str(&wait_for_packet(&mut ws, "40/late,").await["40/late,".len()..]).expect("JSON");
+    begun.acquire().await.expect("never closed").forget();
+    send(&mut ws, "41/late,").await;
+    while !list_sessions(&node, "/late").await.is_empty() {
+        sleep(Duration::from_millis(20)).await;
+    }
+    gate.add_permits(1);
+    let (id, reason, ..) = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+    assert_eq!((id.as_str(), reason), (reply["sid"].as_str().expect("text"), DisconnectReason::ClientNSDisconnect));
+    // The end of the connection is reported too, and the session waits for its client.
+    connect_namespace(&mut ws, "/game", "").await;
+    drop(ws);
+    let (_, reason, in_table, _) = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+    assert!(in_table && reason != DisconnectReason::ClientNSDisconnect, "{reason:?}");
+    assert_eq!(list_sessions(&node, "/game").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
+    const EVENT_COUNT: usize = 300;
+    let gate = Arc::new(Semaphore::new(0));
+    let opens = gate.clone();
+    let handlers = Handlers::default().on_connect("/game", move |socket: SocketRef| {
+        let opens = opens.clone();
+        async move {
+            opens.acquire().await.expect("never closed").forget();
+            socket.on("move", async |socket: SocketRef, Data::<usize>(n)| _ = socket.emit("moved", &n));
+            socket.on("slow", async |socket: SocketRef| {
+                std::future::pending::<()>().await;
+                drop(socket);
+            });
+        }
+    });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40/game,").await;
+    wait_for_packet(&mut ws, "40/game,").await;
+    for n in 0..EVENT_COUNT {
+        send(&mut ws, &format!(r#"42/game,["move",{n}]"#)).await;
+    }
+    send(&mut ws, r#"42/game,["slow"]"#).await;
+    send(&mut ws, r#"42/game,7["join","lobby"]"#).await;
+    gate.add_permits(1);
+    for n in 0..EVENT_COUNT {
+        assert_eq!(wait_for_packet(&mut ws, r#"42/game,["moved""#).await, format!(r#"42/game,["moved",{n}]"#));
+    }
+    assert!(
+        wait_for_packet(&mut ws, "43/game,7").await.contains(r#""ok":true"#),
+        "an event without a handler goes to the chat"
+    );
+    // An event with wrong arguments gets an error as its ack.
+    send(&mut ws, r#"42/game,8["move","north"]"#).await;
+    assert!(wait_for_packet(&mut ws, "43/game,8").await.contains(r#""code":"bad_request""#));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_know_a_socket_by_the_id_that_its_client_has() {
+    let handlers = Handlers::default().on_connect("/game", async |socket: SocketRef| {
+        socket.emit("you", &json!({ "id": socket.id })).expect("connected");
+        socket.join(socket.id.to_string());
+        socket.on("me", async |io: SocketIo, socket: SocketRef, ack: AckSender| {
+            // `io` itself stands for `/`, so it does not know this socket.
+            let known = io.of("/game").expect("it is served").to(socket.id).sockets();
+            ack.send(&(known == [socket.clone()], io.get_socket(socket.id).is_none())).expect("connected");
+        });
+        socket.on("whisper", async |io: SocketIo, socket: SocketRef, Data::<String>(to), ack: AckSender| {
+            let all = io.of("/game").expect("it is served");
+            all.to(to).emit("whisper", &json!({ "from": socket.id })).await.expect("sent");
+            ack.send(&json!({ "rooms": socket.rooms(), "debug": format!("{socket:?}") })).expect("connected");
+        });
+    });
+    let node = AppNode::start(handlers).await;
+    let (mut one, mut two) = (node.websocket().await, node.websocket().await);
+    send(&mut one, "40/game,").await;
+    let reply = wait_for_packet(&mut one, "40/game,").await;
+    let one_id: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");
+    let one_id = one_id["sid"].as_str().expect("text");
+    assert_eq!(wait_for_packet(&mut one, r#"42/game,["you""#).await, format!(r#"42/game,["you",{{"id":"{one_id}"}}]"#));
+    let two_id = connect_namespace(&mut two, "/game", "").await;
+    let two_id = two_id["sid"].as_str().expect("text");
+    send(&mut two, r#"42/game,0["me"]"#).await;
+    assert_eq!(wait_for_packet(&mut two, "43/game,0").await, "43/game,0[true,true]");
+    send(&mut two, &format!(r#"42/game,1["whisper","{one_id}"]"#)).await;
+    assert_eq!(
+        wait_for_packet(&mut one, r#"42/game,["whisper""#).await,
+        format!(r#"42/game,["whisper",{{"from":"{two_id}"}}]"#)
+    );
+    let ack = wait_for_packet(&mut two, "43/game,1").await;
+    let ack: Value = serde_json::from_str(&ack["43/game,1".len()..]).expect("JSON");
+    assert_eq!(ack[0]["rooms"], json!([two_id]));
+    assert!(ack[0]["debug"].as_str().expect("text").contains(two_id));
+}
+
+/// A client that recovers as stock ones do: it takes the last argument of any event for its offset if that is a string.
+struct RecoveringClient {
+    ws: WebSocketStream<TcpStream>,
+    ns: &'static str,
+    pid: String,
+    offset: Option<String>,
+}
+
+impl RecoveringClient {
+    async fn connect(node: &AppNode, auth: Value) -> Self {
+        Self::connect_to(node, "/game", auth).await
+    }
+
+    async fn connect_to(node: &AppNode, ns: &'static str, auth: Value) -> Self {
+        let mut ws = node.websocket().await;
+        let prefix = if ns == "/" { String::new() } else { format!("{ns},") };
+        send(&mut ws, &format!("40{prefix}{auth}")).await;
+        let reply = wait_for_packet(&mut ws, &format!("40{prefix}")).await;
+        let reply: Value = serde_json::from_str(&reply[2 + prefix.len()..]).expect("JSON");
+        Self { ws, ns, pid: reply["pid"].as_str().expect("text").to_owned(), offset: None }
+    }
+
+    async fn reconnect(self, node: &AppNode) -> Self {
+        drop(self.ws);
+        let offset = self.offset;
+        let back = Self::connect_to(node, self.ns, json!({ "user": "ada", "pid": self.pid, "offset": offset })).await;
+        Self { offset, ..back }
+    }
+
+    /// The name and arguments of the next event.
+    async fn next_event(&mut self) -> Value {
+        let packet = loop {
+            let packet = next_text(&mut self.ws).await.expect("it is still there");
+            if packet.starts_with("42") || packet.starts_with("45") {
+                break packet;
+            }
+        };
+        let event: Value = serde_json::from_str(&packet[packet.find('[').expect("a list")..]).expect("JSON");
+        if let Some(Value::String(last)) = event.as_array().expect("a list").last() {
+            self.offset = Some(last.clone());
+        }
+        event
+    }
+
+    /// Reads events until one has this name, and returns it.
+    async fn wait_for_event(&mut self, name: &str) -> Value {
+        loop {
+            let event = self.next_event().await;
+            if event[0] == name {
+                return event;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
+    let handlers = Handlers::default().on_connect("/game", async |socket: SocketRef| {
+        socket.emit("welcome", "hi").expect("connected");
+        socket.on("greet", async |socket: SocketRef| {
+            socket.emit("greeting", &(1, "hello")).expect("connected");
+            socket.emit("bare", &[(); 0]).expect("connected");
+        });
+    });
+    let node = AppNode::start(handlers).await;
+    let mut writer = node.websocket().await;
+    connect_namespace(&mut writer, "/game", "").await;
+    send(&mut writer, r#"42/game,1["join","r"]"#).await;
+    wait_for_packet(&mut writer, "43/game,1").await;
+    let mut send_message = async |text: &str| {
+        send(&mut writer, &format!(r#"42/game,2["message",{{"room":"r","text":"{text}"}}]"#)).await;
+        assert!(wait_for_packet(&mut writer, "43/game,2").await.contains(r#""ok":true"#));
+    };
+
+    let mut ada = RecoveringClient::connect(&node, json!({ "user": "ada" })).await;
+    assert_eq!(ada.next_event().await, json!(["welcome", "hi"]), "exactly what the handler gave");
+    ada.wait_for_event("ready").await;
+    // Nothing but the handler's events has come so far.
+    let mut ada = ada.reconnect(&node).await;
+    assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true);
+    send(&mut ada.ws, r#"42/game,["join","r"]"#).await;
+    ada.wait_for_event("joined").await;
+    send_message("first").await;
+    assert_eq!(ada.wait_for_event("message").await[1]["text"], "first");
+    send(&mut ada.ws, r#"42/game,["greet"]"#).await;
+    assert_eq!(ada.next_event().await, json!(["greeting", 1, "hello"]));
+    assert_eq!(ada.next_event().await[0], "moim:offset");
+    assert_eq!(ada.next_event().await, json!(["bare"]));
+    assert_eq!(ada.next_event().await[0], "moim:offset");
+    let mut ada = ada.reconnect(&node).await;
+    assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true);
+    send_message("second").await;
+    assert_eq!(ada.wait_for_event("message").await[1]["text"], "second", "and the first does not come again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_emit_method_keeps_arguments_and_recovery_intact() {
+    const EMIT_METHODS: [&str; 11] = [
+        "volatile",
+        "timeout",
+        "to",
+        "within",
+        "broadcast",
+        "io",
+        "io.to",
+        "io.of",
+        "volatile io.to",
+        "remote",
+        "file",
+    ];
+    let handlers = Handlers::default().on_connect("/", async |socket: SocketRef| {
+        socket.join("table");
+        socket.on("send", async |io: SocketIo, socket: SocketRef, Data::<String>(way)| {
+            let ack_timeout = Duration::from_secs(5);
+            let args = ("to you", "all");
+            // `to` and `broadcast` leave out the sender, so the other client triggers them.
+            let sent = match way.as_str() {
+                "volatile" => socket.volatile().emit("sent", &args).is_ok(),
+                "timeout" => socket.timeout(ack_timeout).emit("sent", &args).is_ok(),
+                "to" => socket.to("table").emit("sent", &args).await.is_ok(),
+                "within" => socket.within("table").emit("sent", &args).await.is_ok(),
+                "broadcast" => socket.broadcast().emit("sent", &args).await.is_ok(),
+                "io" => io.emit("sent", &args).await.is_ok(),
+                "io.to" => io.to("table").emit("sent", &args).await.is_ok(),
+                "io.of" => io.of("/").expect("it is served").emit("sent", &args).await.is_ok(),
+                "volatile io.to" => io.to("table").volatile().emit("sent", &args).await.is_ok(),
+                "remote" => {
+                    let all = io.to(socket.id).fetch_sockets().await.expect("fetched");
+                    all[0].emit("sent", &args).await.is_ok()
+                }
+                _ => socket.emit("sent", &(Bytes::from_static(b"x"), "name")).is_ok(),
+            };
+            assert!(sent, "{way}");
+        });
+        socket.on("ask", async |socket: SocketRef| {
+            // The socket of the former connection leaves its rooms only after its disconnect handler has run.
+            while socket.within("table").sockets().len() > 2 {
+                tokio::task::yield_now().await;
+            }
+            let acks = socket.within("table").emit_with_ack::<_, u32>("asked", "you").await.expect("sent");
+            let all: Vec<_> = acks.collect().await;
+            socket.emit("answered", &all.len()).expect("connected");
+        });
+    });
+    let node = AppNode::start(handlers).await;
+    let mut other = node.client().await;
+    let mut ada = RecoveringClient::connect_to(&node, "/", json!({ "user": "ada" })).await;
+    ada.wait_for_event("ready").await;
+    for way in EMIT_METHODS {
+        let send_it = format!(r#"42["send","{way}"]"#);
+        match way {
+            "to" | "broadcast" => send(&mut other, &send_it).await,
+            _ => send(&mut ada.ws, &send_it).await,
+        }
+        let event = ada.next_event().await;
+        if way == "file" {
+            assert_eq!(event, json!(["sent", { "_placeholder": true, "num": 0 }, "name"]));
+            let attachment = ada.ws.next().await.expect("it is still there").expect("a frame");
+            assert_eq!(attachment, Message::binary("x"));
+        } else {
+            assert_eq!(event, json!(["sent", "to you", "all"]), "{way}");
+        }
+        assert_eq!(ada.next_event().await[0], "moim:offset", "{way}");
+        ada = ada.reconnect(&node).await;
+        assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{way}");
+    }
+    send(&mut ada.ws, r#"42["ask"]"#).await;
+    let request = wait_for_packet(&mut ada.ws, "42").await;
+    let id = request
+        .strip_prefix("42")
+        .and_then(|rest| rest.strip_suffix(r#"["asked","you"]"#))
+        .expect("no other arguments");
+    send(&mut ada.ws, &format!("43{id}[7]")).await;
+    let request = wait_for_packet(&mut other, r#"421["#).await;
+    assert_eq!(request, r#"421["asked","you"]"#);
+    send(&mut other, "431[7]").await;
+    assert_eq!(ada.next_event().await, json!(["answered", 2]), "nothing follows an event with an ack");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn app_admits_clients_and_reads_their_identity() {
+    #[derive(serde::Deserialize)]
+    struct Auth {
+        invite: Option<String>,
+    }
+    const NS: &str = "/t/{tenant}/game";
+    let handlers = Handlers::default()
+        .admit(NS, async |client: Handshake| match client.auth::<Auth>() {
+            Ok(Auth { invite: Some(_) }) => Ok(()),
+            _ if client.user == "late" => Err(Refusal::ForNow),
+            _ => Err("not invited".into()),
+        })
+        .on_connect(NS, async |socket: SocketRef| {
+            let invite = socket.auth::<Auth>().expect("it was read before").invite;
+            let known = json!({
+                "user": socket.user(), "invite": invite, "recovered": socket.recovered(), "rooms": socket.chat_rooms(),
+            });
+            socket.emit("known", &known).expect("connected");
+        });
+    let node = AppNode::start(handlers).await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
+    assert_eq!(next_text(&mut ws).await.expect("a refusal"), r#"44/t/a/game,{"message":"not invited"}"#);
+    send(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
+    assert_eq!(next_text(&mut ws).await, None, "its client retries");
+
+    let known = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
+        let event = wait_for_packet(ws, r#"42/t/a/game,["known""#).await;
+        serde_json::from_str::<Value>(&event["42/t/a/game,".len()..]).expect("JSON")[1].clone()
+    };
+    let mut ws = node.websocket().await;
+    send(&mut ws, r#"40/t/a/game,{"user":"ada","invite":"x"}"#).await;
+    let reply = wait_for_packet(&mut ws, "40/t/a/game,").await;
+    let reply: Value = serde_json::from_str(&reply["40/t/a/game,".len()..]).expect("JSON");
+    assert_eq!(known(&mut ws).await, json!({ "user": "ada", "invite": "x", "recovered": false, "rooms": [] }));
+    send(&mut ws, r#"42/t/a/game,1["join","r"]"#).await;
+    wait_for_packet(&mut ws, "43/t/a/game,1").await;
+    drop(ws);
+    let mut ws = node.websocket().await;
+    send(&mut ws, &format!(r#"40/t/a/game,{{"user":"ada","invite":"y","pid":{}}}"#, reply["pid"])).await;
+    assert_eq!(known(&mut ws).await, json!({ "user": "ada", "invite": "y", "recovered": true, "rooms": ["r"] }));
+}

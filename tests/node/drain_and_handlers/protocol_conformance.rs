@@ -1,0 +1,211 @@
+//! The checks of the Engine.IO and Socket.IO protocol test suites, against a server with application handlers. Checks
+//! that `tests/edge` makes already are left out: refused requests of long-polling, its closes, and upgrades.
+
+use axum::body::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use moim::{
+    adapter::{AckSender, SocketRef},
+    handlers::Handlers,
+};
+use serde_json::Value;
+use socketioxide::extract::Data;
+use tokio_tungstenite::tungstenite::{self, Message};
+
+use super::*;
+
+/// Starts a node that echoes events.
+async fn start_echo_node() -> AppNode {
+    start_echo_node_with(|_| {}).await
+}
+
+async fn start_echo_node_with(change: impl FnOnce(&mut Config)) -> AppNode {
+    let handlers = Handlers::default().on_connect("/echo", async |socket: SocketRef| {
+        socket.emit("auth", &socket.auth::<Value>().expect("JSON")).expect("connected");
+        // The chat has an event of this name too.
+        socket.on("message", async |socket: SocketRef, Data::<(u8, String, Value)>(args)| {
+            socket.emit("back", &args).expect("connected");
+        });
+        socket.on("files", async |socket: SocketRef, Data::<(Bytes, Bytes)>(files)| {
+            socket.emit("back", &files).expect("connected");
+        });
+        socket.on("message-ack", async |Data::<(u8, String, Value)>(args), ack: AckSender| {
+            ack.send(&args).expect("connected");
+        });
+        socket.on("files-ack", async |Data::<(Bytes, Bytes)>(files), ack: AckSender| {
+            ack.send(&files).expect("connected");
+        });
+        socket.on("ask", async |socket: SocketRef, Data::<Value>(request)| {
+            let response = socket.emit_with_ack::<_, Value>("question", &request).expect("connected").await;
+            socket.emit("answered", &response.expect("an ack")).expect("connected");
+        });
+    });
+    AppNode::with_config(handlers, change).await
+}
+
+const ATTACHMENTS: [&[u8]; 2] = [&[1, 2, 3], &[4, 5, 6]];
+
+/// Returns a connection to `/echo` with no packets in flight.
+async fn connect_to_echo(node: &AppNode) -> WebSocketStream<TcpStream> {
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40/echo,").await;
+    wait_for_packet(&mut ws, r#"42/echo,["ready""#).await;
+    ws
+}
+
+/// Sends two attachments after `head`, and returns the head of the response, which must have the same attachments.
+async fn echo_attachments(ws: &mut WebSocketStream<TcpStream>, head: &str) -> String {
+    send(ws, head).await;
+    for file in ATTACHMENTS {
+        ws.send(Message::binary(file)).await.expect("open");
+    }
+    let head = next_text(ws).await.expect("a response");
+    for file in ATTACHMENTS {
+        let next = client_port::next_message(ws).await.expect("a file").expect("open");
+        assert_eq!(next, Message::binary(file));
+    }
+    head
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
+    let node = start_echo_node_with(|config| config.ping = Config::default().ping).await;
+    let base = format!("{}/socket.io/", node.client);
+    let websocket = async |query: &str| {
+        let tcp = TcpStream::connect(node.client).await.expect("accepted");
+        tokio_tungstenite::client_async(format!("ws://{base}?{query}"), tcp).await.map(|(ws, _)| ws)
+    };
+    let polling = async |method: &str, query: &str| {
+        http::try_request(node.client, method, &format!("/socket.io/?{query}"), http::LOCALHOST_HEADER, "")
+            .await
+            .expect("a response")
+    };
+    let (status, open) = polling("GET", "EIO=4&transport=polling").await;
+    assert_eq!(status, 200);
+    let mut ws = websocket("EIO=4&transport=websocket").await.expect("upgraded");
+    let opens = [(open, vec!["websocket"]), (next_text(&mut ws).await.expect("open"), vec![])];
+    for (open, upgrades) in opens {
+        let mut open: Value = serde_json::from_str(open.strip_prefix('0').expect("an open packet")).expect("JSON");
+        assert!(open["sid"].take().is_string());
+        let wanted = serde_json::json!({
+            "sid": null, "upgrades": upgrades, "pingInterval": 25_000, "pingTimeout": 20_000, "maxPayload": 1_000_000,
+        });
+        assert_eq!(open, wanted);
+    }
+    for query in ["transport=", "EIO=abc&transport=", "EIO=4", "EIO=4&transport=abc"] {
+        let query_for = |transport| if query.ends_with('=') { format!("{query}{transport}") } else { query.to_owned() };
+        assert_eq!(polling("GET", &query_for("polling")).await.0, 400, "{query}");
+        match websocket(&query_for("websocket")).await {
+            Err(tungstenite::Error::Http(response)) => assert_eq!(response.status(), 400, "{query}"),
+            other => panic!("{query}: {other:?}"),
+        }
+    }
+    for method in ["POST", "PUT"] {
+        assert_eq!(polling(method, "EIO=4&transport=polling").await.0, 400, "{method}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_stays_connected_while_it_responds_to_pings() {
+    let interval = Duration::from_millis(400);
+    let node = start_echo_node_with(|config| (config.ping.interval, config.ping.timeout) = (interval, interval)).await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40/echo,").await;
+    let mut pings = 0;
+    while pings < 4 {
+        let packet = ws.next().await.expect("open").expect("open");
+        if packet == Message::text("2") {
+            pings += 1;
+            send(&mut ws, "3").await;
+        }
+    }
+    send(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
+    assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"back\"").await, r#"42/echo,["back",1,"2",{}]"#);
+    // The client sends no more pongs.
+    wait_closed(&mut ws).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_and_acks_come_back_as_they_were_sent() {
+    let node = start_echo_node().await;
+    let mut ws = node.websocket().await;
+    send(&mut ws, "40/random").await;
+    assert_eq!(next_text(&mut ws).await.expect("a response"), r#"44/random,{"message":"Invalid namespace"}"#);
+    for (auth, shown) in [("", "{}"), (r#"{"token":"abc"}"#, r#"{"token":"abc"}"#)] {
+        let mut ws = node.websocket().await;
+        send(&mut ws, &format!("40/echo,{auth}")).await;
+        assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"auth\"").await, format!(r#"42/echo,["auth",{shown}]"#));
+    }
+
+    let mut ws = connect_to_echo(&node).await;
+    for (sent, response) in [
+        (r#"42/echo,["message",1,"2",{"3":[true]}]"#, r#"42/echo,["back",1,"2",{"3":[true]}]"#),
+        (r#"42/echo,456["message-ack",1,"2",{"3":[false]}]"#, r#"43/echo,456[1,"2",{"3":[false]}]"#),
+        (r#"42/echo,["ask","why"]"#, r#"42/echo,1["question","why"]"#),
+        (r#"43/echo,1[{"because":1}]"#, r#"42/echo,["answered",{"because":1}]"#),
+    ] {
+        send(&mut ws, sent).await;
+        assert_eq!(next_text(&mut ws).await.expect("a response"), response);
+    }
+    let files = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
+    let back = echo_attachments(&mut ws, &format!(r#"452-/echo,["files",{files}"#)).await;
+    assert_eq!(back, format!(r#"452-/echo,["back",{files}"#));
+    let ack = echo_attachments(&mut ws, &format!(r#"452-/echo,789["files-ack",{files}"#)).await;
+    assert_eq!(ack, format!("462-/echo,789[{files}"));
+
+    // A client that leaves one namespace stays in the other.
+    send(&mut ws, "40").await;
+    wait_for_packet(&mut ws, r#"42["ready""#).await;
+    send(&mut ws, "41").await;
+    send(&mut ws, r#"42/echo,["message",1,"",null]"#).await;
+    assert_eq!(wait_for_packet(&mut ws, "42/echo").await, r#"42/echo,["back",1,"",null]"#);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
+    let node = start_echo_node().await;
+    for broken in ["abc", "4abc", "42/echo,{}", r#"42/echo,abc["message-ack",1,"2",{}]"#, "1"] {
+        let mut ws = connect_to_echo(&node).await;
+        send(&mut ws, broken).await;
+        let response = next_text(&mut ws).await;
+        assert_eq!(response, None, "{broken}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_of_one_post_are_handled_in_their_order() {
+    let node = start_echo_node().await;
+    let request = async |method: &str, path: &str, body: &str| {
+        let (status, body) =
+            http::try_request(node.client, method, path, http::LOCALHOST_HEADER, body).await.expect("a response");
+        assert_eq!(status, 200, "{body}");
+        body
+    };
+    let open = request("GET", "/socket.io/?EIO=4&transport=polling", "").await;
+    let open: Value = serde_json::from_str(&open[1..]).expect("JSON");
+    let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().expect("text"));
+    assert_eq!(request("POST", &path, "40/echo,").await, "ok");
+    while !request("GET", &path, "").await.contains("\"ready\"") {}
+    // Two files in base 64 lie between two events.
+    let packets = [
+        r#"42/echo,["message",1,"",{}]"#,
+        r#"452-/echo,["files",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#,
+        "bAQID",
+        "bBAUG",
+        r#"42/echo,["message",2,"",{}]"#,
+    ];
+    assert_eq!(request("POST", &path, &packets.join("\x1e")).await, "ok");
+    let mut seen = Vec::new();
+    while seen.len() < 5 {
+        let packets = request("GET", &path, "").await;
+        let is_echo = |packet: &&str| packet.contains("\"back\"") || packet.starts_with('b');
+        seen.extend(packets.split('\x1e').filter(is_echo).map(str::to_owned));
+    }
+    let wanted = [
+        r#"42/echo,["back",1,"",{}]"#,
+        r#"452-/echo,["back",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#,
+        "bAQID",
+        "bBAUG",
+        r#"42/echo,["back",2,"",{}]"#,
+    ];
+    assert_eq!(seen, wanted);
+}

@@ -1,0 +1,226 @@
+//! A room of 20,000 members. A join costs only what its limits allow, however large the room is.
+//!
+//! The members are written directly through a store. Then a node is started on its folder, and clients connect.
+
+use std::{
+    collections::BTreeSet,
+    net::{SocketAddr, TcpListener},
+    path::Path,
+    time::Duration,
+};
+
+use futures_util::{SinkExt, StreamExt};
+use moim_raft::{
+    Feeds, Play, Secret, Store, Ticket,
+    command::{Command, Effect, Limits, Namespace, NodeInfo, Reply, Room, SessionEpoch, Sid, User},
+};
+use serde_json::{Value, json};
+use tokio::{
+    net::TcpStream,
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async, tungstenite::Message};
+
+use crate::harness::{
+    WAIT_TIMEOUT, http,
+    in_process::{self, RunningNode},
+    ports,
+};
+
+const MEMBER_COUNT: usize = 20_000;
+/// Number of members whose commands are in flight at a time.
+const JOIN_BATCH: usize = 100;
+
+fn user(n: usize) -> User {
+    User::new(format!("member-{n:05}")).unwrap()
+}
+
+fn session_ids(n: usize) -> (Sid, [u8; 32]) {
+    let mut pid = [0; 32];
+    pid[..8].copy_from_slice(&(n as u64).to_be_bytes());
+    (Sid::parse(&format!("{n:_>16}")).unwrap(), pid)
+}
+
+/// Fills the room and returns the effects of each join.
+async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
+    port.set_nonblocking(true).unwrap();
+    let peer = port.local_addr().unwrap().to_string();
+    let config = moim_raft::Config {
+        data: data.to_owned(),
+        info: NodeInfo { levels: moim_raft::level::KNOWN, name: "one".to_owned(), peer, ..NodeInfo::default() },
+        join: Vec::new(),
+        expect: 1,
+        secret: Secret::default(),
+        certificates: Default::default(),
+        limits: Limits::default(),
+        node_timeout: Duration::from_secs(5),
+        replace_after: Duration::from_secs(60),
+        session_ttl: Duration::from_secs(600),
+        presence_grace: Duration::from_secs(600),
+        heartbeat: Duration::from_millis(50),
+        election: Duration::from_millis(250),
+        snapshot_every: 1_000_000,
+        disk: Default::default(),
+    };
+    let (store, Feeds { mut plays, .. }) = Box::pin(Store::open(config, port.try_into().unwrap())).await.unwrap();
+    let player = tokio::spawn(async move {
+        while let Some(play) = plays.recv().await {
+            let Play::Commands(commands) = play else { continue };
+            commands.into_iter().for_each(|(applied, ticket)| ticket.resolve(Ok(&applied)));
+        }
+    });
+    let mut started = store.started();
+    timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await.unwrap().unwrap();
+    let at_level = async {
+        while store.status().level != Some(moim_raft::level::KNOWN.max) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, at_level).await.unwrap();
+    let (ns, room) = (Namespace::new("/").unwrap(), Room::new("large").unwrap());
+    let mut effects = Vec::new();
+    for first in (0..MEMBER_COUNT).step_by(JOIN_BATCH) {
+        let (sender, mut outcomes) = mpsc::unbounded_channel();
+        for n in first..first + JOIN_BATCH {
+            let (sid, pid) = session_ids(n);
+            let open = Command::Open { sid: sid.clone(), ns: ns.clone(), user: user(n), guest: false, pid };
+            store.propose(open, Ticket::detached());
+            let sender = sender.clone();
+            let joined = Ticket::new(move |outcome| sender.send(outcome.cloned()).unwrap());
+            store.propose(Command::Join { by: SessionEpoch { sid, generation: 1 }, room: room.clone() }, joined);
+        }
+        drop(sender);
+        while let Some(applied) = timeout(WAIT_TIMEOUT, outcomes.recv()).await.expect("in time") {
+            let applied = applied.expect("it is the only node");
+            effects.push(applied.effects);
+            assert_eq!(applied.reply, Reply::Joined { count: effects.len() as u64 });
+        }
+    }
+    store.close().await.unwrap();
+    player.await.unwrap();
+    effects
+}
+
+struct Client {
+    ws: WebSocketStream<MaybeTlsStream<TcpStream>>,
+    last_ack_id: u64,
+    /// Events that came while the client waited for something else.
+    events: Vec<Value>,
+}
+
+impl Client {
+    async fn connect(address: SocketAddr, user: &str) -> Self {
+        http::connect_with_retry(async || Self::try_to_connect(address, user).await).await
+    }
+
+    async fn try_to_connect(address: SocketAddr, user: &str) -> Option<Self> {
+        let (ws, _) = connect_async(websocket_url(address)).await.unwrap();
+        let mut client = Self { ws, last_ack_id: 0, events: Vec::new() };
+        client.send(format!("40{}", json!({ "user": user }))).await;
+        while !client.events.iter().any(|event| event[0] == "ready") {
+            client.next_packet().await?;
+        }
+        Some(client)
+    }
+
+    async fn send(&mut self, packet: String) {
+        self.ws.send(Message::text(packet)).await.unwrap();
+    }
+
+    /// The next packet; `None` if the connection was closed. Events are kept.
+    async fn next_packet(&mut self) -> Option<String> {
+        let Some(Ok(Message::Text(packet))) = timeout(WAIT_TIMEOUT, self.ws.next()).await.expect("in time") else {
+            return None;
+        };
+        if packet == "2" {
+            self.send("3".to_owned()).await;
+        }
+        if let Some(event) = packet.strip_prefix("42") {
+            self.events.push(serde_json::from_str(event).unwrap());
+        }
+        Some(packet.to_string())
+    }
+
+    /// Sends a request, and returns its ack and the size of the ack's packet.
+    async fn request(&mut self, event: &str, payload: Value) -> (Value, usize) {
+        self.last_ack_id += 1;
+        let ack_id = self.last_ack_id;
+        self.send(format!("42{ack_id}{}", json!([event, payload]))).await;
+        loop {
+            let packet = self.next_packet().await.expect("open");
+            if let Some(ack) = packet.strip_prefix(&format!("43{ack_id}")) {
+                let mut ack: Value = serde_json::from_str(ack).unwrap();
+                assert_eq!(ack[0]["ok"], json!(true), "{ack}");
+                return (ack[0].take(), packet.len());
+            }
+        }
+    }
+
+    fn events_named(&self, names: &[&str]) -> Vec<&Value> {
+        self.events.iter().filter(|event| names.iter().any(|name| event[0] == *name)).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_cost_is_bounded_in_a_room_of_20_000() {
+    let data = tempfile::tempdir().unwrap();
+    let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
+    let folder = data.path().join("data");
+    let effects = fill_room(&folder, TcpListener::bind(peer).unwrap()).await;
+    assert_eq!(effects.len(), MEMBER_COUNT);
+    for (count, effects) in (1..).zip(&effects) {
+        match effects.as_slice() {
+            [Effect::Member { .. }, Effect::Entry { .. }] if count <= Limits::default().presence_limit => {}
+            [Effect::Member { .. }] if count > Limits::default().presence_limit => {}
+            _ => panic!("member number {count}: {effects:?}"),
+        }
+    }
+
+    let mut running = RunningNode::start(in_process::config("one", folder, [client, admin, peer]));
+    http::wait_ready(admin).await;
+
+    let mut watcher = Client::connect(client, "watcher").await;
+    watcher.request("join", json!("large")).await;
+    let mut joiner = Client::connect(client, "joiner").await;
+    let (ack, bytes) = joiner.request("join", json!("large")).await;
+    assert_eq!(ack["count"], json!(MEMBER_COUNT + 2));
+    let first: Vec<String> = (0..99).map(|n| user(n).as_str().to_owned()).collect();
+    let named: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
+    assert_eq!(named.len(), 100, "the first of them");
+    assert_eq!((named[0], &named[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
+    assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
+
+    // No client is notified of joins, leaves or presence.
+    let mut member = Client::connect(client, "member-19999").await;
+    assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
+    member.send("41".to_owned()).await;
+    joiner.send("41".to_owned()).await;
+    let (all, mut after) = (&mut BTreeSet::new(), Value::Null);
+    let mut pages = 0;
+    loop {
+        let mut query = json!({ "room": "large", "limit": 1000 });
+        if !after.is_null() {
+            query["after"] = after;
+        }
+        let (mut page, bytes) = watcher.request("users", query).await;
+        assert!(bytes < 1000 * 50, "{bytes} bytes");
+        pages += 1;
+        all.extend(page["users"].as_array().unwrap().iter().map(|each| each["user"].as_str().unwrap().to_owned()));
+        after = page["next"].take();
+        if after.is_null() {
+            break;
+        }
+    }
+    assert_eq!((pages, all.len()), (21, MEMBER_COUNT + 2), "each once");
+    watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
+    let received = watcher.events_named(&["joined", "left", "online", "offline"]);
+    assert!(received.is_empty(), "{received:?}");
+
+    running.request_stop();
+    running.exit_result(WAIT_TIMEOUT).await.unwrap();
+}
+
+fn websocket_url(address: SocketAddr) -> String {
+    format!("ws://{address}/socket.io/?EIO=4&transport=websocket")
+}

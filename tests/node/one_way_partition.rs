@@ -1,0 +1,85 @@
+//! A one-way partition: a node that the others reach, but that cannot reach them, as behind a firewall that passes one
+//! direction. It receives its leader's messages, but cannot serve its clients.
+
+use std::{net::SocketAddr, time::Duration};
+
+use moim::config::Config;
+use serde_json::Value;
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    fault_proxy::{LinkMode, Links},
+    harness::{
+        WAIT_TIMEOUT,
+        client_port::{connect, next_text, send},
+        http,
+        in_process::{self, RunningNode},
+        ports::reserve_addresses,
+    },
+};
+
+/// Repeats a GET until the response satisfies `holds`, and returns its body.
+async fn get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str) -> bool) -> String {
+    let polling = async {
+        loop {
+            if let Some((status, body)) = http::try_request(admin, "GET", path, http::LOCALHOST_HEADER, "").await
+                && holds(status, &body)
+            {
+                return body;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, polling).await.unwrap_or_else(|_| panic!("{path} never gave the expected response"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients() {
+    let (folder, links, all) = (tempfile::tempdir().expect("a folder"), Links::new(3).await, reserve_addresses(9));
+    let mut running = Vec::new();
+    for (i, three) in all.chunks(3).enumerate() {
+        let [client, admin, peer] = three.try_into().expect("three");
+        links.set_target(i, &peer.to_string());
+        let name = format!("node{i}");
+        let mut config: Config = in_process::config(&name, folder.path().join(&name), [client, admin, peer]);
+        (config.advertise_peer, config.join) = (Some(links.addrs[i].clone()), links.addrs.clone());
+        (config.expect, config.node.isolation) = (Some(3), Duration::from_secs(6));
+        running.push(RunningNode::start(config));
+    }
+    for three in all.chunks(3) {
+        http::wait_ready(three[1]).await;
+    }
+    let nodes = get_until(all[1], "/v1/nodes", |_, body| body.contains(r#""leader":true"#)).await;
+    let nodes: Value = serde_json::from_str(&nodes).expect("JSON");
+    let rows = nodes["nodes"].as_array().expect("rows");
+    for (i, row) in rows.iter().enumerate() {
+        links.set_node_id(i, row["id"].as_str().and_then(|id| id.parse().ok()).expect("an id"));
+    }
+    let cut = rows.iter().position(|row| row["leader"] == false).expect("two of them");
+    let [client, admin, _] = all[cut * 3..][..3] else { unreachable!() };
+
+    let url = format!("ws://{client}/socket.io/?EIO=4&transport=websocket");
+    let tcp = TcpStream::connect(client).await.expect("accepted");
+    let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
+    assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
+    connect(&mut ws, "").await;
+    (0..3).filter(|other| *other != cut).for_each(|other| links.set(cut, other, LinkMode::Refuse));
+    send(&mut ws, r#"421["join","r"]"#).await;
+    let ack = next_text(&mut ws).await.expect("it is still there");
+    assert!(ack.starts_with("431[") && ack.contains("unavailable"), "{ack}");
+    get_until(admin, "/readyz?verbose", |status, why| {
+        status == 503 && why.starts_with("stuck: a leader is heard, but ")
+    })
+    .await;
+    assert_eq!(next_text(&mut ws).await, None);
+
+    links.heal();
+    http::wait_ready(admin).await;
+    for mut node in running {
+        node.request_stop();
+        node.exit_result(WAIT_TIMEOUT).await.expect("no error");
+    }
+}
