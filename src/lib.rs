@@ -27,7 +27,7 @@
 //! Any Socket.IO client can connect: `io("http://localhost:3000/game")`. This server is a cluster of one node. Run the same
 //! program three times for a cluster of three. Each node needs a [`name`](Config::name), ports and [`data`](Config::data) of its
 //! own. All need [`join`](Config::join) with the three peer addresses, and [`expect`](Config::expect) with `Some(3)`. Any of
-//! them may then be restarted, and its clients go on with the same session on another one.
+//! them may then be restarted, and its clients continue with the same session on another one.
 //!
 //! | to | read |
 //! | --- | --- |
@@ -55,11 +55,11 @@
 //! sockets that it holds. The rest follows from this:
 //!
 //! - All members of a room see its messages in one order, because there is one log.
-//! - A client's place in every conversation is one number: the position of the last event that it saw. A client is recovered by
+//! - A client's position in every conversation is one number: the position of the last event that it saw. A client is recovered by
 //!   playing the log again from that number, on any node.
 //! - No node owns a room or a session, so any node may be restarted.
 //!
-//! Events that may be lost (`typing`, relayed events, a team's own broadcasts unless it keeps them) do not enter the log. They go from node to node
+//! Events that may be lost (`typing`, relayed events, an application's broadcasts unless it stores them) do not enter the log. They go from node to node
 //! over the peer links.
 //!
 //! This design has a cost: a message waits for one round trip to a quorum and one disk sync before anybody sees it, and every
@@ -68,13 +68,13 @@
 //! # Path of a message
 //!
 //! ```text
-//! client ─▶ client::bytes ─▶ socketioxide ─▶ chat::request ─▶ Store::propose ─▶ log ─▶ apply        (raft/, on every node)
-//!                                                                                        │
-//! client ◀─ client::bytes ◀─ socketioxide ◀─ socketio::outlet ◀─ seat ◀─ seats ◀─ player ◀─┘
+//! client ─▶ client::transport ─▶ socketioxide ─▶ chat::request ─▶ Store::propose ─▶ log ─▶ apply   (raft/, on every node)
+//!                                                                                            │
+//! client ◀─ client::transport ◀─ socketioxide ◀─ socketio::outlet ◀─ seat ◀─ seats ◀─ player ◀─┘   (chat::delivery)
 //! ```
 //!
-//! The sender's acknowledgement is written when its own node plays the message, so it comes after the message itself. Messages that
-//! wait for the player reach a crowded room as one burst, which is framed once for all sockets (`client::packet::burst`). The
+//! The sender's ack is written when its own node plays the message, so it comes after the message itself. Messages that
+//! wait for the player reach a large room as one burst, which is framed once for all sockets (`workarounds::burst`). The
 //! store has threads of its own, so that Raft never waits behind clients (`server::store_runtime`).
 //!
 //! # Path of a client that returns
@@ -87,42 +87,47 @@
 //!     ─▶ CONNECT reply, `ready`, the replay, the events that the seat has collected, then live events
 //! ```
 //!
-//! # Steps without a way back
+//! # Irreversible steps
 //!
-//! Each needs a proof that cannot be a passing fault, or two witnesses. Otherwise it waits, and is tried again.
+//! Each needs a proof that cannot be a transient fault, or two witnesses. Otherwise it waits, and is retried.
 //!
 //! | step | evidence | otherwise |
 //! | --- | --- | --- |
-//! | A client is refused for good (`chat::connect::Final`) | its own token, name or ban is wrong; all addresses of keys were read since it came; the cluster's time and the wall clock both say that a token has expired | its transport is cut, and it comes again |
-//! | The team's backend refuses a client (`auth::hook`) | status 401 or 403 with JSON or nothing; a page or another text may be a firewall's | the client comes again |
-//! | `Invalid namespace` | all other nodes were asked, and none serves it | the client comes again |
+//! | A client is refused permanently (`chat::wire::connect_error`) | its own token, name or ban is wrong; all addresses of keys were read since it came; the cluster's time and the wall clock both say that a token has expired | its transport is cut, and it reconnects |
+//! | The application's backend refuses a client (`auth::hook`) | status 401 or 403 with JSON or nothing; a page or another text may be a firewall's | the client reconnects |
+//! | `Invalid namespace` | all other nodes have responded, and none serves it | the client reconnects |
 //! | A session ends | nobody came back for `session.ttl`, on the leader's monotonic clock | it waits |
-//! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::shifts`) | they stay |
+//! | Old messages are deleted, and `mid`s forgotten | the cluster has run for that long since (`moim_raft::state::clock_shifts`) | they stay |
 //! | A voter is replaced | it was silent for `node.replace-after`, and a new node has its name; or an operator says so | the new node is a learner, and not ready while the cluster cannot spare another voter |
-//! | A node stops for good | it was removed, or its log holds what it does not know | it is started again |
+//! | A node stops permanently | it was removed, or its log holds what it does not know | it is started again |
 //! | The cluster's level rises | every member has announced that it knows the level | it stays |
 //! | An earlier secret, key or certificate ends | an operator has taken it out of its file | a broken or missing file changes nothing |
 //!
-//! `tests/program/door.rs` finds new places of such steps.
+//! `tests/program/conventions.rs` finds new code that takes such steps.
 //!
 //! # Modules
 //!
-//! They are floors: a module uses only those below it (`tests/program/layers.rs`). From the top:
+//! They are layers: a module uses only those below it (`tests/program/layers.rs`). From the top:
 //!
 //! | in `src/` | purpose | read first |
 //! | --- | --- | --- |
 //! | `bin/moim/` | the program: commands (`cli/`), the cluster on one machine (`dev/`), `moim bench` (`bench/`) | |
-//! | [`server`] | starts a node and runs it until its end | `running.rs` |
+//! | `aliases.rs` | the names that released versions had for items that have been renamed or moved | |
+//! | [`server`] | starts a node and runs it until its end | `lifecycle.rs` |
 //! | [`admin`], `web/` | requests of operators; the pages | `README.md`, `routes.rs` |
-//! | `node/` | the parts of a node, its planned stop (`drain`), its upgrade in place (`handover`) | `parts.rs` |
-//! | [`handlers`] | functions of a team's program, and what they can call | `README.md` |
-//! | [`chat`] | events of clients, and the way from the log to the sockets (`player`, `seats`, `seat`) | `README.md`, `connect.rs`, `request.rs` |
+//! | `node/` | the parts of a node, its planned stop (`drain`), its upgrade in place (`upgrade`) | `wiring.rs` |
+//! | [`handlers`] | the application's handlers, and what they can call | `README.md` |
+//! | [`chat`] | events of clients, and the way from the log to the sockets | `README.md`, `mod.rs` |
 //! | `observe/` | metrics, events, and the reasons why a node is not ready (`health`) | |
 //! | [`auth`] | who a client is, and what it may do | `README.md` |
 //! | [`config`] | every setting | `keys.rs`: one table |
+//! | `protocol/` | the events that clients send | `client_events.rs`: one table |
 //! | `socketio/` | socketioxide, and its rooms and broadcasts across nodes | |
+//! | `peer/` | requests and notices between nodes, above the store | |
 //! | `client/` | connections of clients, below Socket.IO | |
-//! | `tls/`, `limits/`, `json.rs` | certificates; limits on what others can cause; JSON as clients write it | |
+//! | `workarounds/` | the corrections of socketioxide | `mod.rs`: one table |
+//! | `packet/` | packets of Engine.IO and Socket.IO on the wire | |
+//! | `http_client.rs`, `tls/`, `limits/`, `json.rs` | requests to other servers; certificates; rate limits and quotas; JSON as clients write it | |
 //!
 //! The store in `raft/` is below all of them, and knows nothing of sockets. Its front page is `raft/src/lib.rs`. Read
 //! `raft/src/state/` first: the replicated state, and the effect of each command. `raft/src/cluster/leadership.rs` has the choice
@@ -136,16 +141,18 @@
 //! | *applied* | said of a command that has changed a node's state |
 //! | *played* | said of a command whose effects have also reached the node's sockets |
 //! | *session* | one client in one namespace, from its first CONNECT on, across reconnects |
-//! | *seat* | the place of an attached session on its node: the queue between the player and the socket |
+//! | *seat* | an attached session on its node: the queue between the player and the socket |
+//! | *epoch* | a session and its generation, which rises with each resume. It fences commands of an earlier connection. Public fields call it `holder` |
 //! | *seam* | the position at which a session was attached: earlier events are replayed, later ones are played live |
 //! | *member* | a user in a room; durable, for all of the user's sessions |
 //! | *transport* | the carrier of a client's packets: a WebSocket, or polls and posts |
 //! | *node* | one moim process |
+//! | *application* | the program of moim's user: its handlers, or its backend |
 //!
-//! Each of these has its own verbs for its end. A *transport* is cut, or closed gently. A *seat* is let go (with its transport)
+//! Each of these has its own verbs for its end. A *transport* is cut, or closed gracefully. A *seat* is evicted (with its transport)
 //! or vacated (without). A *session* is closed by its client, lost with its transport, or expires. A *node* drains.
 
-// Programs rely on `config`, `handlers` and `server`, and on the manuals of `admin`, `auth` and `chat`. The hidden modules are public for
+// Applications rely on `config`, `handlers` and `server`, and on the manuals of `admin`, `auth` and `chat`. Hidden items are public for
 // the program and the tests of this package.
 pub mod admin;
 pub mod auth;
@@ -204,7 +211,7 @@ pub use self::{
     socketio::AckSender,
 };
 
-/// Types of handlers under the names of the first release. New programs take them from [`moim`](crate) itself.
+/// Types of handlers under the names of the first release. New applications take them from [`moim`](crate) itself.
 pub mod adapter {
     pub use crate::{
         handlers::{SocketRef, compat::SocketIo},

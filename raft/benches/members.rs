@@ -16,15 +16,15 @@ use std::{
 
 use futures_util::stream;
 use moim_raft::{
-    checkpoint::Checkpoints,
-    codec::{self, Kind},
+    codec,
+    codec::Kind,
     command::{Batch, Command, Limits, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
+    disk::{checkpoint::Checkpoints, snapshot::Snapshots},
     level,
     machine::Machine,
     net::SnapshotFile,
     propose::Proposals,
     raft::{Entry, LogId, Payload, TypeConfig},
-    snapshot::Snapshots,
     wire::WireLogId,
 };
 use openraft::{

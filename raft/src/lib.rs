@@ -9,12 +9,12 @@
 //! - **One state.** All nodes have the same bytes, and the same [hash](Store::hash_at), at the same applied index.
 //! - **No older state after a restart.** A node that was restarted serves nothing before it has caught up with what it
 //!   served.
-//! - **No answers without a quorum.** A node that is cut off acknowledges nothing and answers no linearizable read.
+//! - **No progress without a quorum.** A node that is cut off acknowledges nothing and serves no linearizable read.
 //!
 //! # Path of a command
 //!
 //! ```text
-//!              propose                    drive                     openraft, net
+//!              propose                 batch_sender                 openraft, net
 //!  Store ───▶ queue ───▶ one batch in flight ───▶ leader: stamp, append ───▶ quorum: wal, one fdatasync a group
 //!                                                                               │ committed
 //!  Ticket ◀── player ◀── feed (bounded, lossless) ◀── machine: State::apply ◀───┘
@@ -27,7 +27,7 @@
 //!
 //! | module | holds | read first |
 //! | --- | --- | --- |
-//! | [`cluster`] | how nodes are one cluster: forming it, members, leadership, clocks, timers | [`cluster::form`], [`level`] |
+//! | [`cluster`] | how nodes are one cluster: forming it, members, leadership, clocks, timers | [`cluster::formation`], [`level`] |
 //! | [`disk`] | what is on disk: log, snapshots, identity, and the applied state | [`disk::wal`], [`disk::checkpoint`], [`disk::kv`] |
 //! | [`backup`] | backups, and new clusters that begin with one or with the last node of another | [`backup`] |
 //! | [`command`], `keys`, [`state`] | what is replicated, and what each command does to it | [`command`], [`state`] |
@@ -37,24 +37,24 @@
 //! A command passes between them: [`propose`] gets it into the log once, and [`machine`] applies it. [`store`] puts
 //! everything together.
 //!
-//! Folders are floors: a module uses only those below it. The test `tests/program/layers.rs` has their order.
+//! Folders are layers: a module uses only those below it. The test `tests/program/layers.rs` has their order.
 //!
 //! # Primary and derived data
 //!
 //! The log with the vote and the snapshot files are primary. The checkpoint in sled is derived from them. It saves a
 //! start from applying the whole log again, and saves memory: apply works on an overlay with the changes since the
 //! checkpoint ([`disk::kv`], [`disk::checkpoint`]). A checkpoint carries the sum of all its pairs. A start uses it at once, and
-//! verifies it in the background. If the checkpoint does not open, does not add up or does not answer, the node ends
+//! verifies it in the background. If the checkpoint does not open, does not add up or hangs, the node ends
 //! with a clear message, and its next start rebuilds the checkpoint.
 //!
 //! # Invariants
 //!
 //! - `purged ≤ snapshot ≤ applied ≤ committed ≤ last`. None of them goes back across a restart; nor do term and vote.
 //! - A vote and the entries around it reach the disk in the order in which Raft made them: they share one stream.
-//! - The first failed write or sync is final: the node reports it and ends. Nothing is tried again on that disk.
-//! - The feed loses nothing, because apply waits for the player. Entries that a start applies again are not played.
-//! - A late command for an old incarnation or generation changes nothing: a leader's command names the one that it is
-//!   about.
+//! - The first failed write or sync is final: the node reports it and ends. Nothing is retried on that disk.
+//! - The feed loses nothing, because apply waits for the player (backpressure). Entries that a start applies again are not played.
+//! - Commands are fenced: a late one for an old incarnation or generation changes nothing, because it names the one that
+//!   it is about.
 //! - Time enters the log in one place, the leader's stamp. The lifetime of sessions is measured on a leader's monotonic
 //!   clock.
 //! - Nothing depends on a leader's lease: each read asks a quorum. So a failover may elect a leader before the lease ends.
@@ -99,17 +99,6 @@ pub mod store;
 mod test_cluster;
 pub mod user_file;
 pub mod wire;
-
-/// Paths of earlier versions. Programs that use them still compile.
-#[doc(hidden)]
-pub use {
-    cluster::{clock, divergence, formation, limits},
-    disk::{checkpoint, identity, kv, log, marker, snapshot, space, wal},
-};
-#[doc(hidden)]
-pub mod base {
-    pub use crate::disk::checkpoint::{Checkpoints as Base, *};
-}
 
 pub use error::{Error, Result};
 pub use machine::Play;

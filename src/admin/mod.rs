@@ -32,18 +32,21 @@ mod session_queries;
 mod snapshot;
 mod state_dump;
 mod status;
+#[doc(hidden)]
 pub mod status_types;
 mod streaming_body;
 mod timeline;
 mod typed_handler;
 mod user_actions;
 
+#[doc(hidden)]
 pub use self::{
     listener::serve,
     peer::respond_to_peer,
     routes::{ROUTES, Route},
     timeline::record_timeline,
 };
+#[doc(hidden)]
 pub use crate::auth::operators::{Operator, Operators, Role};
 
 // `serve` builds the router by this name.

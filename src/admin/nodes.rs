@@ -9,7 +9,7 @@ use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
     Change, Error, Member, NodeId,
-    limits::{NODE_UP_TIMEOUT, READINESS_TIMEOUT},
+    cluster::limits::{NODE_UP_TIMEOUT, READINESS_TIMEOUT},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

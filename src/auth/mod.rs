@@ -11,14 +11,18 @@
 //! Log lines and errors never contain a secret, a private key or a token.
 
 mod claims;
+#[doc(hidden)]
 pub mod hook;
 mod jwk;
 mod key;
+#[doc(hidden)]
 pub mod key_file;
 mod keyring;
+#[doc(hidden)]
 pub mod operators;
 mod rights;
 mod secret;
+#[doc(hidden)]
 pub mod token;
 
 use std::{
@@ -28,15 +32,15 @@ use std::{
 
 use http::{HeaderMap, header::AUTHORIZATION};
 
-pub(crate) use claims::user_info;
-pub use claims::{ClaimNames, ClaimRules, Identity};
-pub use hook::Backend;
-pub use key::{ShortFingerprint, TokenKey};
-pub use rights::{Patterns, Rights};
-pub use token::TokenRefusal;
-/// Names of earlier versions. Programs that use them still compile.
 #[doc(hidden)]
-pub use {hook::Backend as Hook, key::TokenKey as Key, token::TokenRefusal as Refusal};
+pub use self::{
+    claims::{ClaimNames, ClaimRules, Identity},
+    hook::Backend,
+    key::{ShortFingerprint, TokenKey},
+    rights::{Patterns, Rights},
+    token::TokenRefusal,
+};
+pub(crate) use claims::user_info;
 
 use keyring::Keyring;
 use moim_raft::command::User;
@@ -51,6 +55,7 @@ use crate::{
 };
 
 /// Decides who the clients of a node are, and what they may do.
+#[doc(hidden)]
 pub struct Authenticator {
     pub mode: AuthMode,
     /// Default rights: for clients without a token, and for each right that a token does not claim.
@@ -62,6 +67,7 @@ pub struct Authenticator {
 }
 
 /// Method by which a node identifies its clients.
+#[doc(hidden)]
 pub enum AuthMode {
     /// Clients are trusted without proof.
     Open,
@@ -71,6 +77,7 @@ pub enum AuthMode {
 }
 
 /// Keys and rules that decide which tokens admit a client.
+#[doc(hidden)]
 pub struct TokenVerifier {
     keys: Keyring,
     rules: ClaimRules,
@@ -212,6 +219,7 @@ impl TokenVerifier {
 
 /// Wall clock of this machine since the Unix epoch, as tokens count time. A node uses the cluster's time, which does
 /// not jump.
+#[doc(hidden)]
 pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

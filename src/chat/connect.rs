@@ -47,8 +47,8 @@ use socketioxide::{
 };
 use tokio::time::timeout;
 
-pub(crate) use self::register::register_with_inherited;
-pub use self::register::{register, register_unserved};
+pub(crate) use self::register::register;
+pub use self::register::register_unserved;
 use self::{
     attach::{AttachError, Attachment},
     identity::IdentifiedClient,

@@ -28,19 +28,32 @@
 //! | `typing`, relayed events | sends them straight to the sockets of all nodes |
 //! | DISCONNECT | proposes `Close`, after everything that the client sent before |
 //! | nothing, because its transport is gone | proposes `Lost` |
+//!
+//! ## Adding an event
+//!
+//! These are the steps for an event that changes the state and is sent to a room, such as `pin`. After the first line of a step, the
+//! compiler asks for the rest. An event that only reads needs steps 5 and 6 alone.
+//!
+//! | | file | add |
+//! | --- | --- | --- |
+//! | 1 | `raft/src/level.rs` | a constant for the feature. If the highest level is released, raise `KNOWN` and use the new level |
+//! | 2 | `raft/src/command/mod.rs` | a variant at the end of `Command`, and its row in `declaration`: level, lane and size |
+//! | 3 | `raft/src/command/effect.rs` | a variant of `Effect`: what the player needs to know |
+//! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command. Its function stands in the feature's file in `state/`, and a new kind of key in `raft/src/keys.rs` |
+//! | 5 | `src/protocol/client_events.rs` | a row with the name, right, ability, level and example, and the `Ability` if it is new |
+//! | 6 | `src/chat/request/dispatch.rs` | the arm that reads the payload and makes the command |
+//! | 7 | `src/chat/delivery/seats/play.rs` | the arm that writes the effect to the seats. `wire/server_events.rs` has the encoders |
+//! | 8 | `raft/src/golden/chat.rs` | a sample of the command. `MOIM_GOLDEN=write cargo test --lib golden` then writes its bytes |
+//!
+//! Tests fail until the sample exists, and until `README.md` and `moim.d.ts` in this folder name the event. A client that was away gets
+//! an event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
 
-#[doc(hidden)]
-pub mod app;
-#[doc(hidden)]
-pub mod connect;
-#[doc(hidden)]
-pub mod delivery;
-#[doc(hidden)]
-pub mod external;
-#[doc(hidden)]
-pub mod request;
-#[doc(hidden)]
-pub mod wire;
+pub(crate) mod app;
+pub(crate) mod connect;
+pub(crate) mod delivery;
+pub(crate) mod external;
+pub(crate) mod request;
+pub(crate) mod wire;
 
 use std::{sync::Arc, time::Duration};
 
@@ -61,10 +74,12 @@ use self::{
 use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
 
 /// State that all handlers of the chat share. Cheap to clone.
+#[doc(hidden)]
 #[derive(Clone)]
 pub struct Chat(pub Arc<SharedState>);
 
 /// The contents of a [`Chat`].
+#[doc(hidden)]
 pub struct SharedState {
     pub auth: Authenticator,
     pub store: Store,
@@ -95,6 +110,7 @@ pub struct SharedState {
 }
 
 /// The part of the configuration that the chat needs.
+#[doc(hidden)]
 pub struct ChatSettings {
     pub node_name: String,
     pub text_bytes_max: usize,

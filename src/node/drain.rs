@@ -17,9 +17,8 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use moim_raft::{
     Store,
-    cluster::majority,
+    cluster::{limits::READINESS_TIMEOUT, majority},
     command::{Command, Refusal, Reply},
-    limits::READINESS_TIMEOUT,
 };
 use tokio::{
     task::{JoinHandle, JoinSet},

@@ -23,9 +23,6 @@ use moim_raft::Store;
 
 pub use self::loaded_settings::check_config;
 use self::{drain::Drainer, settings_check::AccessCheck, upgrade::UpgradeState};
-/// Paths of earlier versions. Programs that use them still compile.
-#[doc(hidden)]
-pub use crate::server::{Ended, ExitReason, REMOVED, run, run_in_place};
 use crate::{
     auth::operators::Operators,
     chat::{Chat, delivery::player::PlayObservers},

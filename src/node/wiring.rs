@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::FutureExt;
 use moim_raft::{
     Secret, Store,
+    cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::NodeInfo,
-    limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     state::replay::ReplayLimit,
 };
 use tokio::time::Instant;
@@ -185,6 +185,6 @@ pub(crate) fn store_config(
         heartbeat: HEARTBEAT_INTERVAL,
         election: ELECTION_TIMEOUT,
         snapshot_every: ENTRIES_PER_SNAPSHOT,
-        disk: moim_raft::space::DiskThresholds { warn: config.disk.warn, stop: config.disk.stop },
+        disk: moim_raft::disk::space::DiskThresholds { warn: config.disk.warn, stop: config.disk.stop },
     }
 }

@@ -21,10 +21,12 @@ use std::{
 
 use moim_raft::{
     NodeId, Status, Store,
-    clock::SKEW_MAX_MS,
-    cluster::majority,
-    divergence::DIVERGENCE_ADVICE,
-    limits::{LAG_MAX, READINESS_TIMEOUT},
+    cluster::{
+        clock::SKEW_MAX_MS,
+        divergence::DIVERGENCE_ADVICE,
+        limits::{LAG_MAX, READINESS_TIMEOUT},
+        majority,
+    },
     raft::Peer,
 };
 use parking_lot::Mutex;

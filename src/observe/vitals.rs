@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::space;
+use moim_raft::disk::space;
 use parking_lot::Mutex;
 
 /// Length of one window. The maximum of the current and the previous window is reported.

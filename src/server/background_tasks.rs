@@ -63,7 +63,7 @@ impl Node {
         let io = Arc::new(io);
         self.chat.hub.belongs_to(&io);
         for ns in self.chat.team.served_namespaces(&self.config.namespaces) {
-            if let Err(e) = chat::connect::register_with_inherited(&self.chat, &io, ns, &inherited) {
+            if let Err(e) = chat::connect::register(&self.chat, &io, ns, &inherited) {
                 return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
             }
         }

@@ -6,7 +6,8 @@ use futures_util::TryFutureExt;
 use moim::{
     config::{Auth, Config},
     handlers::Handlers,
-    node::{self, ExitReason},
+    server,
+    server::ExitReason,
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
@@ -36,7 +37,7 @@ impl RunningNode {
     pub fn with_handlers(config: Config, handlers: Handlers) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let name = config.name.clone();
-        let run = node::run(config, handlers, async move { _ = stopped.await });
+        let run = server::run(config, handlers, async move { _ = stopped.await });
         // The error is printed here, because a test that waits for a response from this node would never check its
         // result.
         let exit_result = tokio::spawn(run.inspect_err(move |error| eprintln!("{name} ended: {error}")));

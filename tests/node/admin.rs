@@ -75,8 +75,8 @@ async fn every_error_has_one_shape() {
         assert!(body["error"]["message"].as_str().is_some_and(|text| !text.is_empty()), "{method} {path}: {body}");
     }
     for (method, path, hint) in [
-        ("POST", "/v1/rooms/a%2Fb", "asked with GET or DELETE"),
-        ("GET", "/v1/drain", "asked with POST"),
+        ("POST", "/v1/rooms/a%2Fb", "accepts GET or DELETE"),
+        ("GET", "/v1/drain", "accepts POST"),
         ("GET", "/v1", "/openapi.json"),
     ] {
         let (_, body) = node.request_json(method, path).await;

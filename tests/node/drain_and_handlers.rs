@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use moim::{AckSender, SocketIo, SocketRef, config::Config, handlers::Handlers, node::ExitReason};
+use moim::{AckSender, SocketIo, SocketRef, config::Config, handlers::Handlers, server::ExitReason};
 use serde_json::Value;
 use tokio::{
     net::TcpStream,

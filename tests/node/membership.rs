@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, process::Stdio, time::Duration};
 
-use moim::{config::Config, node::ExitReason};
+use moim::{config::Config, server::ExitReason};
 use serde_json::{Value, json};
 use tokio::{
     process::Command,

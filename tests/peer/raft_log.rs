@@ -16,9 +16,9 @@ use std::{
     },
 };
 
-use common::{entry, id, options, queue};
+use common::{entry, log_id, options, queue_append};
 use moim_raft::{
-    log::{Log, Options},
+    disk::log::{Log, Options},
     raft::{Entry, LogId, Payload},
     wire::WireVote,
 };
@@ -98,23 +98,23 @@ impl LogPair {
     }
 
     async fn append(&mut self, term: u64, indexes: std::ops::Range<u64>) {
-        queue(&mut self.ours, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
+        queue_append(&mut self.ours, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
         let pair = |index| ((term, index), payload_text(entry(term, index)));
         self.theirs.append(indexes.map(pair)).unwrap();
     }
 
     async fn truncate(&mut self, next: u64, last: Option<TermAndIndex>) {
-        self.ours.truncate_after(last.map(|(term, index)| id(term, index))).await.unwrap();
+        self.ours.truncate_after(last.map(|(term, index)| log_id(term, index))).await.unwrap();
         self.theirs.truncate(next).unwrap();
     }
 
     async fn purge(&mut self, upto: TermAndIndex) {
-        self.ours.purge(id(upto.0, upto.1)).await.unwrap();
+        self.ours.purge(log_id(upto.0, upto.1)).await.unwrap();
         self.theirs.purge(upto).unwrap();
     }
 
     async fn commit(&mut self, upto: TermAndIndex) {
-        self.ours.save_committed(Some(id(upto.0, upto.1))).await.unwrap();
+        self.ours.save_committed(Some(log_id(upto.0, upto.1))).await.unwrap();
         self.theirs.commit(upto).unwrap();
     }
 

@@ -1,34 +1,36 @@
-//! Rules for everything at the door, each with the one place that follows it. A new place that goes its own way fails a test.
+//! Conventions of the source, each with the one module that implements it. New code that goes its own way fails a test here.
 //!
-//! | rule | place | also tested in |
+//! | convention | implemented in | also tested in |
 //! | --- | --- | --- |
-//! | Nothing final on one sign | the table in `src/lib.rs` names each step without a way back, and its evidence | `raft/tests/state/promises/trimming.rs`, `tests/clients/clocks.test.mjs` |
-//! | Strangers share what they can use up | `limits::shares` | `tests/clients/small.test.mjs` |
+//! | An irreversible step needs proof | the table in `src/lib.rs` names each such step and its evidence | `raft/tests/state/promises/trimming.rs`, `tests/clients/clocks.test.mjs` |
+//! | Each address has a quota of what unauthenticated clients can use up | `limits::address_quota` | `tests/clients/small.test.mjs` |
 //! | Text that is not understood is refused | `auth::claims`, `auth::rights` | `src/auth/tests.rs` |
-//! | A right ends with its source | `auth::operators`, `chat::token` | `tests/node/admin_access.rs` |
-//! | Files of people have one reader | `moim_raft::user_file` | `tests/program/user_files.rs` |
+//! | A right ends with its source | `auth::operators`, `chat::request::token` | `tests/node/admin_access.rs` |
+//! | Files that people write have one reader | `moim_raft::user_file` | `tests/program/user_files.rs` |
+//! | A signal that is hidden in a packet has one module | `workarounds` | its unit tests |
+//! | Code asks for a level by the name of a feature | `moim_raft::level` | `raft/tests/cluster/levels.rs` |
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use super::layers::each_file;
 
-/// Files that refuse a client for good. A stock client does not come back by itself after that.
-const REFUSE_FOR_GOOD: [&str; 5] = [
+/// Files that refuse a client permanently. A stock client does not reconnect by itself after that.
+const PERMANENT_REFUSALS: [&str; 5] = [
     "src/chat/connect.rs",
+    "src/chat/connect/admission.rs",
+    "src/chat/connect/authenticate.rs",
+    "src/chat/connect/identity.rs",
     "src/chat/connect/register.rs",
-    "src/chat/identify.rs",
-    "src/chat/team/call.rs",
-    "src/chat/who.rs",
 ];
 
-/// Pools that do not go through `limits::shares`, with the reason.
-const OWN_POOLS: [(&str, &str); 6] = [
-    ("src/limits/capacity.rs", "`Places` bounds the connections of each address"),
+/// Pools that do not go through `limits::address_quota`, with the reason.
+const OTHER_POOLS: [(&str, &str); 6] = [
+    ("src/limits/capacity.rs", "`AddressLimit` bounds the connections of each address"),
     ("src/observe/events", "only operators read events"),
-    ("src/chat/seat.rs", "each seat has its own"),
+    ("src/chat/delivery/seat.rs", "each seat has its own"),
     ("raft/src/disk/wal.rs", "the node alone writes its log"),
     ("raft/src/net/rpc/link.rs", "a link belongs to a node of the cluster"),
-    ("raft/src/net/listener.rs", "a silent connection to the peer port gives way after seconds"),
+    ("raft/src/net/listener.rs", "a silent connection to the peer port is closed after seconds"),
 ];
 
 /// Files that read the wall clock, with the reason. A wall clock may be wrong for a moment, so nothing else depends on it.
@@ -43,40 +45,86 @@ const WALL_CLOCKS: [(&str, &str); 8] = [
     ("src/tls/expiry.rs", "warns of a certificate that ends soon"),
 ];
 
-/// Returns the files that contain one of `signs` outside of their tests, and do not begin with one of `known`.
-fn others_with(signs: &[&str], known: &[&str]) -> Vec<String> {
-    let mut found = Vec::new();
+/// Returns the files that contain one of `patterns` outside of their tests and comments, and whose path does not begin with one of
+/// `allowed`. Panics if a pattern or an allowed path matches nothing, because a rename would otherwise switch the check off.
+fn violations(patterns: &[&str], allowed: &[&str]) -> Vec<String> {
+    let mut matches = Vec::new();
     for root in ["src", "raft/src"] {
         each_file(Path::new(root), &mut |path, text| {
-            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            let path = path.to_string_lossy();
-            if signs.iter().any(|sign| text.contains(sign)) && !known.iter().any(|known| path.starts_with(known)) {
-                found.push(path.into_owned());
-            }
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            let lines = || code.lines().filter(|line| !line.trim_start().starts_with("//"));
+            let found = patterns.iter().filter(|pattern| lines().any(|line| line.contains(**pattern)));
+            matches.extend(found.map(|pattern| (path.to_string_lossy().into_owned(), *pattern)));
         });
     }
-    found
+    for pattern in patterns {
+        assert!(matches.iter().any(|(_, found)| found == pattern), "no file contains {pattern}");
+    }
+    for allowed in allowed {
+        assert!(matches.iter().any(|(path, _)| path.starts_with(allowed)), "{allowed} contains none of {patterns:?}");
+    }
+    let paths = matches.into_iter().map(|(path, _)| path);
+    paths.filter(|path| !allowed.iter().any(|allowed| path.starts_with(allowed))).collect()
 }
 
 #[test]
-fn a_client_is_refused_for_good_in_few_places() {
-    let signs = ["Final::Unauthorized(", "Final::Banned(", "Final::NotAdmitted(", "Final::InvalidNamespace"];
+fn few_files_refuse_a_client_permanently() {
+    let refusals = [
+        "ConnectRefusal::Unauthorized(",
+        "ConnectRefusal::Banned(",
+        "ConnectRefusal::NotAdmitted(",
+        "ConnectRefusal::InvalidNamespace",
+    ];
     assert_eq!(
-        others_with(&signs, &REFUSE_FOR_GOOD),
+        violations(&refusals, &PERMANENT_REFUSALS),
         [""; 0],
-        "see the table of steps without a way back in src/lib.rs"
+        "see the table of irreversible steps in src/lib.rs"
     );
 }
 
 #[test]
-fn what_strangers_can_use_up_is_shared() {
-    let known = OWN_POOLS.map(|(path, _)| path);
-    assert_eq!(others_with(&["Semaphore::new("], &known), [""; 0], "take places from limits::shares, or say why not");
+fn pools_have_a_quota_for_each_address() {
+    let allowed = OTHER_POOLS.map(|(path, _)| path);
+    assert_eq!(violations(&["Semaphore::new("], &allowed), [""; 0], "use limits::address_quota, or say why not");
 }
 
 #[test]
 fn nothing_depends_on_one_wall_clock() {
-    let known = WALL_CLOCKS.map(|(path, _)| path);
-    let found = others_with(&["SystemTime::now()", "wall_clock()", "auth::now()"], &known);
+    let allowed = WALL_CLOCKS.map(|(path, _)| path);
+    let found = violations(&["SystemTime::now()", "wall_clock()", "auth::now()"], &allowed);
     assert_eq!(found, [""; 0], "use Store::time, or say why not");
+}
+
+#[test]
+fn each_hidden_signal_stands_in_its_workaround() {
+    for (signal, module) in [
+        (r#"{{\"sid\":"#, "connect_reply"),
+        (r#""\" ]""#, "offsets"),
+        (r#"= " ]""#, "burst"),
+        ("moim:last", "flush_marker"),
+        (r"\u{7f}", "event_name"),
+    ] {
+        assert_eq!(violations(&[signal], &[&format!("src/workarounds/{module}.rs")]), [""; 0], "{signal}");
+    }
+}
+
+#[test]
+fn each_workaround_has_a_row_in_the_table() {
+    let table = fs::read_to_string("src/workarounds/mod.rs").unwrap();
+    for entry in fs::read_dir("src/workarounds").unwrap() {
+        let module = entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned();
+        assert!(module == "mod" || table.contains(&format!("//! | [`{module}`] |")), "{module}");
+    }
+}
+
+#[test]
+fn levels_are_compared_only_in_supports() {
+    let allowed = ["raft/src/state/mod.rs", "raft/src/propose/mod.rs", "raft/src/level.rs", "raft/src/net/local/"];
+    assert_eq!(violations(&[">= feature"], &allowed), [""; 0]);
+    for root in ["src", "raft/src"] {
+        each_file(Path::new(root), &mut |path, text| {
+            let compares = ["> level::", ">= level::", "< level::", "<= level::"].iter().any(|it| text.contains(it));
+            assert!(!compares, "{}: write supports(level::FEATURE)", path.display());
+        });
+    }
 }

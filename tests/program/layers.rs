@@ -13,14 +13,17 @@ const LAYERS: [(&str, &str); 6] = [
          node web admin server aliases",
     ),
     ("src/chat", "wire delivery app request connect external"),
-    ("src/client", "work warnings address rate_limit address_limit polling_id request transport proxy engineio accept"),
+    (
+        "src/client",
+        "job_tracker warnings address rate_limit address_limit polling_id request transport proxy engineio accept",
+    ),
     ("src/socketio", "namespaces queue_limit server_side socket_state lifetimes adapter outlet service"),
     (
         "raft/src",
         "user_file error codec level raft command fail wire disk keys net observe state propose machine cluster store \
          backup golden aliases",
     ),
-    ("raft/src/net", ""),
+    ("raft/src/net", "transport protocol local connect rpc replication listener"),
 ];
 /// Modules that stand above all layers of their folder.
 const ROOTS: [&str; 5] = ["lib", "mod", "bin", "examples", "build"];

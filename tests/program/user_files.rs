@@ -111,5 +111,5 @@ fn user_files_have_a_single_reader() {
             }
         });
     }
-    assert_eq!(wrong, [""; 0], "read these files with moim_raft::user_file, or add them to OWN");
+    assert_eq!(wrong, [""; 0], "read these files with moim_raft::user_file, or add them to RAW_READERS");
 }

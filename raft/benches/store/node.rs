@@ -9,8 +9,8 @@ use std::{
 
 use moim_raft::{
     Config, Feeds, Play, Secret, Store,
+    cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::{Limits, NodeInfo},
-    limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use tokio::net::TcpListener;
 

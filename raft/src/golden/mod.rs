@@ -25,6 +25,27 @@ use crate::{codec, error::Result, level};
 
 /// Number of bytes in one line of hex digits.
 const BYTES_PER_LINE: usize = 48;
+/// Types that golden files print under the name that they were released with.
+const RELEASED_NAMES: &[(&str, &str)] = &[
+    ("AppliedPoint", "Point"),
+    ("AwayUser", "Away"),
+    ("DrainToken", "Drain"),
+    ("DrainedNode", "Drained"),
+    ("EmojiTally", "Emoji"),
+    ("EndedSession", "End"),
+    ("MemberEventCounts", "MemberEvents"),
+    ("MembershipSpan", "Span"),
+    ("MembershipSpans", "Spans"),
+    ("MidRecord", "Mid"),
+    ("MidSummary", "MidsOf"),
+    ("ProbeResponse", "Probed"),
+    ("ReadMark", "Mark"),
+    ("SessionEpoch", "Holder"),
+    ("SilencedRange", "Silence"),
+    ("StoredBroadcast", "KeptBroadcast"),
+    ("StoredIdentity", "Stored"),
+    ("StoredReadMark", "KeptMark"),
+];
 
 /// One stored or sent type, with its samples and its codec.
 struct GoldenCase<T, E, D> {
@@ -86,7 +107,7 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
                 let (debug_text, hex) = sample.split_once('\n').expect("a line of text above the bytes");
                 let bytes = parse_hex(hex);
                 let value = (self.decode)(&bytes).unwrap_or_else(|e| panic!("{}: {debug_text}: {e}", path.display()));
-                assert_eq!(format!("{value:?}"), debug_text, "{}", path.display());
+                assert_eq!(describe(&value), debug_text, "{}", path.display());
                 assert_eq!((self.encode)(&value), bytes, "{}: {debug_text}", path.display());
             }
         }
@@ -107,7 +128,7 @@ fn golden_dir() -> PathBuf {
 
 fn format_sample(sample: &impl Debug, bytes: &[u8]) -> String {
     let lines = bytes.chunks(BYTES_PER_LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
-    format!("{sample:?}\n  {}\n\n", lines.collect::<Vec<String>>().join("\n  "))
+    format!("{}\n  {}\n\n", describe(sample), lines.collect::<Vec<String>>().join("\n  "))
 }
 
 fn parse_hex(hex: &str) -> Vec<u8> {
@@ -122,6 +143,17 @@ fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
     let digits = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>();
     let count = why.rsplit("i < ").next().and_then(|rest| digits(rest).parse().ok());
     count.unwrap_or_else(|| panic!("not an enum: {why}"))
+}
+
+/// Formats a value as golden files have it.
+fn describe(value: &impl Debug) -> String {
+    let text = format!("{value:?}");
+    let words = text.split_inclusive(|c: char| !c.is_alphanumeric());
+    let released = words.map(|word| {
+        let name = word.trim_end_matches(|c: char| !c.is_alphanumeric());
+        RELEASED_NAMES.iter().find(|(now, _)| *now == name).map_or(word.to_owned(), |(now, old)| word.replace(now, old))
+    });
+    released.collect()
 }
 
 #[test]

@@ -7,10 +7,11 @@ use super::{
     storage::{log_entries, log_id, peer, snapshot_meta, vote},
 };
 use crate::{
-    codec::{self, Kind},
+    codec,
+    codec::Kind,
     level::Levels,
     net::{
-        CallRequest, CallResponse, Change, ForwardResult, Lane, Leadership, Member, ProbeResponse,
+        CallRequest, CallResponse, Change, ForwardResult, FromLeader, Lane, Member, ProbeResponse,
         protocol::{
             frame::{Frame, FrameBody},
             hello::{HandshakeStep, Hello},
@@ -104,14 +105,14 @@ fn golden_calls() {
         "call_response",
         vec![
             CallResponse::Forwarded(ForwardResult::Accepted { index: 812 }),
-            CallResponse::ReadIndex(Leadership::NotLeader { leader: Some(1) }),
+            CallResponse::ReadIndex(FromLeader::NotLeader { leader: Some(1) }),
             CallResponse::Probe(probed),
             CallResponse::Form(Err("why".to_owned())),
-            CallResponse::Join(Leadership::Leader(Ok(()))),
+            CallResponse::Join(FromLeader::Leader(Ok(()))),
             CallResponse::Ask(bytes("answer")),
             CallResponse::Hashes(vec![(811, 1), (812, u128::MAX / 3)]),
-            CallResponse::Changed(Leadership::Leader(Err("why".to_owned()))),
-            CallResponse::Members(Leadership::Leader(vec![member])),
+            CallResponse::Changed(FromLeader::Leader(Err("why".to_owned()))),
+            CallResponse::Members(FromLeader::Leader(vec![member])),
             CallResponse::Lost(Some(812)),
             CallResponse::Parking,
         ],
@@ -120,7 +121,7 @@ fn golden_calls() {
         "forwarded",
         vec![ForwardResult::Accepted { index: 812 }, ForwardResult::NotLeader { leader: Some(1) }],
     );
-    check_variants("leadership", vec![Leadership::Leader(812_u64), Leadership::NotLeader { leader: None }]);
+    check_variants("leadership", vec![FromLeader::Leader(812_u64), FromLeader::NotLeader { leader: None }]);
 }
 
 #[test]

@@ -7,13 +7,14 @@ use bytes::Bytes;
 
 use super::{GoldenCase, check_body, check_variants};
 use crate::{
-    base::AppliedPoint,
-    codec::{self, Kind},
+    codec,
+    codec::Kind,
     command::{
         AwayUser, Batch, Broadcast, Command, EntryBody, EntryHead, Limits, Namespace, NodeInfo, Position, Room,
         RoomEntry, SessionEpoch, Sid, SocketChange, UnseatReason, User,
     },
     disk::{
+        checkpoint::AppliedPoint,
         identity::{ClusterBinding, StoredIdentity},
         kv::KvChecksum,
         snapshot::{SnapshotReader, Snapshots},

@@ -50,8 +50,6 @@ pub use connect::{dial::dial, handshake::Remote};
 pub use listener::{App, serve};
 pub(crate) use local::runtimes::Runtimes;
 pub use local::{ClusterView, Local, liveness::Liveness};
-#[doc(hidden)] // Its former name.
-pub use protocol::call::FromLeader as Leadership;
 pub(crate) use protocol::membership::REMOVED_MESSAGE;
 pub use protocol::{
     call::{CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, ProbeResponse},

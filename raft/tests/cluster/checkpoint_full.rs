@@ -5,14 +5,18 @@ use std::{fs, path::Path, sync::mpsc, thread};
 
 use moim_raft::{
     Error,
-    checkpoint::{AppliedPoint, Checkpoints, LoadedState},
-    kv::Kv,
-    snapshot::Snapshots,
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedState},
+        kv::Kv,
+        snapshot::Snapshots,
+    },
     wire::{WireMembership, WireStoredMembership},
 };
 
-use crate::harness::{Cluster, ENTRIES_PER_SNAPSHOT, WAIT_TIMEOUT, publish, wait_until};
-use crate::mount::Mount;
+use crate::{
+    harness::{Cluster, ENTRIES_PER_SNAPSHOT, WAIT_TIMEOUT, publish, wait_until},
+    mount::Mount,
+};
 
 /// Enough space for an empty checkpoint and little more.
 const DISK_SIZE: &str = "1m";

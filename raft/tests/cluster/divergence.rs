@@ -5,10 +5,10 @@ use std::{cell::Cell, collections::BTreeSet, fs, path::Path, pin::pin, time::Dur
 
 use bytes::Bytes;
 use moim_raft::{
-    Change, NodeId, Store,
-    codec::{self, Kind},
+    Change, NodeId, Store, codec,
+    codec::Kind,
     command::{Batch, Command},
-    log::{Log, Options},
+    disk::log::{Log, Options},
     raft::{Entry, Payload},
 };
 use openraft::{

@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 use moim_raft::{
-    Error,
-    codec::{self, Kind},
+    Error, codec,
+    codec::Kind,
     command::{Command, Limits},
+    disk::log::{Log, Options},
     level::{KNOWN, Level, Levels},
-    log::{Log, Options},
     wire::{WireEntry, WireLogId, WirePayload},
 };
 use openraft::storage::{IOFlushed, RaftLogStorage};

@@ -9,9 +9,7 @@ use std::{
 
 use moim_raft::{
     command::SessionEpoch,
-    log::Log,
-    snapshot::SnapshotReader,
-    wal::Options,
+    disk::{log::Log, snapshot::SnapshotReader, wal::Options},
     wire::{WireEntry, WireLogId, WirePayload},
 };
 use openraft::storage::{IOFlushed, RaftLogStorage};

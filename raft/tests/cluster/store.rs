@@ -14,16 +14,18 @@ use std::{
 use moim_raft::{
     Error, Store, Ticket,
     command::{Command, Effect, Limits, Position, Reply, SessionEpoch, Sid, UnseatReason, User},
-    marker,
+    disk::marker,
     state::AppliedCommand,
 };
 use tokio::time::timeout;
 
-use crate::harness::{
-    Cluster, ENTRIES_PER_SNAPSHOT, Node, PRESENCE_GRACE, WAIT_TIMEOUT, lobby, lobby_texts, ns, ports, publish, sid,
-    wait_until,
+use crate::{
+    harness::{
+        Cluster, ENTRIES_PER_SNAPSHOT, Node, PRESENCE_GRACE, WAIT_TIMEOUT, lobby, lobby_texts, ns, ports, publish, sid,
+        wait_until,
+    },
+    test_size::test_size,
 };
-use crate::test_size::test_size;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_one_cluster_and_play_one_order() {

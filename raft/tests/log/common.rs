@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use moim_raft::{
-    log::{Log, Options},
+    disk::log::{Log, Options},
     raft::{Entry, LogId, Payload, TypeConfig, Vote},
     wire::{WireEntry, WireLogId, WirePayload, WireVote},
 };

@@ -6,13 +6,15 @@ use std::{
     time::Duration,
 };
 
-use moim_raft::log::Log;
+use moim_raft::disk::log::Log;
 use openraft::storage::RaftLogStorage;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::common::{self, LogContents, LogTestRig, options, segments};
-use crate::temp_folder;
+use crate::{
+    common::{self, LogContents, LogTestRig, options, segments},
+    temp_folder,
+};
 
 /// Size of a segment, so small that every bit can be tried.
 const SEGMENT_BYTES: u64 = 600;
@@ -44,7 +46,7 @@ struct LogImage {
 }
 
 impl LogImage {
-    /// A log after [`moim_raft::log::Log::close`]. The mark is at its end.
+    /// A log after [`moim_raft::disk::log::Log::close`]. The mark is at its end.
     async fn after_close() -> Self {
         let dir = temp_folder::temp_dir();
         let (rig, written) = write_history(&dir.path().join("log")).await;
@@ -332,7 +334,8 @@ async fn a_log_in_use_refuses_a_second_owner() {
 #[tokio::test]
 async fn sync_mark_catches_up_when_the_log_is_idle() {
     let dir = temp_folder::temp_dir();
-    let quick = || moim_raft::log::Options { mark_every: Duration::from_millis(5), ahead_bytes: 0, ..options(1 << 20) };
+    let quick =
+        || moim_raft::disk::log::Options { mark_every: Duration::from_millis(5), ahead_bytes: 0, ..options(1 << 20) };
     let mut rig = LogTestRig::new(Log::open(dir.path(), quick()).unwrap());
     rig.append(1, 0..3).await;
     // (The commit point is written together with the mark, so the file still grows once.)

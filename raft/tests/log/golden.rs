@@ -2,11 +2,13 @@
 
 use std::{fs, path::Path};
 
-use moim_raft::log::Log;
+use moim_raft::disk::log::Log;
 use openraft::storage::RaftLogStorage;
 
-use crate::common::{self, LogContents, LogTestRig, options, segments};
-use crate::temp_folder;
+use crate::{
+    common::{self, LogContents, LogTestRig, options, segments},
+    temp_folder,
+};
 
 /// Runs the operations that are in the golden folder.
 async fn write_history(rig: &mut LogTestRig) {

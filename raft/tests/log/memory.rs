@@ -4,14 +4,16 @@ use std::{fs, ops::Range, path::Path, sync::mpsc};
 
 use futures_util::TryStreamExt;
 use moim_raft::{
+    disk::log::{Log, Options},
     error::Error,
-    log::{Log, Options},
     raft::Entry,
 };
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-use crate::common::{self, LogContents, LogTestRig, entry, options, queue_append, segments};
-use crate::temp_folder;
+use crate::{
+    common::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
+    temp_folder,
+};
 
 const CACHE_BYTES: usize = 4 << 10;
 

@@ -8,11 +8,13 @@ use std::{
     process::{Command, Output},
 };
 
-use moim_raft::log::Log;
+use moim_raft::disk::log::Log;
 use openraft::storage::RaftLogStorage;
 
-use crate::common::{self, LogContents, LogTestRig, options, queue_append};
-use crate::temp_folder;
+use crate::{
+    common::{self, LogContents, LogTestRig, options, queue_append},
+    temp_folder,
+};
 
 /// Size of a segment, so small that files are created and removed all the time.
 const SEGMENT_BYTES: u64 = 300;

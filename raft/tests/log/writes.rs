@@ -14,14 +14,16 @@ use std::{
 };
 
 use moim_raft::{
+    disk::log::{Log, Options},
     error::Error,
-    log::{Log, Options},
     wire::WireVote,
 };
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-use crate::common::{self, LogContents, LogTestRig, entry, options, queue_append, segments};
-use crate::temp_folder;
+use crate::{
+    common::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
+    temp_folder,
+};
 
 /// Options with which each sync first calls `gate`.
 fn options_with_sync_hook(

@@ -9,19 +9,19 @@ use std::{
 };
 
 use moim_raft::{
+    cluster::formation::{Formation, FormationOutcome},
+    disk::{
+        identity::{ClusterBinding, Identity},
+        marker,
+    },
     error::{Error, Result},
-    formation::{Formation, FormationOutcome},
-    identity::{ClusterBinding, Identity},
-    marker,
     net::{CallRequest, CallResponse, Lane, Remote},
     raft::{NodeId, Peer},
 };
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 
-use crate::ports;
-use crate::support::Node;
-use crate::temp_folder;
+use crate::{ports, support::Node, temp_folder};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const SECRET: &str = "a secret that is long enough for a new cluster";

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use moim_raft::{
+    disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
-    identity::{ClusterBinding, Identity},
     net::{App, CallRequest, CallResponse, LeaderContact, Local, Network, RaftConsensus, Remote, Secret, serve},
     raft::{NodeId, Payload, Peer, TypeConfig},
 };
@@ -19,8 +19,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::memory_storage::{MemoryLog, MemoryMachine};
-use crate::temp_folder;
+use crate::{
+    memory_storage::{MemoryLog, MemoryMachine},
+    temp_folder,
+};
 
 struct NoopApp;
 

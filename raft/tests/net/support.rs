@@ -13,9 +13,9 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use moim_raft::{
+    cluster::formation::Formation,
+    disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
-    formation::Formation,
-    identity::{ClusterBinding, Identity},
     net::{App, CallRequest, CallResponse, Consensus, FromLeader, Local, Peers, Remote, Secret, SnapshotFile, serve},
     raft::{NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };

@@ -156,7 +156,7 @@ impl Fleet {
     pub fn wipe_disk(&mut self, i: usize) {
         assert!(self.nodes[i].is_none(), "it does not run");
         std::fs::remove_dir_all(&self.data_dirs[i]).unwrap();
-        std::fs::remove_file(moim_raft::marker::path(&self.data_dirs[i])).unwrap();
+        std::fs::remove_file(moim_raft::disk::marker::path(&self.data_dirs[i])).unwrap();
         (self.ids[i], self.incarnations[i]) = (0, (0, 0));
     }
 

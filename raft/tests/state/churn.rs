@@ -7,9 +7,11 @@
 use std::time::Duration;
 
 use moim_raft::{
-    checkpoint::{AppliedPoint, Checkpoints, LoadedState, SledTimeouts},
-    kv::Kv,
-    snapshot::Snapshots,
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedState, SledTimeouts},
+        kv::Kv,
+        snapshot::Snapshots,
+    },
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 

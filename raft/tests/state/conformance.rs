@@ -10,14 +10,16 @@ use std::{
 
 use futures_util::Stream;
 use moim_raft::{
-    checkpoint::Checkpoints,
+    disk::{
+        checkpoint::Checkpoints,
+        log::{Log, Options},
+        snapshot::Snapshots,
+    },
     level,
-    log::{Log, Options},
     machine::{Machine, PendingSnapshot},
     net::SnapshotFile,
     propose::Proposals,
     raft::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
-    snapshot::Snapshots,
 };
 use openraft::{
     LogState, OptionalSend, StorageError,

@@ -12,8 +12,8 @@ use std::{
 };
 
 use moim_raft::{
-    checkpoint::SledTimeouts,
     command::{Batch, Command, Limits, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
+    disk::checkpoint::SledTimeouts,
     state::{BatchOutcome, State},
 };
 use tempfile::TempDir;

@@ -6,10 +6,12 @@ use std::{
 };
 
 use moim_raft::{
-    checkpoint::{AppliedPoint, Checkpoints, LoadedState, SledTimeouts},
     command::Batch,
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedState, SledTimeouts},
+        snapshot::{SnapshotReader, Snapshots},
+    },
     raft::LogId,
-    snapshot::{SnapshotReader, Snapshots},
     state::{BatchOutcome, State},
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };

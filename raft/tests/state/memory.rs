@@ -10,10 +10,12 @@ use std::{
 };
 
 use moim_raft::{
-    checkpoint::{AppliedPoint, Checkpoints, LoadedState},
-    kv::Kv,
+    disk::{
+        checkpoint::{AppliedPoint, Checkpoints, LoadedState},
+        kv::Kv,
+        snapshot::Snapshots,
+    },
     raft::LogId,
-    snapshot::Snapshots,
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 
@@ -102,7 +104,7 @@ fn install_snapshot(dir: &Path) {
     let (checkpoints, _) = open_checkpoints(dir);
     let file = dir.join("received");
     fs::rename(dir.with_file_name("one").join("built"), &file).unwrap();
-    let expected = moim_raft::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
+    let expected = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
     let before = memory_bytes("VmRSS");
     reset_peak_memory();
     let found = checkpoints.install(&file, expected).blocking_recv().unwrap().unwrap();

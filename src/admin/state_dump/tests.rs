@@ -9,8 +9,8 @@ use std::{
 
 use moim_raft::{
     Config, Feeds, Play,
+    cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::{Batch, Command, NodeInfo, SessionEpoch},
-    limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinSet};

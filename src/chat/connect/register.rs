@@ -14,21 +14,12 @@ use crate::{
 };
 
 /// Registers the chat in a namespace. A name with a part in braces is a pattern for dynamic namespaces.
-pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
-    register_with_inherited(chat, io, ns, &BTreeSet::new())
-}
-
-/// The same as [`register`]. A pattern also registers those of its namespaces that are `inherited`: they have clients
+/// A pattern also registers those of its namespaces that are `inherited`: they have clients
 /// of the predecessor process.
 ///
 /// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
 /// last would be cut (see `Hub::add_adapter`).
-pub(crate) fn register_with_inherited(
-    chat: &Chat,
-    io: &SocketIo,
-    ns: &str,
-    inherited: &BTreeSet<Namespace>,
-) -> Result<(), String> {
+pub(crate) fn register(chat: &Chat, io: &SocketIo, ns: &str, inherited: &BTreeSet<Namespace>) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use moim_raft::{limits::DEAD_NODE_TIMEOUT, state::Session};
+use moim_raft::{cluster::limits::DEAD_NODE_TIMEOUT, state::Session};
 
 use crate::{
     chat::{Chat, delivery::seat::Seat},

@@ -7,7 +7,7 @@ use std::{
 
 use moim_raft::{
     NodeId,
-    clock::wall_clock,
+    cluster::clock::wall_clock,
     command::{Position, Stamp},
     state::AppliedCommand,
 };

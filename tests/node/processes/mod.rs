@@ -130,5 +130,5 @@ async fn node() {
             std::process::exit(1);
         }
     });
-    moim::node::run(config, handlers::handlers(), async { _ = stopped.await }).await.unwrap();
+    moim::server::run(config, handlers::handlers(), async { _ = stopped.await }).await.unwrap();
 }

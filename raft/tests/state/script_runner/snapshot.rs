@@ -9,8 +9,8 @@ use std::{
 use goldenscript::{Command as Line, Runner};
 use moim_raft::{
     command::{Batch, Command, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
+    disk::snapshot::SnapshotReader,
     level::Levels,
-    snapshot::SnapshotReader,
     state::State,
 };
 

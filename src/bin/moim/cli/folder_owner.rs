@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use moim_raft::{identity, marker};
+use moim_raft::disk::{identity, marker};
 
 use super::Failure;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use moim_raft::{
     backup::{OtherNode, SurvivingNode},
-    clock::wall_clock,
+    cluster::clock::wall_clock,
 };
 
 use super::{Failure, backup::describe_contents, folder_owner, format_table, print, status::format_duration};

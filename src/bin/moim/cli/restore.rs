@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use moim_raft::{backup, clock::wall_clock};
+use moim_raft::{backup, cluster::clock::wall_clock};
 
 use super::{
     Failure,

@@ -6,16 +6,13 @@ use clap::Args;
 use moim::{
     config::LogFormat,
     handlers::Handlers,
-    node,
-    node::{
-        Ended, ExitReason,
-        upgrade::{
-            Inheritance, UpgradeContext,
-            program::{Capabilities, Program},
-            record::predecessor_settings,
-        },
+    node::upgrade::{
+        Inheritance, UpgradeContext,
+        program::{Capabilities, Program},
+        record::predecessor_settings,
     },
-    server::Signals,
+    server,
+    server::{Ended, ExitReason, Signals},
 };
 use moim_raft::Error;
 use tokio::sync::oneshot;
@@ -85,7 +82,7 @@ impl ServeCommand {
         let Signals { stop, hurry } = catch_signals(self.parent_stdin)
             .map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")))?;
         *log = Some(log::start(&config.log)?);
-        let ended = node::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
+        let ended = server::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
                 // Flushes the buffered log lines before the new program replaces this one.
@@ -110,7 +107,7 @@ fn mark_transient(failure: Failure) -> Failure {
 fn exit_result(exit: moim_raft::Result<ExitReason>) -> Result<(), Failure> {
     match exit {
         Ok(ExitReason::Shutdown) => Ok(()),
-        Ok(ExitReason::Removed) => Err(Failure::Unsafe(node::REMOVED.to_owned())),
+        Ok(ExitReason::Removed) => Err(Failure::Unsafe(server::REMOVED.to_owned())),
         Ok(ExitReason::Unsafe(why)) => Err(Failure::Unsafe(why)),
         Err(Error::Refused(why)) => Err(Failure::Usage(why)),
         Err(Error::Unavailable(why)) => Err(Failure::Failed(why)),
