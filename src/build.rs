@@ -16,12 +16,12 @@ fn main() {
 
 fn current_commit() -> Option<String> {
     // This file grows with each commit and each checkout.
-    println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);
-    git(&["rev-parse", "--short", "HEAD"])
+    println!("cargo::rerun-if-changed={}", git_output(&["rev-parse", "--git-path", "logs/HEAD"])?);
+    git_output(&["rev-parse", "--short", "HEAD"])
 }
 
 /// Output of a git command. `None` without git, or outside of a repository.
-fn git(arguments: &[&str]) -> Option<String> {
+fn git_output(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

@@ -24,18 +24,18 @@ use crate::tls::crypto_provider;
 
 /// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
 /// request on a connection that the server is closing is lost.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The `User-Agent` of all requests. Firewalls refuse requests without one.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("moim/", env!("CARGO_PKG_VERSION")));
 
 /// An HTTP client for one address.
 pub struct HttpClient {
-    direct: Pool<HttpConnector>,
+    direct: PooledClient<HttpConnector>,
     /// Connections through the proxy that the variable `HTTPS_PROXY` names for this address.
-    proxied: Option<Pool<Tunnel<HttpConnector>>>,
+    proxied: Option<PooledClient<Tunnel<HttpConnector>>>,
 }
 
-type Pool<C> = Client<HttpsConnector<C>, Full<Bytes>>;
+type PooledClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 
 impl HttpClient {
     /// Makes a client that uses no proxy. It trusts the certificates of `tls`, or else those that this machine trusts.
@@ -43,7 +43,7 @@ impl HttpClient {
     /// # Errors
     /// If `uri` is an `https://` address and there are no certificates.
     pub fn direct(uri: &Uri, tls: Option<ClientConfig>) -> Result<Self, String> {
-        Ok(Self::with_proxy(tls.map_or_else(|| machine_tls(uri), Ok)?, None))
+        Ok(Self::with_proxy(tls.map_or_else(|| system_tls_config(uri), Ok)?, None))
     }
 
     /// Makes a client with the certificates and the proxy of this machine.
@@ -61,12 +61,12 @@ impl HttpClient {
                 None => tunnel,
             }
         });
-        Ok(Self::with_proxy(machine_tls(uri)?, tunnel))
+        Ok(Self::with_proxy(system_tls_config(uri)?, tunnel))
     }
 
     fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<HttpConnector>>) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(POOL_IDLE_TIMEOUT);
         let connector = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
         Self {
             direct: builder.build(connector().build()),
@@ -121,7 +121,7 @@ pub async fn read_response(response: Response<Incoming>, bytes_max: usize) -> Re
 }
 
 /// A TLS configuration with the certificates that this machine trusts. They are read only for an `https://` address.
-fn machine_tls(uri: &Uri) -> Result<ClientConfig, String> {
+fn system_tls_config(uri: &Uri) -> Result<ClientConfig, String> {
     let tls = ClientConfig::builder_with_provider(crypto_provider());
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let tls = match uri.scheme() == Some(&Scheme::HTTPS) {
@@ -146,7 +146,7 @@ impl RequestError {
 
     /// True if the server has sent something that is not HTTP.
     pub fn is_not_http(&self) -> bool {
-        causes(&self.0).any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse))
+        error_chain(&self.0).any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_parse))
     }
 }
 
@@ -159,9 +159,9 @@ impl fmt::Display for RequestError {
 /// The innermost cause of an error, which says what happened. hyper's own errors only name the part of the request in which it
 /// happened.
 fn root_cause(error: &(dyn Error + 'static)) -> String {
-    causes(error).last().unwrap_or(error).to_string()
+    error_chain(error).last().unwrap_or(error).to_string()
 }
 
-fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     iter::successors(Some(error), |&error| error.source())
 }

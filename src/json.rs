@@ -12,7 +12,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 /// Maximum nesting depth of arrays and objects. .NET reads 64 levels, and clients get a message nested in other values.
-pub const DEPTH_MAX: usize = 50;
+pub const NESTING_DEPTH_MAX: usize = 50;
 pub const TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
 /// The largest integer that every JSON library reads exactly.
@@ -46,9 +46,9 @@ impl<'a> RawObject<'a> {
 
 impl<'de: 'a, 'a> Deserialize<'de> for RawObject<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct MembersVisitor;
+        struct RawObjectVisitor;
 
-        impl<'de> Visitor<'de> for MembersVisitor {
+        impl<'de> Visitor<'de> for RawObjectVisitor {
             type Value = RawObject<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,8 +59,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for RawObject<'a> {
                 let mut members = Vec::new();
                 while let Some((name, json)) = map.next_entry::<&RawValue, &RawValue>()? {
                     let name = match name.get().contains('\\') {
-                        true => Cow::Owned(unquoted(&minify(name.get())).to_owned()),
-                        false => Cow::Borrowed(unquoted(name.get())),
+                        true => Cow::Owned(strip_quotes(&minify(name.get())).to_owned()),
+                        false => Cow::Borrowed(strip_quotes(name.get())),
                     };
                     members.push((name, json.get()));
                 }
@@ -68,12 +68,12 @@ impl<'de: 'a, 'a> Deserialize<'de> for RawObject<'a> {
             }
         }
 
-        deserializer.deserialize_map(MembersVisitor)
+        deserializer.deserialize_map(RawObjectVisitor)
     }
 }
 
 /// A JSON string without its quotes.
-fn unquoted(string: &str) -> &str {
+fn strip_quotes(string: &str) -> &str {
     &string[1..string.len() - 1]
 }
 
@@ -105,21 +105,21 @@ pub fn minify(json: &str) -> String {
     let mut rest = json;
     while let Some(quote) = rest.find('"') {
         short.extend(rest[..quote].split_ascii_whitespace());
-        rest = push_string(&rest[quote + 1..], &mut short);
+        rest = push_minified_string(&rest[quote + 1..], &mut short);
     }
     short.extend(rest.split_ascii_whitespace());
     short
 }
 
-/// True if arrays and objects are nested deeper than [`DEPTH_MAX`].
+/// True if arrays and objects are nested deeper than [`NESTING_DEPTH_MAX`].
 pub fn is_too_deep(json: &str) -> bool {
     let opens = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
-    let (mut depth, mut deepest, mut rest) = (0_usize, 0, if opens > DEPTH_MAX { json } else { "" });
+    let (mut depth, mut deepest, mut rest) = (0_usize, 0, if opens > NESTING_DEPTH_MAX { json } else { "" });
     while let Some(at) = rest.find(['[', '{', ']', '}', '"']) {
         match rest.as_bytes()[at] {
             b'[' | b'{' => depth += 1,
             b'"' => {
-                rest = push_string(&rest[at + 1..], &mut String::new());
+                rest = push_minified_string(&rest[at + 1..], &mut String::new());
                 continue;
             }
             _ => depth = depth.saturating_sub(1),
@@ -127,7 +127,7 @@ pub fn is_too_deep(json: &str) -> bool {
         deepest = deepest.max(depth);
         rest = &rest[at + 1..];
     }
-    deepest > DEPTH_MAX
+    deepest > NESTING_DEPTH_MAX
 }
 
 /// Minifies JSON and replaces each lone surrogate with U+FFFD, as browsers show it, for parsers that reject them.
@@ -136,7 +136,7 @@ pub fn replace_lone_surrogates(json: &str) -> String {
     let (mut readable, mut rest) = (String::with_capacity(short.len()), short.as_str());
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
-        let is_half = code_unit(&rest[at..]).is_some_and(|unit| (0xd800..=0xdfff).contains(&unit));
+        let is_half = escape_code_unit(&rest[at..]).is_some_and(|unit| (0xd800..=0xdfff).contains(&unit));
         let (escape, after) = rest[at..].split_at(if is_half { 6 } else { 2 });
         readable.push_str(if is_half { "\u{fffd}" } else { escape });
         rest = after;
@@ -145,7 +145,7 @@ pub fn replace_lone_surrogates(json: &str) -> String {
 }
 
 /// Appends a string whose opening quote has just been read. Returns the text after its closing quote.
-fn push_string<'a>(mut rest: &'a str, short: &mut String) -> &'a str {
+fn push_minified_string<'a>(mut rest: &'a str, short: &mut String) -> &'a str {
     short.push('"');
     while let Some(special) = rest.find(['"', '\\']) {
         short.push_str(&rest[..special]);
@@ -154,21 +154,21 @@ fn push_string<'a>(mut rest: &'a str, short: &mut String) -> &'a str {
             short.push('"');
             return after;
         }
-        rest = push_escaped(rest, short);
+        rest = push_minified_escape(rest, short);
     }
     // Valid JSON never gets here, because it closes its strings.
     rest
 }
 
 /// Appends the character that an escape stands for. Returns the text after the escape.
-fn push_escaped<'a>(escape: &'a str, short: &mut String) -> &'a str {
-    let Some(first) = code_unit(escape) else {
+fn push_minified_escape<'a>(escape: &'a str, short: &mut String) -> &'a str {
+    let Some(first) = escape_code_unit(escape) else {
         let (simple, after) = escape.split_at(2);
         short.push_str(if simple == r"\/" { "/" } else { simple });
         return after;
     };
     let after = &escape[6..];
-    let second = code_unit(after);
+    let second = escape_code_unit(after);
     let pair =
         second.and_then(|second| char::decode_utf16([first, second]).next()?.ok()).filter(|char| *char > '\u{ffff}');
     if let Some(char) = pair {
@@ -176,14 +176,14 @@ fn push_escaped<'a>(escape: &'a str, short: &mut String) -> &'a str {
         return &after[6..];
     }
     match char::from_u32(first.into()) {
-        Some(char) => short.push_str(unquoted(&serde_json::json!(char).to_string())),
+        Some(char) => short.push_str(strip_quotes(&serde_json::json!(char).to_string())),
         None => short.push_str(&escape[..6].to_ascii_lowercase()),
     }
     after
 }
 
 /// UTF-16 code unit of an escape that has six characters, such as `\u00e9`. `None` for any other text.
-fn code_unit(escape: &str) -> Option<u16> {
+fn escape_code_unit(escape: &str) -> Option<u16> {
     u16::from_str_radix(escape.strip_prefix(r"\u")?.get(..4)?, 16).ok()
 }
 
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn nesting_beyond_the_depth_limit_is_detected() {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-        assert!(!is_too_deep(&nested(DEPTH_MAX)) && is_too_deep(&nested(DEPTH_MAX + 1)));
+        assert!(!is_too_deep(&nested(NESTING_DEPTH_MAX)) && is_too_deep(&nested(NESTING_DEPTH_MAX + 1)));
         assert!(!is_too_deep(&format!("{:?}", "{\"".repeat(99))), "inside of a string");
         assert!(!is_too_deep(&format!("[{}]", "[],".repeat(99))), "beside each other");
     }

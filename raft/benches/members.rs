@@ -17,14 +17,14 @@ use std::{
 use futures_util::stream;
 use moim_raft::{
     codec,
-    codec::Kind,
+    codec::EnvelopeKind,
     command::{Batch, Command, Limits, Namespace, NodeInfo, Room, SessionEpoch, Sid, User},
     disk::{checkpoint::Checkpoints, snapshot::Snapshots},
     level,
-    machine::Machine,
+    machine::StateMachine,
     net::SnapshotFile,
     propose::Proposals,
-    raft::{Entry, LogId, Payload, TypeConfig},
+    raft::{LogEntry, LogId, BatchPayload, TypeConfig},
     wire::WireLogId,
 };
 use openraft::{
@@ -48,14 +48,14 @@ fn main() -> ExitCode {
     let members = std::env::args().skip(1).find_map(|arg| arg.parse().ok()).unwrap_or(1_000_000);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-    runtime.block_on(run(members))
+    runtime.block_on(run_bench(members))
 }
 
-async fn run(members: u64) -> ExitCode {
+async fn run_bench(members: u64) -> ExitCode {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut report = Report { limit_missed: false };
-    let mut node = Node::open(&dir.path().join("a"));
-    let mut workload = Workload::new(members);
+    let mut report = BenchReport { limit_missed: false };
+    let mut node = BenchMachine::open(&dir.path().join("a"));
+    let mut workload = MemberWorkload::new(members);
     let began = Instant::now();
     let spent = cpu_seconds();
     workload.populate(&mut node).await;
@@ -63,7 +63,7 @@ async fn run(members: u64) -> ExitCode {
     println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
     // CPU time is printed, because the duration says little on a machine that is shared with others.
     println!("a join, with its part of the checkpoints: {:.1} us of CPU", (cpu_seconds() - spent) * 1e6 / joins as f64);
-    report.check_at_least("joins a second through apply", per_second(joins, workload.apply_time), 60_000.0);
+    report.check_at_least("joins a second through apply", rate_per_second(joins, workload.apply_time), 60_000.0);
     report.check_memory("filled");
 
     let (began, spent) = (Instant::now(), cpu_seconds());
@@ -75,14 +75,14 @@ async fn run(members: u64) -> ExitCode {
         (state.kv().sum().pairs, raw)
     });
     let file = fs::metadata(&snapshot.snapshot.path).expect("the snapshot").len();
-    println!("{pairs} pairs, {} MB of keys and values, snapshot of {} MB", megabytes(raw as u64), megabytes(file));
+    println!("{pairs} pairs, {} MB of keys and values, snapshot of {} MB", to_megabytes(raw as u64), to_megabytes(file));
     report.check_at_most("disk to raw bytes", folder_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
     report.check_memory("snapshot built");
 
     let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
     node.close().await;
     let began = Instant::now();
-    let mut node = Node::open(&dir.path().join("a"));
+    let mut node = BenchMachine::open(&dir.path().join("a"));
     let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
     report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
     assert!(same, "it is the state of before");
@@ -98,12 +98,12 @@ async fn run(members: u64) -> ExitCode {
     let each = (cpu_seconds() - spent) * 1e6 / scattered as f64;
     println!(
         "joins a second in random rooms by random users: {:.0}, {each:.1} us of CPU each",
-        per_second(scattered, applying)
+        rate_per_second(scattered, applying)
     );
     report.check_memory("after them");
     node.close().await;
 
-    let mut other = Node::open(&dir.path().join("b"));
+    let mut other = BenchMachine::open(&dir.path().join("b"));
     let received = dir.path().join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
     let (began, spent) = (Instant::now(), cpu_seconds());
@@ -123,20 +123,20 @@ async fn run(members: u64) -> ExitCode {
 }
 
 /// The state machine of one node, without the node's other parts.
-struct Node {
-    machine: Option<Machine>,
+struct BenchMachine {
+    machine: Option<StateMachine>,
     closed: oneshot::Receiver<()>,
     index: u64,
 }
 
-impl Node {
+impl BenchMachine {
     fn open(dir: &Path) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
         let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
         let index = found.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
         let (feed, _nobody) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
-        let opened = Machine::open(
+        let opened = StateMachine::open(
             PROPOSER_ID + 1,
             level::KNOWN,
             checkpoints,
@@ -150,15 +150,15 @@ impl Node {
         Self { machine: Some(machine), closed, index }
     }
 
-    fn machine(&mut self) -> &mut Machine {
+    fn machine(&mut self) -> &mut StateMachine {
         self.machine.as_mut().expect("it is open")
     }
 
     async fn apply(&mut self, batch: &Batch) {
         self.index += 1;
         let id = LogId::from(WireLogId { term: 1, node: PROPOSER_ID, index: self.index });
-        let body = codec::encode(Kind::Batch, batch).expect("plain data");
-        let entry = Entry::new(id, EntryPayload::Normal(Payload(body.into())));
+        let body = codec::encode(EnvelopeKind::Batch, batch).expect("plain data");
+        let entry = LogEntry::new(id, EntryPayload::Normal(BatchPayload(body.into())));
         self.machine().apply(stream::iter([Ok((entry, None))])).await.expect("applied");
     }
 
@@ -174,7 +174,7 @@ impl Node {
 }
 
 /// Generates the commands of one proposing node.
-struct Workload {
+struct MemberWorkload {
     members: u64,
     rooms: u64,
     sequence: u64,
@@ -182,13 +182,13 @@ struct Workload {
     apply_time: Duration,
 }
 
-impl Workload {
+impl MemberWorkload {
     fn new(members: u64) -> Self {
         let rooms = (members * ROOMS_PER_USER / MEMBERS_PER_ROOM).max(ROOMS_PER_USER);
         Self { members, rooms, sequence: 0, apply_time: Duration::ZERO }
     }
 
-    async fn apply_batch(&mut self, node: &mut Node, commands: Vec<Command>) {
+    async fn apply_batch(&mut self, node: &mut BenchMachine, commands: Vec<Command>) {
         self.sequence += 1;
         let batch =
             Batch { node: PROPOSER_ID, incarnation: 1, sequence: self.sequence, stamp: self.sequence, commands };
@@ -198,7 +198,7 @@ impl Workload {
     }
 
     /// Opens a session for every user, joins its rooms and closes it, in the order of the names.
-    async fn populate(&mut self, node: &mut Node) {
+    async fn populate(&mut self, node: &mut BenchMachine) {
         self.apply_batch(node, vec![Command::Started(NodeInfo::default())]).await;
         self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
         for first in (0..self.members).step_by(USERS_PER_BATCH as usize) {
@@ -211,7 +211,7 @@ impl Workload {
     }
 
     /// Joins users to rooms in random order. Returns the number of joins and the time they took.
-    async fn join_random_rooms(&mut self, node: &mut Node, joins: u64) -> (u64, Duration) {
+    async fn join_random_rooms(&mut self, node: &mut BenchMachine, joins: u64) -> (u64, Duration) {
         let before = self.apply_time;
         let users = joins / ROOMS_PER_USER;
         for first in (0..users).step_by(USERS_PER_BATCH as usize) {
@@ -239,11 +239,11 @@ impl Workload {
     }
 }
 
-struct Report {
+struct BenchReport {
     limit_missed: bool,
 }
 
-impl Report {
+impl BenchReport {
     fn check_at_most(&mut self, what: &str, value: f64, bound: f64) {
         self.print_figure(what, value, bound, value <= bound, "at most");
     }
@@ -277,11 +277,11 @@ fn cpu_seconds() -> f64 {
     fields.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-fn per_second(count: u64, time: Duration) -> f64 {
+fn rate_per_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64()
 }
 
-fn megabytes(bytes: u64) -> u64 {
+fn to_megabytes(bytes: u64) -> u64 {
     bytes / 1_000_000
 }
 

@@ -6,7 +6,7 @@
 //!
 //! bincode writes neither types nor names, so the bytes of a changed struct can decode into wrong data without an
 //! error. Therefore a body is decoded only under its own kind and format, with a valid checksum and within
-//! [`BODY_BYTES_MAX`], and every byte must be used. Enums that are stored or sent grow only at their end.
+//! [`ENVELOPE_BODY_BYTES_MAX`], and every byte must be used. Enums that are stored or sent grow only at their end.
 
 use bincode::config::{BigEndian, Configuration, Limit, Varint};
 use serde::{Serialize, de::DeserializeOwned};
@@ -14,19 +14,19 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::error::{Error, Result};
 
 /// Format that this version writes. It reads no other.
-pub const FORMAT: u8 = 1;
+pub const FORMAT_VERSION: u8 = 1;
 /// Length of the header in front of each body.
-pub const HEADER_BYTES: usize = 10;
+pub const ENVELOPE_HEADER_BYTES: usize = 10;
 /// Longest body. A longer one is refused before anything is allocated for it.
-pub const BODY_BYTES_MAX: usize = 32 << 20;
+pub const ENVELOPE_BODY_BYTES_MAX: usize = 32 << 20;
 
 /// Initial capacity of a buffer for a body. Most bodies are shorter.
-const INITIAL_CAPACITY: usize = 128;
+const INITIAL_BUFFER_BYTES: usize = 128;
 
 /// Kind of a body. The numbers are stored, so new ones may be added, but none changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
+pub enum EnvelopeKind {
     Batch = 1,
     Value = 2,
     Identity = 3,
@@ -37,13 +37,13 @@ pub enum Kind {
     Backup = 8,
 }
 
-fn bincode_config() -> Configuration<BigEndian, Varint, Limit<BODY_BYTES_MAX>> {
-    bincode::config::standard().with_big_endian().with_limit::<BODY_BYTES_MAX>()
+fn bincode_config() -> Configuration<BigEndian, Varint, Limit<ENVELOPE_BODY_BYTES_MAX>> {
+    bincode::config::standard().with_big_endian().with_limit::<ENVELOPE_BODY_BYTES_MAX>()
 }
 
 /// Encodes a bare body, for callers that add their own length and checksum.
 pub fn body<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    append_body(Vec::with_capacity(INITIAL_CAPACITY), value)
+    append_body(Vec::with_capacity(INITIAL_BUFFER_BYTES), value)
 }
 
 /// Appends a body to `start`.
@@ -68,32 +68,32 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 /// Encodes a value with its envelope.
-pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>> {
-    let mut start = Vec::with_capacity(HEADER_BYTES + INITIAL_CAPACITY);
-    start.resize(HEADER_BYTES, 0);
+pub fn encode<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
+    let mut start = Vec::with_capacity(ENVELOPE_HEADER_BYTES + INITIAL_BUFFER_BYTES);
+    start.resize(ENVELOPE_HEADER_BYTES, 0);
     let mut out = append_body(start, value)?;
-    let (header, body) = out.split_at_mut(HEADER_BYTES);
-    if body.len() > BODY_BYTES_MAX {
-        return Err(Error::refused(format!("{kind:?} of {} bytes is over the bound of {BODY_BYTES_MAX}", body.len())));
+    let (header, body) = out.split_at_mut(ENVELOPE_HEADER_BYTES);
+    if body.len() > ENVELOPE_BODY_BYTES_MAX {
+        return Err(Error::refused(format!("{kind:?} of {} bytes is over the bound of {ENVELOPE_BODY_BYTES_MAX}", body.len())));
     }
-    header[..2].copy_from_slice(&[FORMAT, kind as u8]);
+    header[..2].copy_from_slice(&[FORMAT_VERSION, kind as u8]);
     header[2..6].copy_from_slice(&(body.len() as u32).to_be_bytes());
     header[6..].copy_from_slice(&crc32fast::hash(body).to_be_bytes());
     Ok(out)
 }
 
 /// Checks an envelope and decodes its value.
-pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T> {
+pub fn decode<T: DeserializeOwned>(kind: EnvelopeKind, bytes: &[u8]) -> Result<T> {
     from_body(open(kind, bytes)?)
 }
 
 /// Returns the body of an envelope after checking format, kind, length and checksum.
-pub fn open(kind: Kind, bytes: &[u8]) -> Result<&[u8]> {
+pub fn open(kind: EnvelopeKind, bytes: &[u8]) -> Result<&[u8]> {
     let wrong = |what: &str| Err(Error::refused(format!("{kind:?}: {what}")));
-    let Some((header, body)) = bytes.split_at_checked(HEADER_BYTES) else {
+    let Some((header, body)) = bytes.split_at_checked(ENVELOPE_HEADER_BYTES) else {
         return wrong("shorter than its header");
     };
-    if header[0] != FORMAT {
+    if header[0] != FORMAT_VERSION {
         return wrong(&format!("format {} is not known here; it was written by another version", header[0]));
     }
     if header[1] != kind as u8 {
@@ -114,20 +114,20 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_of_an_envelope_is_refused() {
-        let whole = encode(Kind::Value, &("room", 812_u64)).unwrap();
-        assert_eq!(decode::<(String, u64)>(Kind::Value, &whole).unwrap(), ("room".to_owned(), 812));
+        let whole = encode(EnvelopeKind::Value, &("room", 812_u64)).unwrap();
+        assert_eq!(decode::<(String, u64)>(EnvelopeKind::Value, &whole).unwrap(), ("room".to_owned(), 812));
         for bit in 0..whole.len() * 8 {
             let mut damaged = whole.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode::<(String, u64)>(Kind::Value, &damaged).is_err(), "bit {bit}");
+            assert!(decode::<(String, u64)>(EnvelopeKind::Value, &damaged).is_err(), "bit {bit}");
         }
     }
 
     #[test]
     fn a_truncated_or_extended_envelope_is_refused() {
-        let whole = encode(Kind::Value, &7_u8).unwrap();
-        assert!((0..whole.len()).all(|n| decode::<u8>(Kind::Value, &whole[..n]).is_err()));
-        assert!(decode::<u8>(Kind::Value, &[&whole[..], &[0]].concat()).is_err());
+        let whole = encode(EnvelopeKind::Value, &7_u8).unwrap();
+        assert!((0..whole.len()).all(|n| decode::<u8>(EnvelopeKind::Value, &whole[..n]).is_err()));
+        assert!(decode::<u8>(EnvelopeKind::Value, &[&whole[..], &[0]].concat()).is_err());
         assert!(from_body::<u8>(&[7, 0]).is_err());
     }
 }

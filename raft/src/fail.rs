@@ -5,7 +5,7 @@
 //! abort nor return an I/O error without a closure at each call site.
 
 #[cfg(debug_assertions)]
-pub use armed::{POINTS, arm};
+pub use armed::{FAILPOINTS, arm};
 
 #[cfg(debug_assertions)]
 pub(crate) use armed::{io, point};
@@ -33,7 +33,7 @@ mod armed {
     use crate::error::{Error, Result};
 
     /// All points. `-before-` and `-after-` say on which side of the named step a point lies.
-    pub const POINTS: [&str; 13] = [
+    pub const FAILPOINTS: [&str; 13] = [
         "log-before-write",
         "log-after-write",
         "log-after-sync",
@@ -51,15 +51,15 @@ mod armed {
 
     type FailAction = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-    static ARMED_POINTS: Mutex<Option<HashMap<&str, (u64, FailAction)>>> = Mutex::new(None);
+    static ARMED_FAILPOINTS: Mutex<Option<HashMap<&str, (u64, FailAction)>>> = Mutex::new(None);
 
     /// Runs `act` once, when this process reaches the point `name` for the `nth` time from now on (1: the next time).
     ///
     /// # Panics
     /// If there is no such point.
     pub fn arm(name: &str, nth: u64, act: impl FnOnce() -> io::Result<()> + Send + 'static) {
-        let known = POINTS.into_iter().find(|known| *known == name).expect("a known point");
-        let mut armed = ARMED_POINTS.lock();
+        let known = FAILPOINTS.into_iter().find(|known| *known == name).expect("a known point");
+        let mut armed = ARMED_FAILPOINTS.lock();
         armed.get_or_insert_default().insert(known, (nth.max(1), Box::new(act)));
     }
 
@@ -70,8 +70,8 @@ mod armed {
 
     /// Like [`point`], for callers that need the kind of the I/O error.
     pub(crate) fn io(name: &'static str) -> io::Result<()> {
-        debug_assert!(POINTS.contains(&name), "{name} is not in the list");
-        let mut armed = ARMED_POINTS.lock();
+        debug_assert!(FAILPOINTS.contains(&name), "{name} is not in the list");
+        let mut armed = ARMED_FAILPOINTS.lock();
         let Some((left, _)) = armed.as_mut().and_then(|armed| armed.get_mut(name)) else { return Ok(()) };
         *left -= 1;
         if *left > 0 {

@@ -66,7 +66,7 @@ use crate::{
 };
 
 /// Byte that ends a text.
-const TERMINATOR: u8 = 0;
+const TEXT_TERMINATOR: u8 = 0;
 
 /// The tables, by the first byte of their keys.
 #[derive(Clone, Copy)]
@@ -131,9 +131,9 @@ impl TableKey {
 
     fn push_text(mut self, text: &str) -> Self {
         // Names, sids and the names of meta rows contain no zero byte.
-        debug_assert!(!text.as_bytes().contains(&TERMINATOR));
+        debug_assert!(!text.as_bytes().contains(&TEXT_TERMINATOR));
         self.0.extend_from_slice(text.as_bytes());
-        self.0.push(TERMINATOR);
+        self.0.push(TEXT_TERMINATOR);
         self
     }
 

@@ -19,7 +19,7 @@
 //! `supports(level::FEATURE)`: on [`State`](crate::state::State::supports) in `apply` and in reads, and on
 //! [`Store`](crate::Store::supports) everywhere else.
 //!
-//! The version of the peer protocol ([`crate::net::protocol::preamble::VERSIONS`]) is independent of this. Two nodes agree on it
+//! The version of the peer protocol ([`crate::net::protocol::preamble::PROTOCOL_VERSIONS`]) is independent of this. Two nodes agree on it
 //! for each connection.
 
 use serde::{Deserialize, Serialize};
@@ -158,16 +158,16 @@ pub fn common(announced: impl IntoIterator<Item = Option<Levels>>) -> Option<Lev
 mod tests {
     use super::*;
 
-    fn levels(min: Level, max: Level) -> Option<Levels> {
+    fn level_range(min: Level, max: Level) -> Option<Levels> {
         Some(Levels { min, max })
     }
 
     #[test]
     fn the_common_level_is_the_highest_that_all_have_announced() {
-        assert_eq!(common([levels(1, 1), levels(1, 2), levels(1, 3)]), Some(1));
-        assert_eq!(common([levels(1, 3), levels(2, 3)]), Some(3));
-        assert_eq!(common([levels(1, 3), None]), None, "a learner that has not started yet");
-        assert_eq!(common([levels(1, 1), levels(2, 3)]), None, "no level that both know");
+        assert_eq!(common([level_range(1, 1), level_range(1, 2), level_range(1, 3)]), Some(1));
+        assert_eq!(common([level_range(1, 3), level_range(2, 3)]), Some(3));
+        assert_eq!(common([level_range(1, 3), None]), None, "a learner that has not started yet");
+        assert_eq!(common([level_range(1, 1), level_range(2, 3)]), None, "no level that both know");
         assert_eq!(common([]), None);
     }
 

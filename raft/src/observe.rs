@@ -42,7 +42,7 @@ impl ObserverHandle {
     }
 
     /// Makes the log measure each sync.
-    pub fn measure_syncs(&self, options: wal::Options) -> wal::Options {
+    pub fn measure_syncs(&self, options: wal::WalOptions) -> wal::WalOptions {
         let (handle, sync) = (self.clone(), options.sync);
         let timed = move |file: &File| {
             let began = Instant::now();
@@ -50,6 +50,6 @@ impl ObserverHandle {
             handle.notify(Observation::Sync(began.elapsed()));
             done
         };
-        wal::Options { sync: Arc::new(timed), ..options }
+        wal::WalOptions { sync: Arc::new(timed), ..options }
     }
 }

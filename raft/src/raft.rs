@@ -14,15 +14,15 @@ pub type NodeId = u64;
 
 /// One encoded [`crate::command::Batch`]. See [`crate::codec`] for its envelope.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Payload(pub Bytes);
+pub struct BatchPayload(pub Bytes);
 
-impl fmt::Debug for Payload {
+impl fmt::Debug for BatchPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Payload({} bytes)", self.0.len())
     }
 }
 
-impl fmt::Display for Payload {
+impl fmt::Display for BatchPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
@@ -56,7 +56,7 @@ impl fmt::Display for EmptyResponse {
 openraft::declare_raft_types!(
     /// The types, chosen once.
     pub TypeConfig:
-        D = Payload,
+        D = BatchPayload,
         R = EmptyResponse,
         NodeId = NodeId,
         Node = Peer,
@@ -65,7 +65,7 @@ openraft::declare_raft_types!(
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>,
 );
 
-pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub type LogEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;

@@ -18,11 +18,11 @@ use std::{fs::File, io::Read, path::Path};
 pub use self::{
     pem::pem,
     secret::{secret_value, unquoted},
-    watcher::{Content, FileWatcher},
+    watcher::{FileContent, FileWatcher},
 };
 
 /// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const USER_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Shortest text that [`redacted_path`] may hide.
 const REDACTED_LEN_MIN: usize = 32;
 /// Byte-order mark that some editors put before a text.
@@ -35,9 +35,9 @@ pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     // Devices and pipes have no size that could be compared before.
-    let opened = File::open(file).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content));
+    let opened = File::open(file).and_then(|file| file.take(USER_FILE_BYTES_MAX + 1).read_to_end(&mut content));
     match opened {
-        Ok(_) if content.len() as u64 > FILE_BYTES_MAX => {
+        Ok(_) if content.len() as u64 > USER_FILE_BYTES_MAX => {
             Err("it has more than 1 MB: another file is probably meant".into())
         }
         Ok(_) => Ok(content),

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{Error, Result},
-    raft::{Entry, LogId, NodeId, Payload, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{LogEntry, LogId, NodeId, BatchPayload, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 
 type LeaderId = LeaderIdOf<TypeConfig>;
@@ -105,24 +105,24 @@ impl From<WireLogId> for LogId {
     }
 }
 
-impl From<&Entry> for WireEntry {
-    fn from(entry: &Entry) -> Self {
+impl From<&LogEntry> for WireEntry {
+    fn from(entry: &LogEntry) -> Self {
         let payload = match &entry.payload {
             EntryPayload::Blank => WirePayload::Blank,
-            EntryPayload::Normal(Payload(bytes)) => WirePayload::Normal(bytes.clone()),
+            EntryPayload::Normal(BatchPayload(bytes)) => WirePayload::Normal(bytes.clone()),
             EntryPayload::Membership(membership) => WirePayload::Membership(membership.into()),
         };
         Self { id: (&entry.log_id).into(), payload }
     }
 }
 
-impl TryFrom<WireEntry> for openraft::Entry<CommittedLeaderId, EntryPayload<Payload, NodeId, Peer>> {
+impl TryFrom<WireEntry> for openraft::Entry<CommittedLeaderId, EntryPayload<BatchPayload, NodeId, Peer>> {
     type Error = Error;
 
     fn try_from(wire: WireEntry) -> Result<Self> {
         let payload = match wire.payload {
             WirePayload::Blank => EntryPayload::Blank,
-            WirePayload::Normal(bytes) => EntryPayload::Normal(Payload(bytes)),
+            WirePayload::Normal(bytes) => EntryPayload::Normal(BatchPayload(bytes)),
             WirePayload::Membership(membership) => EntryPayload::Membership(membership.try_into()?),
         };
         Ok(Self::new(wire.id.into(), payload))
@@ -185,16 +185,16 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    const ID: WireLogId = WireLogId { term: 3, node: 0, index: 812 };
+    const SAMPLE_LOG_ID: WireLogId = WireLogId { term: 3, node: 0, index: 812 };
 
-    fn peer(name: &str) -> Peer {
+    fn sample_peer(name: &str) -> Peer {
         Peer { name: name.into(), addr: "127.0.0.1:1".into() }
     }
 
     fn assert_round_trip(payload: WirePayload) {
-        let wire = WireEntry { id: ID, payload };
+        let wire = WireEntry { id: SAMPLE_LOG_ID, payload };
         let read: WireEntry = codec::from_body(&codec::body(&wire).unwrap()).unwrap();
-        let entry = Entry::try_from(read).unwrap();
+        let entry = LogEntry::try_from(read).unwrap();
         assert_eq!(WireEntry::from(&entry), wire);
     }
 
@@ -202,7 +202,7 @@ mod tests {
     fn every_payload_round_trips() {
         let joint = WireMembership {
             voters: vec![vec![1, 2], vec![2, 3]],
-            nodes: vec![(1, peer("a")), (2, peer("b")), (3, peer("c")), (4, peer("learner"))],
+            nodes: vec![(1, sample_peer("a")), (2, sample_peer("b")), (3, sample_peer("c")), (4, sample_peer("learner"))],
         };
         assert_round_trip(WirePayload::Blank);
         assert_round_trip(WirePayload::Normal(Bytes::from_static(b"\0batch")));
@@ -214,22 +214,22 @@ mod tests {
     fn votes_and_snapshot_metas_round_trip() {
         let vote = WireVote { term: 9, node: 4, committed: true };
         assert_eq!(WireVote::from(&Vote::from(vote)), vote);
-        let membership = WireMembership { voters: vec![vec![1]], nodes: vec![(1, peer("a"))] };
-        let meta = WireSnapshotMeta { last: Some(ID), membership: WireStoredMembership { id: Some(ID), membership } };
+        let membership = WireMembership { voters: vec![vec![1]], nodes: vec![(1, sample_peer("a"))] };
+        let meta = WireSnapshotMeta { last: Some(SAMPLE_LOG_ID), membership: WireStoredMembership { id: Some(SAMPLE_LOG_ID), membership } };
         assert_eq!(WireSnapshotMeta::from(&SnapshotMeta::try_from(meta.clone()).unwrap()), meta);
     }
 
     #[test]
     fn a_voter_without_an_address_is_refused() {
-        let wire = WireMembership { voters: vec![vec![1, 2]], nodes: vec![(1, peer("a"))] };
+        let wire = WireMembership { voters: vec![vec![1, 2]], nodes: vec![(1, sample_peer("a"))] };
         assert!(Membership::try_from(wire).is_err());
     }
 
     /// These bytes are on disks. A change of them needs a new kind.
     #[test]
     fn the_bytes_of_an_entry_stay_as_they_are() {
-        let id = WireLogId { node: 7, ..ID };
-        assert_eq!(LogId::from(id), LogId::from(ID), "the leader's id is ignored");
+        let id = WireLogId { node: 7, ..SAMPLE_LOG_ID };
+        assert_eq!(LogId::from(id), LogId::from(SAMPLE_LOG_ID), "the leader's id is ignored");
         let wire = WireEntry { id, payload: WirePayload::Normal(Bytes::from_static(b"hi")) };
         assert_eq!(codec::body(&wire).unwrap(), [3, 7, 251, 3, 44, 1, 2, b'h', b'i']);
     }

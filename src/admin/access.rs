@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Name in the audit log of a caller that needed no token.
-const NO_TOKEN_NAME: &str = "(no token)";
+const TOKENLESS_CALLER_NAME: &str = "(no token)";
 
 /// Sender of a request.
 #[derive(Clone)]
@@ -66,16 +66,16 @@ impl Caller {
     fn name(&self) -> &str {
         match self {
             Self::Operator(operator) => &operator.name,
-            Self::Local | Self::Unauthenticated => NO_TOKEN_NAME,
+            Self::Local | Self::Unauthenticated => TOKENLESS_CALLER_NAME,
         }
     }
 }
 
 /// Middleware that checks every request before its handler runs, also a request whose path matches no route.
-pub async fn authorize(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
+pub async fn authorize_request(State(node): State<Arc<Node>>, mut request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let needed = routes::required_role(request.method(), path);
-    let origin = dashboard::origin_in_cluster(&node, request.headers());
+    let origin = dashboard::cluster_page_origin(&node, request.headers());
     let caller = match identify_caller(&node, &request, origin.is_some()) {
         Ok(caller) => caller,
         Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
@@ -111,7 +111,7 @@ pub async fn authorize(State(node): State<Arc<Node>>, mut request: Request, next
 /// Identifies the sender of a request. `is_page` is true if the sender is a page of this cluster's dashboard.
 fn identify_caller(node: &Node, request: &Request, is_page: bool) -> Result<Caller, &'static str> {
     if !node.operators.is_token_required() {
-        return loopback_guard::check_request(request.uri(), request.headers(), is_page).map(|()| Caller::Local);
+        return loopback_guard::check_local_request(request.uri(), request.headers(), is_page).map(|()| Caller::Local);
     }
     let operator = bearer_token(request.headers()).and_then(|token| node.operators.find(token));
     Ok(operator.map_or(Caller::Unauthenticated, Caller::Operator))

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::node::Node;
 
-const MEDIA_TYPE: &str = "application/octet-stream";
+const BACKUP_MEDIA_TYPE: &str = "application/octet-stream";
 
 /// Response with the backup file.
 pub struct BackupResponse(Response);
@@ -30,7 +30,7 @@ impl IntoResponse for BackupResponse {
 
 impl HandlerResponse for BackupResponse {
     fn content(_: &mut SchemaGenerator) -> ContentSpec {
-        ContentSpec { media_type: MEDIA_TYPE, schema: None, example: None }
+        ContentSpec { media_type: BACKUP_MEDIA_TYPE, schema: None, example: None }
     }
 }
 
@@ -47,7 +47,7 @@ pub async fn download_backup(
     let about = &taken.about;
     tracing::info!(position = %about.position, messages = about.counts.messages, "a backup is sent");
     let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
-    let body = streaming_body::from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
-    let headers = [(CONTENT_TYPE, MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
+    let body = streaming_body::body_from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
+    let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
     Ok(BackupResponse((headers, body).into_response()))
 }

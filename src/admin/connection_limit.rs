@@ -7,21 +7,21 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// Largest number of open connections. One more evicts the connection that has been idle for longest.
-const CONNECTIONS_MAX: usize = 256;
+const ADMIN_CONNECTIONS_MAX: usize = 256;
 
 /// All open connections. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct AdminConnections(Arc<Mutex<ConnectionTable>>);
+pub struct AdminConnections(Arc<Mutex<AdminConnectionTable>>);
 
 #[derive(Debug, Default)]
-struct ConnectionTable {
+struct AdminConnectionTable {
     /// Counter that orders connections and requests.
     sequence: u64,
-    open: Vec<ConnectionEntry>,
+    open: Vec<AdminConnectionEntry>,
 }
 
 #[derive(Debug)]
-struct ConnectionEntry {
+struct AdminConnectionEntry {
     id: u64,
     /// Sequence number of its last request, or of the connection itself before the first request.
     last_active: u64,
@@ -30,7 +30,7 @@ struct ConnectionEntry {
 
 /// Registration of an open connection, which is removed on drop.
 #[derive(Debug)]
-pub struct ConnectionGuard {
+pub struct AdminConnectionGuard {
     connections: AdminConnections,
     id: u64,
     /// Cancelled when the connection is evicted: it has to close as soon as its current response is sent.
@@ -38,9 +38,9 @@ pub struct ConnectionGuard {
 }
 
 impl AdminConnections {
-    pub fn register(&self) -> ConnectionGuard {
+    pub fn register(&self) -> AdminConnectionGuard {
         let mut all = self.0.lock();
-        if all.open.len() >= CONNECTIONS_MAX {
+        if all.open.len() >= ADMIN_CONNECTIONS_MAX {
             // An evicted connection stays open while it still sends a response, so it is skipped and the next one is
             // evicted.
             let idlest = all
@@ -51,19 +51,19 @@ impl AdminConnections {
             idlest.inspect(|connection| connection.evicted.cancel());
         }
         let (id, evicted) = (all.next_sequence(), CancellationToken::new());
-        all.open.push(ConnectionEntry { id, last_active: id, evicted: evicted.clone() });
-        ConnectionGuard { connections: self.clone(), id, evicted }
+        all.open.push(AdminConnectionEntry { id, last_active: id, evicted: evicted.clone() });
+        AdminConnectionGuard { connections: self.clone(), id, evicted }
     }
 }
 
-impl ConnectionTable {
+impl AdminConnectionTable {
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 }
 
-impl ConnectionGuard {
+impl AdminConnectionGuard {
     /// Records a request on this connection.
     pub fn record_request(&self) {
         let mut all = self.connections.0.lock();
@@ -75,7 +75,7 @@ impl ConnectionGuard {
     }
 }
 
-impl Drop for ConnectionGuard {
+impl Drop for AdminConnectionGuard {
     fn drop(&mut self) {
         self.connections.0.lock().open.retain(|connection| connection.id != self.id);
     }
@@ -88,11 +88,11 @@ mod tests {
     #[test]
     fn longest_idle_connection_is_evicted() {
         let connections = AdminConnections::default();
-        let mut all: Vec<ConnectionGuard> = (0..CONNECTIONS_MAX).map(|_| connections.register()).collect();
+        let mut all: Vec<AdminConnectionGuard> = (0..ADMIN_CONNECTIONS_MAX).map(|_| connections.register()).collect();
         all[0].record_request();
         let late = connections.register();
         let closed =
-            |all: &[ConnectionGuard]| all.iter().filter(|connection| connection.evicted.is_cancelled()).count();
+            |all: &[AdminConnectionGuard]| all.iter().filter(|connection| connection.evicted.is_cancelled()).count();
         assert!(all[1].evicted.is_cancelled() && closed(&all) == 1);
         all.remove(1);
         assert!(!late.evicted.is_cancelled());

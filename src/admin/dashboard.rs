@@ -13,14 +13,14 @@ use super::typed_handler::HtmlResponse;
 use crate::{node::Node, web::dashboard};
 
 /// `GET /`
-pub async fn dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
+pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
     let addresses = admin_addresses(&node);
     // The content security policy gets only plain addresses: other characters could end it, and browsers do not accept
     // IPv6 in it.
     let is_plain =
         |address: &&String| address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':'));
     let others: Vec<&str> = addresses.iter().filter(is_plain).map(String::as_str).collect();
-    HtmlResponse(dashboard::PAGE.response(&others.join(" ")))
+    HtmlResponse(dashboard::DASHBOARD_PAGE.response(&others.join(" ")))
 }
 
 /// Admin addresses of the cluster's nodes, as operators reach them.
@@ -30,7 +30,7 @@ fn admin_addresses(node: &Node) -> Vec<String> {
 }
 
 /// The origin of the page that sends this request, if the page comes from an admin address of this cluster.
-pub fn origin_in_cluster(node: &Node, headers: &HeaderMap) -> Option<HeaderValue> {
+pub fn cluster_page_origin(node: &Node, headers: &HeaderMap) -> Option<HeaderValue> {
     let mut origins = headers.get_all(header::ORIGIN).iter();
     let origin = origins.next().filter(|_| origins.next().is_none())?;
     let address = origin_address(origin.to_str().ok()?, node.config.admin_tls.cert.is_some())?;

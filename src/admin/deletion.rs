@@ -15,7 +15,7 @@ use serde::Serialize;
 use tokio::task::yield_now;
 
 use super::{
-    mutation::{Done, execute_command},
+    mutation::{MutationResponse, execute_command},
     request_response::{AdminFailure, NameInPath, QueryParams},
     user_actions,
 };
@@ -28,7 +28,8 @@ const RETAINED_COPIES_NOTE: &str = "The log and the snapshots of each node still
                        (POST /v1/snapshot). Backups keep them.";
 
 #[derive(Serialize, JsonSchema)]
-pub struct RoomDeleted {
+#[schemars(rename = "RoomDeleted")]
+pub struct DeleteRoomResponse {
     /// Number of members that the room had.
     members: u64,
     note: &'static str,
@@ -39,17 +40,18 @@ pub async fn delete_room(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
     params: QueryParams,
-) -> Result<Done<RoomDeleted>, AdminFailure> {
+) -> Result<MutationResponse<DeleteRoomResponse>, AdminFailure> {
     let ns = params.served_ns(&node)?;
     let room = user_actions::resolve_room(&node, &ns, &name)?;
     node.store.linearizable().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
     let members = node.store.read(|state| state.room(&ns, &room)).map_or(0, |record| record.members);
     repeat_until_finished(&node, Command::DeleteRoom { ns, room }).await?;
-    Ok(Done::new(RoomDeleted { members, note: RETAINED_COPIES_NOTE }))
+    Ok(MutationResponse::new(DeleteRoomResponse { members, note: RETAINED_COPIES_NOTE }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct UserDeleted {
+#[schemars(rename = "UserDeleted")]
+pub struct DeleteUserResponse {
     /// Number of sessions that were ended.
     sessions: usize,
     /// Number of rooms that the user was a member of.
@@ -63,7 +65,7 @@ pub struct UserDeleted {
 pub async fn delete_user(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
-) -> Result<Done<UserDeleted>, AdminFailure> {
+) -> Result<MutationResponse<DeleteUserResponse>, AdminFailure> {
     let user = user_actions::resolve_user(&node, &name)?;
     let sessions = user_actions::sessions_of_user(&node, &user).await?.len();
     let rooms = node.store.read(|state| state.namespaces().iter().map(|ns| state.rooms_of_user(ns, &user).len()).sum());
@@ -88,7 +90,7 @@ pub async fn delete_user(
     if sessions + rooms + entries + reactions.await? == 0 {
         return Err(AdminFailure::not_found("nothing is stored for this user"));
     }
-    Ok(Done::new(UserDeleted { sessions, rooms, messages, note: RETAINED_COPIES_NOTE }))
+    Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: RETAINED_COPIES_NOTE }))
 }
 
 /// Repeats a command until nothing is left for it to do.

@@ -8,7 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Deploy {
+#[schemars(rename = "Deploy")]
+pub struct DeploySummary {
     /// Names of the nodes in the order of their restarts.
     nodes: Vec<String>,
     /// Start time, in milliseconds since the Unix epoch.
@@ -22,18 +23,18 @@ pub struct Deploy {
     lost: u64,
     away: u64,
     /// Time without a connection. `null` if no client had to wait.
-    gap_ms: Option<Gap>,
+    gap_ms: Option<DeployGapPercentiles>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "GapMs")]
-struct Gap {
+struct DeployGapPercentiles {
     p50: u64,
     p99: u64,
     max: u64,
 }
 
-impl Deploy {
+impl DeploySummary {
     pub fn of(state: &State) -> Option<Self> {
         let deploy = state.last_deploy()?;
         // Nodes that were removed since have no name any more, as after a recovery from a lost majority.
@@ -54,6 +55,6 @@ impl Deploy {
     }
 }
 
-fn gap_percentiles(deploy: &state::Deploy) -> Option<Gap> {
-    Some(Gap { p50: deploy.gap_ms(50)?, p99: deploy.gap_ms(99)?, max: deploy.longest_ms? })
+fn gap_percentiles(deploy: &state::Deploy) -> Option<DeployGapPercentiles> {
+    Some(DeployGapPercentiles { p50: deploy.gap_ms(50)?, p99: deploy.gap_ms(99)?, max: deploy.longest_ms? })
 }

@@ -5,28 +5,28 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use super::{
-    mutation::{Done, JsonBody, RequestBody},
-    request_response::{AdminFailure, require_served},
+    mutation::{MutationResponse, JsonBody, RequestBody},
+    request_response::{AdminFailure, require_served_namespace},
 };
 use crate::{
-    chat::external::emit::{Emit, Emitted},
+    chat::external::emit::{EmitRequest, EmitResponse},
     node::Node,
 };
 
 /// Largest request body. A socket's queue would not hold more anyway.
-pub const BODY_BYTES_MAX: usize = 1 << 20;
+pub const EMIT_BODY_BYTES_MAX: usize = 1 << 20;
 
-impl RequestBody for Emit {
+impl RequestBody for EmitRequest {
     const EXAMPLE: &'static str = r#"{ "rooms": ["lobby"], "event": "notice", "args": [{ "in": 60 }] }"#;
 }
 
 /// `POST /v1/emit`: responds with the number of sockets that the event was sent to, and the nodes that did not respond.
-pub async fn emit(
+pub async fn emit_event(
     State(node): State<Arc<Node>>,
-    JsonBody(emit): JsonBody<Emit>,
-) -> Result<Done<Emitted>, AdminFailure> {
+    JsonBody(emit): JsonBody<EmitRequest>,
+) -> Result<MutationResponse<EmitResponse>, AdminFailure> {
     // An invalid request is refused before its namespace is checked.
     emit.check()?;
-    require_served(&node, emit.ns())?;
-    Ok(Done::new(emit.send(&node.chat).await?))
+    require_served_namespace(&node, emit.ns())?;
+    Ok(MutationResponse::new(emit.send(&node.chat).await?))
 }

@@ -24,10 +24,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::{ServiceExt, service_fn};
 
 use super::{
-    connection_limit::{AdminConnections, ConnectionGuard},
+    connection_limit::{AdminConnections, AdminConnectionGuard},
     routes,
 };
-use crate::{node::Node, tls::Tls};
+use crate::{node::Node, tls::PortTls};
 
 /// Timeout from the start of a connection, or the end of a response, to the end of the next request's header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,11 +35,11 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves until `token` is cancelled.
-pub async fn serve(listener: TcpListener, tls: Option<Tls>, node: Arc<Node>, token: CancellationToken) {
+pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, token: CancellationToken) {
     let routes = routes(node);
     let connections = AdminConnections::default();
     let tasks = TaskTracker::new();
-    while let Some((tcp, from)) = token.run_until_cancelled(accept(&listener)).await {
+    while let Some((tcp, from)) = token.run_until_cancelled(accept_connection(&listener)).await {
         // Each request carries its caller's address, for the audit log.
         let routes = routes.clone().layer(Extension(ConnectInfo(from)));
         tasks.spawn(handshake_and_serve(tcp, tls.clone(), routes, connections.register(), token.clone()));
@@ -48,7 +48,7 @@ pub async fn serve(listener: TcpListener, tls: Option<Tls>, node: Arc<Node>, tok
     tasks.wait().await;
 }
 
-async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+async fn accept_connection(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
@@ -62,9 +62,9 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 
 async fn handshake_and_serve(
     tcp: TcpStream,
-    tls: Option<Tls>,
+    tls: Option<PortTls>,
     routes: Router,
-    guard: ConnectionGuard,
+    guard: AdminConnectionGuard,
     token: CancellationToken,
 ) {
     let Some(tls) = tls else { return serve_connection(tcp, routes, guard, token).await };
@@ -80,7 +80,7 @@ async fn handshake_and_serve(
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
-    guard: ConnectionGuard,
+    guard: AdminConnectionGuard,
     token: CancellationToken,
 ) {
     let service = service_fn(|request| {

@@ -10,14 +10,14 @@ use http::{HeaderMap, Uri, header};
 
 /// Refuses a request that may come from another site, and returns the reason. `is_page` is true if its origin is a node
 /// of this cluster.
-pub fn check_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'static str> {
+pub fn check_local_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'static str> {
     let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default());
     let named = uri.authority().map(http::uri::Authority::as_str);
     let hosts: Vec<&str> = text(header::HOST).chain(named).collect();
     if hosts.is_empty() || !hosts.iter().all(|host| is_loopback(host)) {
         return Err("without a token the admin port needs a loopback name as Host: 127.0.0.1, [::1] or localhost");
     }
-    if is_page && text(header::ORIGIN).all(|origin| authority(origin).is_some_and(is_loopback)) {
+    if is_page && text(header::ORIGIN).all(|origin| origin_authority(origin).is_some_and(is_loopback)) {
         return Ok(());
     }
     if !text(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
@@ -32,10 +32,10 @@ pub fn check_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<()
 /// True if the page was served by this port: its origin then equals the `Host`. Pages from other ports of this machine
 /// are foreign too.
 fn is_same_origin(origin: &str, hosts: &[&str]) -> bool {
-    authority(origin).is_some_and(|authority| hosts.iter().all(|host| host.eq_ignore_ascii_case(authority)))
+    origin_authority(origin).is_some_and(|authority| hosts.iter().all(|host| host.eq_ignore_ascii_case(authority)))
 }
 
-fn authority(origin: &str) -> Option<&str> {
+fn origin_authority(origin: &str) -> Option<&str> {
     origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))
 }
 
@@ -60,15 +60,15 @@ fn is_loopback(authority: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn is_allowed(uri: &str, headers: &[(&'static str, &str)]) -> bool {
-        is_allowed_for(uri, headers, false)
+    fn passes_guard(uri: &str, headers: &[(&'static str, &str)]) -> bool {
+        passes_guard_as_page(uri, headers, false)
     }
 
-    fn is_allowed_for(uri: &str, headers: &[(&'static str, &str)], is_page: bool) -> bool {
+    fn passes_guard_as_page(uri: &str, headers: &[(&'static str, &str)], is_page: bool) -> bool {
         let headers = headers.iter().map(|(name, value)| {
             (header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"))
         });
-        check_request(
+        check_local_request(
             &uri.parse().expect("a URI"),
             &headers.fold(HeaderMap::new(), |mut map, (name, value)| {
                 map.append(name, value);
@@ -83,7 +83,7 @@ mod tests {
     fn only_a_loopback_host_is_admitted() {
         for good in ["localhost", "LOCALHOST:3100", "127.0.0.1", "127.0.0.1:3100", "127.9.9.9:1", "[::1]", "[::1]:3100"]
         {
-            assert!(is_allowed("/", &[("host", good)]), "{good}");
+            assert!(passes_guard("/", &[("host", good)]), "{good}");
         }
         let bad = [
             "",
@@ -104,11 +104,11 @@ mod tests {
             "é",
         ];
         for bad in bad {
-            assert!(!is_allowed("/", &[("host", bad)]), "{bad}");
+            assert!(!passes_guard("/", &[("host", bad)]), "{bad}");
         }
-        assert!(!is_allowed("/", &[]), "a request must name its host");
-        assert!(!is_allowed("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
-        assert!(!is_allowed("http://moim.example/", &[("host", "localhost")]), "also the one in the request line");
+        assert!(!passes_guard("/", &[]), "a request must name its host");
+        assert!(!passes_guard("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
+        assert!(!passes_guard("http://moim.example/", &[("host", "localhost")]), "also the one in the request line");
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
             ("localhost", "https://LOCALHOST"),
             ("[::1]:8080", "http://[::1]:8080"),
         ] {
-            assert!(is_allowed("/", &[("host", good), ("origin", origin)]), "{origin}");
+            assert!(passes_guard("/", &[("host", good), ("origin", origin)]), "{origin}");
         }
         let bad = [
             "null",
@@ -135,16 +135,16 @@ mod tests {
             "http://localhost:3100",
         ];
         for bad in bad {
-            assert!(!is_allowed("/", &[host, ("origin", bad)]), "{bad}");
+            assert!(!passes_guard("/", &[host, ("origin", bad)]), "{bad}");
         }
         for (site, good) in [("same-origin", true), ("same-site", true), ("none", true), ("cross-site", false)] {
-            assert_eq!(is_allowed("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
+            assert_eq!(passes_guard("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
         }
     }
     #[test]
     fn dashboard_of_this_cluster_is_admitted_only_from_loopback() {
         let page = |host, origin| {
-            is_allowed_for("/", &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")], true)
+            passes_guard_as_page("/", &[("host", host), ("origin", origin), ("sec-fetch-site", "cross-site")], true)
         };
         assert!(page("127.0.0.1:3100", "http://127.0.0.2:3100"));
         assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name may lead anywhere");

@@ -12,22 +12,23 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    mutation::{Done, JsonBody, Nothing, RequestBody, execute_command},
+    mutation::{MutationResponse, JsonBody, NoData, RequestBody, execute_command},
     request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest},
     room_queries::ReadResult,
     user_actions::{resolve_room, resolve_user},
 };
 use crate::{
     chat::{
-        external::post::ExternalMessage,
-        wire::{names::SentName, refusal::ChatRefusal},
+        external::post_message::ExternalMessage,
+        wire::{names::UncheckedName, refusal::ChatRefusal},
     },
     node::Node,
 };
 
 #[derive(Serialize, JsonSchema)]
-pub struct History {
-    messages: Vec<Entry>,
+#[schemars(rename = "History")]
+pub struct HistoryResponse {
+    messages: Vec<HistoryEntry>,
     /// True if there are more entries in the direction of the request.
     more: bool,
     /// Value for the next request: its `after` if this request had `after`, otherwise its `before`.
@@ -37,7 +38,8 @@ pub struct History {
 
 /// An entry of a room: a message, a join or leave, or the record that a message was deleted.
 #[derive(Serialize, JsonSchema)]
-pub struct Entry {
+#[schemars(rename = "Entry")]
+pub struct HistoryEntry {
     id: String,
     /// Time in milliseconds since the Unix epoch.
     at: Stamp,
@@ -63,12 +65,12 @@ pub struct Entry {
     reactions: Option<BTreeMap<String, u64>>,
 }
 
-fn with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: RoomEntry) -> (RoomEntry, Reactions) {
+fn entry_with_reactions(state: &Replicated, ns: &Namespace, room: &Room, entry: RoomEntry) -> (RoomEntry, Reactions) {
     let reactions = state.reactions(ns, room, &entry, None);
     (entry, reactions)
 }
 
-impl From<(RoomEntry, Reactions)> for Entry {
+impl From<(RoomEntry, Reactions)> for HistoryEntry {
     fn from((entry, Reactions { counts, .. }): (RoomEntry, Reactions)) -> Self {
         let (what, deleted) = match entry.what {
             EntryBody::Message { .. } | EntryBody::Object { .. } | EntryBody::Changed { .. } => ("message", None),
@@ -76,13 +78,13 @@ impl From<(RoomEntry, Reactions)> for Entry {
             EntryBody::Left => ("left", None),
             EntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
         };
-        let said = entry.what.message();
+        let message_body = entry.what.message();
         let json = |text: String| RawValue::from_string(text).ok();
-        let fields = said.filter(|said| !said.fields.is_empty()).and_then(|said| json(format!("{{{}}}", said.fields)));
+        let fields = message_body.filter(|message_body| !message_body.fields.is_empty()).and_then(|message_body| json(format!("{{{}}}", message_body.fields)));
         Self {
-            text: said.and_then(|said| json(said.text.to_owned())),
+            text: message_body.and_then(|message_body| json(message_body.text.to_owned())),
             fields,
-            mid: said.and_then(|said| said.mid).map(str::to_owned),
+            mid: message_body.and_then(|message_body| message_body.mid).map(str::to_owned),
             id: entry.position.to_string(),
             at: entry.at,
             user: Some(entry.user).filter(|user| *user != User::SERVER),
@@ -95,43 +97,44 @@ impl From<(RoomEntry, Reactions)> for Entry {
 }
 
 /// Expected format of a message's id, for error messages.
-const ID_FORMAT: &str = "the id of a message";
+const MESSAGE_ID_FORMAT: &str = "the id of a message";
 
 /// `GET /v1/rooms/{room}/messages?ns=&before=&after=&limit=`: the room's history, oldest first, including joins and
 /// leaves.
-pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<History> {
+pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<HistoryResponse> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
     let id = |text: &str| text.parse::<Position>().ok();
-    let (after, before) = (read.params.parsed("after", ID_FORMAT, id)?, read.params.parsed("before", ID_FORMAT, id)?);
+    let (after, before) = (read.params.parse_value("after", MESSAGE_ID_FORMAT, id)?, read.params.parse_value("before", MESSAGE_ID_FORMAT, id)?);
     let entries = read.read_or_not_found("room", |state| {
         let room = state.resolve_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
         let (entries, more) = state.history(&ns, &room, after, before, limit, EntryKind::Any);
-        Some((entries.into_iter().map(|entry| with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(), more))
+        Some((entries.into_iter().map(|entry| entry_with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(), more))
     })?;
     Ok(entries.map(|(entries, more)| {
         let end = if after.is_some() { entries.last() } else { entries.first() };
         let next = end.filter(|_| more).map(|(entry, _)| entry.position.to_string());
-        History { messages: entries.into_iter().map(Entry::from).collect(), more, next }
+        HistoryResponse { messages: entries.into_iter().map(HistoryEntry::from).collect(), more, next }
     }))
 }
 
 /// `GET /v1/rooms/{room}/messages/{id}?ns=`
-pub async fn get_message(NameInPath((name, id)): NameInPath<(String, String)>, read: ReadRequest) -> ReadResult<Entry> {
+pub async fn get_message(NameInPath((name, id)): NameInPath<(String, String)>, read: ReadRequest) -> ReadResult<HistoryEntry> {
     let (ns, id) = (read.ns()?, parse_message_id(&id)?);
     let room = resolve_room(&read.node, &ns, &name)?;
     Ok(read
-        .read_or_not_found("message", |state| Some(with_reactions(state, &ns, &room, state.message(&ns, &room, id)?)))?
-        .map(Entry::from))
+        .read_or_not_found("message", |state| Some(entry_with_reactions(state, &ns, &room, state.message(&ns, &room, id)?)))?
+        .map(HistoryEntry::from))
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Post {
+#[schemars(rename = "Post")]
+pub struct PostMessageRequest {
     /// Any JSON, delivered unchanged.
     text: Box<RawValue>,
     /// Sender, who need not be a member. If it is missing, the message comes from the server, and its `user` is `null`.
-    user: Option<SentName>,
+    user: Option<UncheckedName>,
     /// Object with other members of the message, which are delivered beside its text.
     fields: Option<Box<RawValue>>,
     /// Idempotency key of up to 64 characters, unique for the sender. A retry with the same `mid` makes no second
@@ -139,12 +142,13 @@ pub struct Post {
     mid: Option<String>,
 }
 
-impl RequestBody for Post {
+impl RequestBody for PostMessageRequest {
     const EXAMPLE: &'static str = r#"{ "text": "We restart at noon.", "mid": "3f2a" }"#;
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct PostMade {
+#[schemars(rename = "PostMade")]
+pub struct PostMessageResponse {
     id: String,
     /// Time in milliseconds since the Unix epoch.
     at: Stamp,
@@ -155,17 +159,17 @@ pub async fn post_message(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
     params: QueryParams,
-    JsonBody(body): JsonBody<Post>,
-) -> Result<Done<PostMade>, AdminFailure> {
+    JsonBody(body): JsonBody<PostMessageRequest>,
+) -> Result<MutationResponse<PostMessageResponse>, AdminFailure> {
     let ns = params.served_ns(&node)?;
     let room = resolve_room(&node, &ns, &name)?;
-    let user = body.user.map_or(Ok(User::SERVER), |SentName(name)| resolve_user(&node, &name))?;
+    let user = body.user.map_or(Ok(User::SERVER), |UncheckedName(name)| resolve_user(&node, &name))?;
     let detail = format!("user: {}", user.name().unwrap_or("(server)"));
     let fields = body.fields.as_deref().map(RawValue::get);
     let posted = ExternalMessage { ns, room, user, text: body.text.get(), fields, mid: body.mid };
     let command = posted.into_command(node.chat.settings.text_bytes_max)?;
     let (position, at) = node.chat.post_message(command, "(admin port)").await?;
-    Ok(Done::new(PostMade { id: position.to_string(), at }).with_detail(detail))
+    Ok(MutationResponse::new(PostMessageResponse { id: position.to_string(), at }).with_detail(detail))
 }
 
 impl From<ChatRefusal> for AdminFailure {
@@ -184,7 +188,7 @@ pub async fn delete_message(
     State(node): State<Arc<Node>>,
     NameInPath((name, id)): NameInPath<(String, String)>,
     params: QueryParams,
-) -> Result<Done, AdminFailure> {
+) -> Result<MutationResponse, AdminFailure> {
     let (ns, id) = (params.served_ns(&node)?, parse_message_id(&id)?);
     let room = resolve_room(&node, &ns, &name)?;
     // The same id may be that of a join, which this command would delete too.
@@ -193,7 +197,7 @@ pub async fn delete_message(
         return Err(AdminFailure::not_found("there is no such message"));
     }
     execute_command(&node, Command::DeleteEntries { ns, room, entries: vec![id] }).await?;
-    Ok(Done::new(Nothing {}))
+    Ok(MutationResponse::new(NoData {}))
 }
 
 fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {

@@ -14,7 +14,7 @@ mod dashboard;
 mod deletion;
 mod deploy_summary;
 mod emit;
-mod events;
+mod event_stream;
 mod listener;
 mod loopback_guard;
 mod messages;
@@ -23,7 +23,7 @@ mod node_actions;
 mod nodes;
 mod openapi;
 mod path_rewrite;
-mod peer;
+mod peer_requests;
 mod query_guard;
 mod request_response;
 mod room_queries;
@@ -42,7 +42,7 @@ mod user_actions;
 #[doc(hidden)]
 pub use self::{
     listener::serve,
-    peer::respond_to_peer,
+    peer_requests::respond_to_peer,
     routes::{ROUTES, Route},
     timeline::record_timeline,
 };
@@ -50,4 +50,4 @@ pub use self::{
 pub use crate::auth::operators::{Operator, Operators, Role};
 
 // `serve` builds the router by this name.
-use self::routes::router as routes;
+use self::routes::admin_router as routes;

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::request_response::AdminFailure;
-use crate::{chat::external::change::ChangeError, node::Node};
+use crate::{chat::external::commit_change::ChangeError, node::Node};
 
 /// Type of a request's body.
 pub trait RequestBody: DeserializeOwned + JsonSchema {
@@ -51,7 +51,8 @@ pub struct AuditDetail(pub String);
 
 /// Response to a successful change: `{ ok: true, … }`.
 #[derive(Serialize, JsonSchema)]
-pub struct Done<T = Nothing> {
+#[schemars(rename = "Done")]
+pub struct MutationResponse<T = NoData> {
     /// Always true: an error has another form.
     ok: bool,
     #[serde(flatten)]
@@ -62,9 +63,10 @@ pub struct Done<T = Nothing> {
 
 /// No further data.
 #[derive(Serialize, JsonSchema)]
-pub struct Nothing {}
+#[schemars(rename = "Nothing")]
+pub struct NoData {}
 
-impl<T> Done<T> {
+impl<T> MutationResponse<T> {
     pub fn new(data: T) -> Self {
         Self { ok: true, data, detail: String::new() }
     }
@@ -75,7 +77,7 @@ impl<T> Done<T> {
     }
 }
 
-impl<T: Serialize> IntoResponse for Done<T> {
+impl<T: Serialize> IntoResponse for MutationResponse<T> {
     fn into_response(mut self) -> Response {
         let detail = AuditDetail(std::mem::take(&mut self.detail));
         (Extension(detail), Json(self)).into_response()
@@ -83,7 +85,7 @@ impl<T: Serialize> IntoResponse for Done<T> {
 }
 
 /// Refuses a change that would not be safe or has no target.
-pub fn refused(why: impl Into<String>) -> AdminFailure {
+pub fn refused_change(why: impl Into<String>) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "refused", why)
 }
 
@@ -99,7 +101,7 @@ impl From<ChangeError> for AdminFailure {
         match why {
             ChangeError::Refused(Refusal::NotFound) => Self::not_found(message),
             ChangeError::Refused(Refusal::MidReused) => Self::new(StatusCode::CONFLICT, "mid_reused", message),
-            ChangeError::Refused(_) | ChangeError::NotKnown(_) => refused(message),
+            ChangeError::Refused(_) | ChangeError::NotKnown(_) => refused_change(message),
             ChangeError::Unavailable(_) => Self::unavailable(message),
         }
     }

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    mutation::{Done, JsonBody, Nothing, RequestBody, refused},
-    peer::{self, NodeReport},
+    mutation::{MutationResponse, JsonBody, NoData, RequestBody, refused_change},
+    peer_requests::{self, NodeReport},
     request_response::{AdminFailure, NameInPath, QueryParams},
 };
 use crate::{
@@ -33,18 +33,18 @@ use crate::{
 const DRAIN_COMMIT_TIMEOUT: Duration = Duration::from_millis(1400);
 /// Timeout for a restarted node to release its drain token. The node does that soon after it is ready.
 const TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `POST /v1/drain?force=`
-pub async fn drain(State(node): State<Arc<Node>>, params: QueryParams) -> Result<Done, AdminFailure> {
+pub async fn drain_this_node(State(node): State<Arc<Node>>, params: QueryParams) -> Result<MutationResponse, AdminFailure> {
     let me = node.store.node();
-    request_action(&node, me, PeerRequest::Drain { force: params.flag("force")? }).await
+    request_node_action(&node, me, PeerRequest::Drain { force: params.flag("force")? }).await
 }
 
 /// `POST /v1/undrain`
-pub async fn undrain(State(node): State<Arc<Node>>) -> Result<Done, AdminFailure> {
+pub async fn undrain_this_node(State(node): State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
     let me = node.store.node();
-    request_action(&node, me, PeerRequest::Undrain).await
+    request_node_action(&node, me, PeerRequest::Undrain).await
 }
 
 /// `POST /v1/nodes/{name}/drain?force=`
@@ -52,15 +52,15 @@ pub async fn drain_node(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
     params: QueryParams,
-) -> Result<Done, AdminFailure> {
+) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_action(&node, id, PeerRequest::Drain { force: params.flag("force")? }).await
+    request_node_action(&node, id, PeerRequest::Drain { force: params.flag("force")? }).await
 }
 
 /// `POST /v1/nodes/{name}/undrain`
-pub async fn undrain_node(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<Done, AdminFailure> {
+pub async fn undrain_node(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_action(&node, id, PeerRequest::Undrain).await
+    request_node_action(&node, id, PeerRequest::Undrain).await
 }
 
 /// `POST /v1/nodes/{name}/upgrade`: responds when the node's process is about to be replaced. `/v1/cluster` shows the
@@ -68,21 +68,22 @@ pub async fn undrain_node(State(node): State<Arc<Node>>, NameInPath(name): NameI
 pub async fn upgrade_node(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
-) -> Result<Done<UpgradeBegun>, AdminFailure> {
+) -> Result<MutationResponse<UpgradeResponse>, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_action(&node, id, PeerRequest::Upgrade).await?;
-    Ok(Done::new(UpgradeBegun { admin: node.upgrade.next_admin() }))
+    request_node_action(&node, id, PeerRequest::Upgrade).await?;
+    Ok(MutationResponse::new(UpgradeResponse { admin: node.upgrade.next_admin() }))
 }
 
 /// `POST /v1/nodes/{name}/check`
-pub async fn check_node(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<Done, AdminFailure> {
+pub async fn check_node_settings(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
-    request_action(&node, id, PeerRequest::Check).await
+    request_node_action(&node, id, PeerRequest::Check).await
 }
 
 /// Response when a node's process is about to be replaced.
 #[derive(Serialize, JsonSchema)]
-pub struct UpgradeBegun {
+#[schemars(rename = "UpgradeBegun")]
+pub struct UpgradeResponse {
     /// New admin address of the responding node, if its new settings change it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -92,22 +93,23 @@ pub struct UpgradeBegun {
 /// Body of a request to transfer leadership. The most caught-up voter becomes leader if `node` is missing.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Leader {
+#[schemars(rename = "Leader")]
+pub struct LeaderTransferRequest {
     node: Option<String>,
 }
 
-impl RequestBody for Leader {
+impl RequestBody for LeaderTransferRequest {
     const EXAMPLE: &'static str = r#"{ "node": "node2" }"#;
 }
 
 /// `POST /v1/cluster/leader`, with `{ node? }`: transfers leadership to that node, or to the most caught-up voter.
 pub async fn transfer_leadership(
     State(node): State<Arc<Node>>,
-    JsonBody(body): JsonBody<Leader>,
-) -> Result<Done, AdminFailure> {
+    JsonBody(body): JsonBody<LeaderTransferRequest>,
+) -> Result<MutationResponse, AdminFailure> {
     let to = body.node.map(|name| node_id_by_name(&node, &name)).transpose()?;
     let leader = health::live_leader(&node.store.status()).ok_or_else(AdminFailure::no_leader)?;
-    request_action(&node, leader, PeerRequest::HandOver { to }).await
+    request_node_action(&node, leader, PeerRequest::HandOver { to }).await
 }
 
 fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
@@ -116,18 +118,18 @@ fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
     known.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
-async fn request_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<Done, AdminFailure> {
-    let timeout = peer::action_timeout(&request);
+async fn request_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<MutationResponse, AdminFailure> {
+    let timeout = peer_requests::action_timeout(&request);
     let unknown = match request {
-        PeerRequest::Upgrade => Err(needs_restart("its version cannot be upgraded in place")),
+        PeerRequest::Upgrade => Err(needs_restart_error("its version cannot be upgraded in place")),
         // An earlier version cannot check its settings, so it is restarted without the check.
-        PeerRequest::Check => Ok(Done::new(Nothing {})),
+        PeerRequest::Check => Ok(MutationResponse::new(NoData {})),
         _ => Err(AdminFailure::unavailable("that node does not know this request; it may run another version")),
     };
-    match peer::send_request(node, id, request, timeout).await {
-        Some(PeerResponse::Done) => Ok(Done::new(Nothing {})),
-        Some(PeerResponse::Refused(why)) => Err(refused(why)),
-        Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart(why)),
+    match peer_requests::send_to_node(node, id, request, timeout).await {
+        Some(PeerResponse::Done) => Ok(MutationResponse::new(NoData {})),
+        Some(PeerResponse::Refused(why)) => Err(refused_change(why)),
+        Some(PeerResponse::NeedsRestart(why)) => Err(needs_restart_error(why)),
         Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::unavailable(why)),
         Some(_) => unknown,
         None => {
@@ -137,7 +139,7 @@ async fn request_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> R
 }
 
 /// Refuses an upgrade in place permanently: a retry would fail too.
-fn needs_restart(why: impl Into<String>) -> AdminFailure {
+fn needs_restart_error(why: impl Into<String>) -> AdminFailure {
     AdminFailure::new(StatusCode::CONFLICT, "needs_restart", why)
 }
 
@@ -145,7 +147,7 @@ fn needs_restart(why: impl Into<String>) -> AdminFailure {
 pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let me = node.store.node();
     let others = node.store.status().voters.into_iter().filter(|id| *id != me);
-    let others = peer::fetch_reports(node, others).await;
+    let others = peer_requests::fetch_node_reports(node, others).await;
     await_token_release(node, &others).await;
     let ready = others.values().filter(|about| about.ready).count();
     let drain = node.drain.clone();
@@ -163,7 +165,7 @@ async fn await_token_release(node: &Node, others: &BTreeMap<NodeId, NodeReport>)
     };
     let deadline = Instant::now() + TOKEN_RELEASE_TIMEOUT;
     while is_token_stale() && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
+        sleep(TOKEN_POLL_INTERVAL).await;
     }
 }
 
@@ -171,7 +173,7 @@ async fn await_token_release(node: &Node, others: &BTreeMap<NodeId, NodeReport>)
 pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     let (me, status) = (node.store.node(), node.store.status());
     let voters = || status.voters.iter().copied().filter(|id| *id != me);
-    let others = peer::fetch_reports(node, voters()).await;
+    let others = peer_requests::fetch_node_reports(node, voters()).await;
     await_token_release(node, &others).await;
     let is_ready = |id: &NodeId| others.get(id).is_some_and(|about| about.ready);
     if voters().filter(is_ready).count() < majority(status.voters.len()).min(voters().count()) {
@@ -187,7 +189,7 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
 }
 
 /// Checks the settings with which a restart would start this node.
-pub async fn check_self(node: &Node) -> PeerResponse {
+pub async fn check_settings_self(node: &Node) -> PeerResponse {
     upgrade::check_settings(node)
         .await
         .map_or_else(|wrong| PeerResponse::Refused(wrong.to_string()), |()| PeerResponse::Done)

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    Change, Error, Member, NodeId,
+    MembershipChange, Error, Member, NodeId,
     cluster::limits::{NODE_UP_TIMEOUT, READINESS_TIMEOUT},
 };
 use schemars::JsonSchema;
@@ -16,32 +16,33 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    mutation::{Done, JsonBody, RequestBody, refused},
-    request_response::{AdminFailure, Answer, NameInPath, ReadRequest},
+    mutation::{MutationResponse, JsonBody, RequestBody, refused_change},
+    request_response::{AdminFailure, ReadResponse, NameInPath, ReadRequest},
     status_types::{ListedNode, NodeList},
 };
 use crate::{node::Node, observe::health};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `GET /v1/nodes`
-pub async fn list_nodes(read: ReadRequest) -> Answer<NodeList> {
+pub async fn list_nodes(read: ReadRequest) -> ReadResponse<NodeList> {
     let (rows, voters) = node_rows(&read.node).await;
     read.read_state(|state| state.expected_voters()).map(|expected| NodeList { expected, voters, nodes: rows })
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct OneNode {
+#[schemars(rename = "OneNode")]
+pub struct NodeDetails {
     #[serde(flatten)]
     row: ListedNode,
 }
 
 /// `GET /v1/nodes/{name}`: one node of the list, by its name or id.
-pub async fn get_node(NameInPath(name): NameInPath, read: ReadRequest) -> Result<Answer<OneNode>, AdminFailure> {
+pub async fn get_node(NameInPath(name): NameInPath, read: ReadRequest) -> Result<ReadResponse<NodeDetails>, AdminFailure> {
     let (mut rows, _) = node_rows(&read.node).await;
     rows.retain(|row| row.name == name || row.id == name);
     match (rows.pop(), rows.is_empty()) {
-        (Some(row), true) => Ok(read.read_state(|_| OneNode { row })),
+        (Some(row), true) => Ok(read.read_state(|_| NodeDetails { row })),
         (Some(_), false) => {
             Err(ambiguous_name(format!("more than one node has the name {name:?}; use its id: GET /v1/nodes")))
         }
@@ -57,9 +58,9 @@ async fn node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
     let row = |member: Member| ListedNode {
         id: member.node.to_string(),
         leader: leader == Some(member.node),
-        role: role(&member).into(),
+        role: member_role(&member).into(),
         draining: draining == Some(member.node),
-        up: has_leader.then_some(is_up(&member)),
+        up: has_leader.then_some(is_member_up(&member)),
         silent_ms: has_leader.then_some(member.silent_ms),
         name: member.peer.name,
         peer: member.peer.addr,
@@ -72,11 +73,11 @@ async fn node_rows(node: &Node) -> (Vec<ListedNode>, usize) {
     (nodes, voters)
 }
 
-fn role(member: &Member) -> &'static str {
+fn member_role(member: &Member) -> &'static str {
     if member.voter { "voter" } else { "learner" }
 }
 
-fn is_up(member: &Member) -> bool {
+fn is_member_up(member: &Member) -> bool {
     u128::from(member.silent_ms) < NODE_UP_TIMEOUT.as_millis()
 }
 
@@ -103,7 +104,7 @@ async fn members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
         match members_and_leader(node).await {
             (members, Some(_)) => return Ok(members),
             _ if Instant::now() >= deadline => return Err(AdminFailure::no_leader()),
-            _ => sleep(POLL_INTERVAL).await,
+            _ => sleep(LEADER_POLL_INTERVAL).await,
         }
     }
 }
@@ -111,7 +112,8 @@ async fn members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFailure> {
 /// Request to promote a node to voter. The node replaces the voter `replace`, if that is given.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Wanted {
+#[schemars(rename = "Wanted")]
+pub struct PromoteRequest {
     name: Option<String>,
     id: Option<String>,
     #[serde(default = "default_role")]
@@ -119,7 +121,7 @@ pub struct Wanted {
     replace: Option<String>,
 }
 
-impl RequestBody for Wanted {
+impl RequestBody for PromoteRequest {
     const EXAMPLE: &'static str = r#"{ "name": "node4", "role": "voter", "replace": "node3" }"#;
 }
 
@@ -129,7 +131,8 @@ fn default_role() -> String {
 
 /// The node that a request has changed.
 #[derive(Serialize, JsonSchema)]
-pub struct Changed {
+#[schemars(rename = "Changed")]
+pub struct NodeChangeResponse {
     id: String,
     name: String,
     /// Role of the node from now on. Left out if it was removed.
@@ -137,7 +140,7 @@ pub struct Changed {
     role: Option<&'static str>,
 }
 
-impl Changed {
+impl NodeChangeResponse {
     fn of(member: &Member, role: Option<&'static str>) -> Self {
         Self { id: member.node.to_string(), name: member.peer.name.clone(), role }
     }
@@ -147,8 +150,8 @@ impl Changed {
 /// by themselves, as learners.
 pub async fn promote_node(
     State(node): State<Arc<Node>>,
-    JsonBody(wanted): JsonBody<Wanted>,
-) -> Result<Done<Changed>, AdminFailure> {
+    JsonBody(wanted): JsonBody<PromoteRequest>,
+) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
     let new = match (&wanted.name, &wanted.id) {
         (Some(one), None) | (None, Some(one)) => one,
         _ => return Err(AdminFailure::bad_request("give either the name or the id")),
@@ -167,42 +170,42 @@ pub async fn promote_node(
         // The new node may have the same name, so it is left out of the search for the old one.
         Some(old) => {
             let others: Vec<Member> = members.iter().filter(|member| member.node != learner.node).cloned().collect();
-            Change::Replace { old: find_member(&others, old, |member| member.voter)?.node, new: learner.node }
+            MembershipChange::Replace { old: find_member(&others, old, |member| member.voter)?.node, new: learner.node }
         }
-        None => Change::Promote { node: learner.node },
+        None => MembershipChange::Promote { node: learner.node },
     };
     change_membership(&node, &change).await?;
-    Ok(Done::new(Changed::of(learner, Some("voter"))).with_detail(format!("{wanted:?}")))
+    Ok(MutationResponse::new(NodeChangeResponse::of(learner, Some("voter"))).with_detail(format!("{wanted:?}")))
 }
 
 /// `DELETE /v1/nodes/{name}`: removes a node permanently. Its id is never used again.
 pub async fn remove_node(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
-) -> Result<Done<Changed>, AdminFailure> {
+) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
     let members = members_from_leader(&node).await?;
     let gone = find_member(&members, &name, |_| true)?;
-    change_membership(&node, &Change::Remove { node: gone.node }).await?;
-    Ok(Done::new(Changed::of(gone, None)))
+    change_membership(&node, &MembershipChange::Remove { node: gone.node }).await?;
+    Ok(MutationResponse::new(NodeChangeResponse::of(gone, None)))
 }
 
-async fn change_membership(node: &Node, change: &Change) -> Result<(), AdminFailure> {
+async fn change_membership(node: &Node, change: &MembershipChange) -> Result<(), AdminFailure> {
     node.store.change_members(change).await.map_err(|e| match e {
-        Error::Refused(why) => refused(why),
+        Error::Refused(why) => refused_change(why),
         e => AdminFailure::unavailable(format!("{}; GET /v1/nodes shows how far it came", e.why())),
     })
 }
 
 /// Finds the learner that has the same name as the node that it replaces. An earlier one with that name may be dead.
 fn find_replacement<'a>(members: &'a [Member], name: &str) -> Result<&'a Member, AdminFailure> {
-    let mut alive = members.iter().filter(|member| member.peer.name == name && !member.voter && is_up(member));
+    let mut alive = members.iter().filter(|member| member.peer.name == name && !member.voter && is_member_up(member));
     if let (Some(only), None) = (alive.next(), alive.next()) {
         return Ok(only);
     }
     match find_member(members, name, |member| !member.voter) {
         Ok(found) if !found.voter => Ok(found),
         Err(e) if e.status == StatusCode::CONFLICT => Err(e),
-        _ => Err(refused(format!(
+        _ => Err(refused_change(format!(
             "there is no new node {name:?} that could replace it: stop the old one, start a node with --name {name}, \
              --join and an empty data folder, and repeat the command when it has joined"
         ))),
@@ -226,7 +229,7 @@ fn find_member<'a>(
         ([one], _) | (_, [one]) => Ok(one),
         _ => {
             let of = |member: &&Member| {
-                format!("{} ({}, {})", member.node, role(member), if is_up(member) { "up" } else { "down" })
+                format!("{} ({}, {})", member.node, member_role(member), if is_member_up(member) { "up" } else { "down" })
             };
             let all: Vec<String> = named.iter().map(of).collect();
             let why = format!("more than one node has the name {text:?}; give the id: {}", all.join(", "));
@@ -250,14 +253,14 @@ mod tests {
 
     use super::*;
 
-    fn member(node: NodeId, name: &str, voter: bool) -> Member {
+    fn test_member(node: NodeId, name: &str, voter: bool) -> Member {
         let peer = Peer { name: name.to_owned(), addr: String::new() };
         Member { node, peer, voter, lag: None, silent_ms: 0, note: None }
     }
 
     #[test]
     fn shared_name_resolves_to_the_only_likely_member_or_fails() {
-        let members = [member(1, "a", true), member(2, "b", true), member(3, "b", false)];
+        let members = [test_member(1, "a", true), test_member(2, "b", true), test_member(3, "b", false)];
         let found = |text: &str, voter: bool| {
             find_member(&members, text, |member| member.voter == voter).map(|found| found.node)
         };
@@ -268,7 +271,7 @@ mod tests {
         assert_eq!(find_replacement(&members, "b").unwrap().node, 3);
         let none = find_replacement(&members, "a").unwrap_err();
         assert!(none.status == StatusCode::CONFLICT && none.message.contains("empty data folder"), "{none:?}");
-        let dead = Member { silent_ms: 60_000, ..member(4, "b", false) };
+        let dead = Member { silent_ms: 60_000, ..test_member(4, "b", false) };
         let again = [&members[..], &[dead]].concat();
         assert_eq!(find_replacement(&again, "b").unwrap().node, 3, "the other new one is down");
         let both = find_member(&members, "b", |_| true).unwrap_err();

@@ -23,7 +23,7 @@ use super::{
 use crate::auth::operators::Role;
 
 /// The manual, whose examples are tested against a node.
-const MANUAL: &str = include_str!("README.md");
+const ADMIN_MANUAL: &str = include_str!("README.md");
 
 /// Path parameters: name, example and description.
 const PATH_PARAMS: [(&str, &str, &str); 5] = [
@@ -126,12 +126,12 @@ impl HandlerResponse for OpenApiResponse {
 }
 
 /// `GET /openapi.json`
-pub async fn openapi() -> OpenApiResponse {
-    static DOCUMENT: LazyLock<String> = LazyLock::new(|| build_document().to_string());
-    OpenApiResponse(([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response())
+pub async fn serve_openapi() -> OpenApiResponse {
+    static OPENAPI_DOCUMENT: LazyLock<String> = LazyLock::new(|| build_openapi_document().to_string());
+    OpenApiResponse(([(header::CONTENT_TYPE, "application/json")], OPENAPI_DOCUMENT.as_str()).into_response())
 }
 
-fn build_document() -> Value {
+fn build_openapi_document() -> Value {
     let settings = |contract, inline| {
         let settings = SchemaSettings::draft2020_12().with(|settings| {
             settings.definitions_path = "/components/schemas".into();
@@ -146,7 +146,7 @@ fn build_document() -> Value {
         (settings(Contract::Deserialize, true), settings(Contract::Serialize, false));
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
-        let operation = operation(route, &mut request_schemas, &mut response_schemas);
+        let operation = operation_object(route, &mut request_schemas, &mut response_schemas);
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation;
     }
@@ -156,7 +156,7 @@ fn build_document() -> Value {
                  index that it is at least as new as, and `consistency`.";
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": license() },
+        "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": license_object() },
         "paths": paths,
         "components": {
             "schemas": response_schemas.take_definitions(true),
@@ -166,11 +166,11 @@ fn build_document() -> Value {
     })
 }
 
-fn license() -> Value {
+fn license_object() -> Value {
     json!({ "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") })
 }
 
-fn operation(route: &Route, request_schemas: &mut SchemaGenerator, response_schemas: &mut SchemaGenerator) -> Value {
+fn operation_object(route: &Route, request_schemas: &mut SchemaGenerator, response_schemas: &mut SchemaGenerator) -> Value {
     let typed = route.handler();
     let response = (typed.response)(response_schemas);
     let mut content = content_object(&response);
@@ -189,8 +189,8 @@ fn operation(route: &Route, request_schemas: &mut SchemaGenerator, response_sche
     let mut operation = json!({
         "operationId": operation_id(route),
         "summary": route.summary,
-        "tags": [tag(route)],
-        "parameters": parameters(route),
+        "tags": [operation_tag(route)],
+        "parameters": parameter_objects(route),
         "responses": responses,
     });
     if let Some(role) = route.role {
@@ -236,11 +236,11 @@ fn operation_id(route: &Route) -> String {
     std::iter::once(&*method).chain(words).collect::<Vec<_>>().join("_")
 }
 
-fn tag(route: &Route) -> &str {
+fn operation_tag(route: &Route) -> &str {
     if route.path.starts_with("/v1/") { path_segments(route).next().unwrap_or_default() } else { "node" }
 }
 
-fn parameters(route: &Route) -> Vec<Value> {
+fn parameter_objects(route: &Route) -> Vec<Value> {
     let names = path_segments(route).filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let names = names.filter_map(|name| PATH_PARAMS.iter().find(|(known, ..)| *known == name));
     let in_path = names.map(|(name, example, about)| {
@@ -263,7 +263,7 @@ struct ResponseExample {
 
 /// Reads the examples of the manual: each is a block of HTTP, followed by a block of JSON.
 fn manual_examples() -> impl Iterator<Item = ResponseExample> {
-    MANUAL.split("```http\n").skip(1).filter_map(|text| {
+    ADMIN_MANUAL.split("```http\n").skip(1).filter_map(|text| {
         let (request, rest) = text.split_once("```")?;
         let (method, target) = request.lines().next()?.split_once(' ')?;
         let json = rest.trim_start().strip_prefix("```json\n")?.split_once("```")?.0;
@@ -291,7 +291,7 @@ mod tests {
     fn every_path_and_query_parameter_is_described() {
         for route in ROUTES {
             let names = route.path.matches('{').count();
-            assert_eq!(parameters(route).len(), names + route.query_keys().len(), "{}: see NAMES and KEYS", route.path);
+            assert_eq!(parameter_objects(route).len(), names + route.query_keys().len(), "{}: see NAMES and KEYS", route.path);
             assert!(route.summary.ends_with('.'), "{}: a sentence says what it is for", route.path);
         }
     }

@@ -5,7 +5,7 @@ use axum::extract::{Query, Request};
 use http::{Uri, uri::PathAndQuery};
 
 /// Substitutes the name from the query for the `-` in the path.
-pub async fn substitute_name(mut request: Request) -> Request {
+pub async fn substitute_path_name(mut request: Request) -> Request {
     if let Some(filled) = rewritten_uri(request.uri()) {
         *request.uri_mut() = filled;
     }

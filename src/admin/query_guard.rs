@@ -11,15 +11,15 @@ use super::{request_response::AdminFailure, routes};
 
 /// Refuses a key that the route does not know. The error lists the known ones.
 pub async fn refuse_unknown_keys(path: MatchedPath, request: Request, next: Next) -> Result<Response, AdminFailure> {
-    if let Some(keys) = routes::find(request.method(), path.as_str()).and_then(|route| route.query) {
+    if let Some(keys) = routes::find_route(request.method(), path.as_str()).and_then(|route| route.query) {
         let Query(pairs): Query<Vec<(String, String)>> =
             Query::try_from_uri(request.uri()).map_err(|e| AdminFailure::bad_request(e.body_text()))?;
-        check_keys(keys, pairs.iter().map(|(key, _)| key.as_str()))?;
+        check_query_keys(keys, pairs.iter().map(|(key, _)| key.as_str()))?;
     }
     Ok(next.run(request).await)
 }
 
-fn check_keys<'a>(keys: &[&str], mut given: impl Iterator<Item = &'a str>) -> Result<(), AdminFailure> {
+fn check_query_keys<'a>(keys: &[&str], mut given: impl Iterator<Item = &'a str>) -> Result<(), AdminFailure> {
     let Some(other) = given.find(|key| !keys.contains(key)) else { return Ok(()) };
     Err(AdminFailure::bad_request(match keys {
         [] => format!("this route takes no query, and {other:?} was given"),
@@ -36,8 +36,8 @@ mod tests {
     #[test]
     fn unknown_query_key_is_refused_and_known_keys_are_listed() {
         let of = |method: Method, path: &str, key: &str| {
-            let keys = routes::find(&method, path).and_then(|route| route.query).expect("it has a list of keys");
-            check_keys(keys, [key].into_iter()).map_err(|e| e.message)
+            let keys = routes::find_route(&method, path).and_then(|route| route.query).expect("it has a list of keys");
+            check_query_keys(keys, [key].into_iter()).map_err(|e| e.message)
         };
         assert_eq!(of(Method::GET, "/v1/rooms", "prefix"), Ok(()));
         let why = of(Method::GET, "/v1/rooms", "prefx").unwrap_err();

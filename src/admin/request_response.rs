@@ -92,7 +92,7 @@ impl QueryParams {
     }
 
     /// Parses the value of a key. `form` describes the expected format, for the error message.
-    pub fn parsed<T>(
+    pub fn parse_value<T>(
         &self,
         key: &str,
         form: &str,
@@ -102,7 +102,7 @@ impl QueryParams {
     }
 
     /// Parses the value of a key as the name of a namespace, room or user.
-    pub fn name<T>(&self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, AdminFailure> {
+    pub fn parse_name<T>(&self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, AdminFailure> {
         self.parse_with(key, parse, |text| invalid_name_message(key, text))
     }
 
@@ -117,13 +117,13 @@ impl QueryParams {
 
     /// Namespace of the request, or `/` if it names none.
     pub fn ns(&self) -> Result<Namespace, AdminFailure> {
-        Ok(self.name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
+        Ok(self.parse_name("ns", |text| Namespace::new(text))?.unwrap_or_else(main_namespace))
     }
 
     /// Like [`Self::ns`], but fails if the node does not serve the namespace.
     pub fn served_ns(&self, node: &Node) -> Result<Namespace, AdminFailure> {
         let ns = self.ns()?;
-        require_served(node, &ns).map(|()| ns)
+        require_served_namespace(node, &ns).map(|()| ns)
     }
 
     pub fn limit(&self) -> Result<usize, AdminFailure> {
@@ -141,7 +141,7 @@ impl QueryParams {
             "false" | "0" => Some(false),
             _ => None,
         };
-        Ok(self.parsed(key, "true or false", flag)?.unwrap_or(false))
+        Ok(self.parse_value(key, "true or false", flag)?.unwrap_or(false))
     }
 }
 
@@ -191,7 +191,7 @@ impl FromRequestParts<Arc<Node>> for ReadRequest {
 }
 
 /// Refuses a namespace that clients cannot connect to.
-pub fn require_served(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
+pub fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     // A namespace that is no longer served may still have data in the state.
     if node.chat.hub.serves(ns.as_str()) || node.store.read(|state| state.namespaces().contains(ns)) {
         return Ok(());
@@ -202,7 +202,8 @@ pub fn require_served(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
 
 /// The response to a read.
 #[derive(Serialize, JsonSchema)]
-pub struct Answer<T> {
+#[schemars(rename = "Answer")]
+pub struct ReadResponse<T> {
     /// Log index that the data is at least as new as.
     pub applied: u64,
     /// `local` or `linearizable`, as requested.
@@ -211,7 +212,7 @@ pub struct Answer<T> {
     pub data: T,
 }
 
-impl<T: Serialize> IntoResponse for Answer<T> {
+impl<T: Serialize> IntoResponse for ReadResponse<T> {
     fn into_response(self) -> Response {
         Json(self).into_response()
     }
@@ -219,7 +220,7 @@ impl<T: Serialize> IntoResponse for Answer<T> {
 
 impl ReadRequest {
     /// Copies data out of the state. The closure must be short, because apply waits for it.
-    pub fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> Answer<T> {
+    pub fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> ReadResponse<T> {
         let (applied, data) = self.node.store.read_at(|state, applied| (applied, read(state)));
         self.response_at(applied, data)
     }
@@ -231,7 +232,7 @@ impl ReadRequest {
         after: Option<Name>,
         limit: usize,
         mut part: impl FnMut(&State, Option<&Name>, usize) -> ListPage<T, Name>,
-    ) -> Answer<ListPage<T, Name>> {
+    ) -> ReadResponse<ListPage<T, Name>> {
         let mut found = self.read_state(|state| part(state, after.as_ref(), limit));
         let (rows, next) = &mut found.data;
         for _ in 1..PAGE_BATCHES_MAX {
@@ -247,8 +248,8 @@ impl ReadRequest {
     }
 
     /// Builds the response for data that was read at this index.
-    pub fn response_at<T>(&self, applied: u64, data: T) -> Answer<T> {
-        Answer { applied, consistency: self.consistency, data }
+    pub fn response_at<T>(&self, applied: u64, data: T) -> ReadResponse<T> {
+        ReadResponse { applied, consistency: self.consistency, data }
     }
 
     /// Namespace of the request, or `/` if it names none. Fails if the node does not serve it.
@@ -261,17 +262,17 @@ impl ReadRequest {
         &self,
         what: &str,
         read: impl FnOnce(&State) -> Option<T>,
-    ) -> Result<Answer<T>, AdminFailure> {
-        let Answer { applied, consistency, data } = self.read_state(read);
+    ) -> Result<ReadResponse<T>, AdminFailure> {
+        let ReadResponse { applied, consistency, data } = self.read_state(read);
         let data = data.ok_or_else(|| AdminFailure::not_found(format!("there is no such {what}")))?;
-        Ok(Answer { applied, consistency, data })
+        Ok(ReadResponse { applied, consistency, data })
     }
 }
 
-impl<T> Answer<T> {
+impl<T> ReadResponse<T> {
     /// Replaces the data, and keeps the index and consistency.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
-        Answer { applied: self.applied, consistency: self.consistency, data: change(self.data) }
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> ReadResponse<U> {
+        ReadResponse { applied: self.applied, consistency: self.consistency, data: change(self.data) }
     }
 }
 

@@ -11,12 +11,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::yield_now;
 
-use super::request_response::{AdminFailure, Answer, NameInPath, ReadRequest, SCAN_BATCH, scan_page};
+use super::request_response::{AdminFailure, ReadResponse, NameInPath, ReadRequest, SCAN_BATCH, scan_page};
 
-pub(super) type ReadResult<T> = Result<Answer<T>, AdminFailure>;
+pub(super) type ReadResult<T> = Result<ReadResponse<T>, AdminFailure>;
 
 #[derive(Serialize, JsonSchema)]
-pub struct Namespaces {
+#[schemars(rename = "Namespaces")]
+pub struct NamespaceList {
     namespaces: Vec<NamespaceRow>,
 }
 
@@ -33,7 +34,7 @@ struct NamespaceRow {
 }
 
 /// `GET /v1/namespaces`. Counting is done in batches, so some counts may be slightly newer than `applied`.
-pub async fn list_namespaces(read: ReadRequest) -> Answer<Namespaces> {
+pub async fn list_namespaces(read: ReadRequest) -> ReadResponse<NamespaceList> {
     let store = &read.node.store;
     let found = read.read_state(|state| (state.namespaces(), state.lost_sessions()));
     let (names, lost) = &found.data;
@@ -55,7 +56,7 @@ pub async fn list_namespaces(read: ReadRequest) -> Answer<Namespaces> {
         let sockets = sids.saturating_sub(detached.get(ns).copied().unwrap_or(0));
         namespaces.push(NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets });
     }
-    found.map(|_| Namespaces { namespaces })
+    found.map(|_| NamespaceList { namespaces })
 }
 
 /// Counts in batches, so that apply can continue between them. Each batch returns the name after which the next one
@@ -74,7 +75,8 @@ async fn count_in_batches(
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Rooms {
+#[schemars(rename = "Rooms")]
+pub struct RoomList {
     rooms: Vec<RoomRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<Room>,
@@ -110,10 +112,10 @@ impl RoomRow {
 
 /// `GET /v1/rooms?ns=&prefix=&limit=&after=`: rooms by name. The sessions of a room are counted in batches, so some
 /// counts may be slightly newer than `applied`.
-pub async fn list_rooms(read: ReadRequest) -> ReadResult<Rooms> {
+pub async fn list_rooms(read: ReadRequest) -> ReadResult<RoomList> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
     let prefix = read.params.get("prefix").unwrap_or_default();
-    let after = read.params.name("after", |text| Room::new(text))?;
+    let after = read.params.parse_name("after", |text| Room::new(text))?;
     let named = read.read_page(after, limit, |state, after, limit| {
         let (rooms, next) = scan_page(state.rooms_after(&ns, prefix, after), limit, |row| Some(row.clone()));
         (rooms, next.map(|(room, _)| room))
@@ -124,37 +126,40 @@ pub async fn list_rooms(read: ReadRequest) -> ReadResult<Rooms> {
         rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut known).await);
         yield_now().await;
     }
-    Ok(named.map(|(_, next)| Rooms { rooms, next }))
+    Ok(named.map(|(_, next)| RoomList { rooms, next }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct OneRoom {
+#[schemars(rename = "OneRoom")]
+pub struct RoomResponse {
     #[serde(flatten)]
     row: RoomRow,
     ns: Namespace,
-    users: Vec<Present>,
+    users: Vec<MemberPresence>,
     /// Sessions of these users. The first page also has the sessions that entered the room individually.
-    sids: Vec<Place>,
+    sids: Vec<SessionLocation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Present {
+#[schemars(rename = "Present")]
+struct MemberPresence {
     user: User,
     online: bool,
 }
 
 /// A session, its user and its node.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Place {
+#[schemars(rename = "Place")]
+pub(super) struct SessionLocation {
     sid: Sid,
     user: User,
     node: String,
     pub(super) attached: bool,
 }
 
-impl Place {
+impl SessionLocation {
     pub(super) fn of(state: &State, session: &Session) -> Self {
         let (sid, user) = (session.sid.clone(), session.user.clone());
         Self { sid, user, node: node_name(state, session.node), attached: state.is_attached(session) }
@@ -168,9 +173,9 @@ fn node_name(state: &State, id: NodeId) -> String {
 
 /// `GET /v1/rooms/{room}?ns=&limit=&after=`: a room, with its users in pages. The total number of sessions is counted
 /// slightly later than the rest.
-pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<OneRoom> {
+pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<RoomResponse> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
-    let after = read.params.name("after", |text| User::new(text))?;
+    let after = read.params.parse_name("after", |text| User::new(text))?;
     let found = read.read_or_not_found("room", |state| {
         let room = state.resolve_room(&ns, Room::new(name)?);
         let record = state.room(&ns, &room)?;
@@ -182,7 +187,7 @@ pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadRe
     let store = &read.node.store;
     let mut sids = Vec::new();
     for part in entered.chunks(SCAN_BATCH) {
-        let session_row = |state: &State, sid| Some(Place::of(state, &state.session(sid)?));
+        let session_row = |state: &State, sid| Some(SessionLocation::of(state, &state.session(sid)?));
         store.read(|state| sids.extend(part.iter().filter_map(|sid| session_row(state, sid))));
         yield_now().await;
     }
@@ -191,13 +196,13 @@ pub async fn get_room(NameInPath(name): NameInPath, read: ReadRequest) -> ReadRe
         scan_page(members, limit, |user| {
             let mut sessions = state.sessions_of(&ns, user);
             sessions.retain(|session| !state.is_silenced(&ns, room, &session.sid));
-            sids.extend(sessions.iter().map(|session| Place::of(state, session)));
-            Some(Present { online: state.is_online(&ns, user), user: user.clone() })
+            sids.extend(sessions.iter().map(|session| SessionLocation::of(state, session)));
+            Some(MemberPresence { online: state.is_online(&ns, user), user: user.clone() })
         })
     });
     let (users, next) = members.await.data;
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
     let row = RoomRow::of(store, &ns, room.clone(), record, &mut SessionCounts::default()).await;
-    Ok(found.map(|_| OneRoom { row, ns, users, sids, next }))
+    Ok(found.map(|_| RoomResponse { row, ns, users, sids, next }))
 }

@@ -8,48 +8,50 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    peer,
+    peer_requests,
     request_response::{NameInPath, ReadRequest, scan_page},
-    room_queries::{Place, ReadResult},
-    user_actions::Banned,
+    room_queries::{SessionLocation, ReadResult},
+    user_actions::BanDetails,
 };
 use crate::peer::{PeerRequest, PeerResponse, QUERY_TIMEOUT};
 
 #[derive(Serialize, JsonSchema)]
-pub struct Sids {
-    sids: Vec<SidRow>,
+#[schemars(rename = "Sids")]
+pub struct SessionList {
+    sids: Vec<SessionRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<Sid>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct SidRow {
+#[schemars(rename = "SidRow")]
+struct SessionRow {
     #[serde(flatten)]
-    place: Place,
+    place: SessionLocation,
     ns: Namespace,
     generation: u64,
     /// Time at which the session lost its transport, in milliseconds since the Unix epoch. `null` while it is attached.
     lost_at: Option<Stamp>,
 }
 
-impl SidRow {
+impl SessionRow {
     fn of(state: &State, session: &Session) -> Self {
         let lost_at = state.lost_since(session).map(|at| state.time_of_day_at(at));
-        Self { place: Place::of(state, session), ns: session.ns.clone(), generation: session.generation, lost_at }
+        Self { place: SessionLocation::of(state, session), ns: session.ns.clone(), generation: session.generation, lost_at }
     }
 }
 
 /// `GET /v1/sids?ns=&node=&user=&limit=&after=`
-pub async fn list_sessions(read: ReadRequest) -> ReadResult<Sids> {
+pub async fn list_sessions(read: ReadRequest) -> ReadResult<SessionList> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
-    let user = read.params.name("user", |text| User::new(text))?.map(|user| read.node.chat.resolve_user(user));
-    let after = read.params.parsed("after", "the id of a session", Sid::parse)?;
+    let user = read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.resolve_user(user));
+    let after = read.params.parse_value("after", "the id of a session", Sid::parse)?;
     let node = read.params.get("node");
     let found = read.read_page(after, limit, |state, after, limit| {
         let node = node.map(|name| state.nodes().into_iter().find(|node| node.info.name == name).map(|node| node.id));
         let wanted = |session: &Session| {
             let here = node.is_none_or(|node| node == Some(session.node));
-            (session.ns == ns && here).then(|| SidRow::of(state, session))
+            (session.ns == ns && here).then(|| SessionRow::of(state, session))
         };
         let (sids, next) = match &user {
             Some(user) => {
@@ -61,28 +63,29 @@ pub async fn list_sessions(read: ReadRequest) -> ReadResult<Sids> {
         };
         (sids, next.map(|session| session.sid))
     });
-    Ok(found.await.map(|(sids, next)| Sids { sids, next }))
+    Ok(found.await.map(|(sids, next)| SessionList { sids, next }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct OneSid {
+#[schemars(rename = "OneSid")]
+pub struct SessionDetails {
     #[serde(flatten)]
-    row: SidRow,
+    row: SessionRow,
     rooms: Vec<Room>,
     /// `websocket` or `polling`, as reported by the session's node. `null` if that node does not respond.
     transport: Option<String>,
 }
 
 /// `GET /v1/sids/{sid}`
-pub async fn get_session(NameInPath(text): NameInPath, read: ReadRequest) -> ReadResult<OneSid> {
+pub async fn get_session(NameInPath(text): NameInPath, read: ReadRequest) -> ReadResult<SessionDetails> {
     let found = read.read_or_not_found("sid", |state| {
         let session = state.session(&Sid::parse(&text)?)?;
-        Some((SidRow::of(state, &session), state.rooms_of_session(&session), session))
+        Some((SessionRow::of(state, &session), state.rooms_of_session(&session), session))
     })?;
     let session = &found.data.2;
     let transport = match found.data.0.place.attached {
         true => {
-            peer::send_request(&read.node, session.node, PeerRequest::Transport(session.epoch()), QUERY_TIMEOUT).await
+            peer_requests::send_to_node(&read.node, session.node, PeerRequest::Transport(session.epoch()), QUERY_TIMEOUT).await
         }
         false => None,
     };
@@ -90,11 +93,12 @@ pub async fn get_session(NameInPath(text): NameInPath, read: ReadRequest) -> Rea
         Some(PeerResponse::Transport(transport)) => transport,
         _ => None,
     };
-    Ok(found.map(|(row, rooms, _)| OneSid { row, rooms, transport }))
+    Ok(found.map(|(row, rooms, _)| SessionDetails { row, rooms, transport }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Users {
+#[schemars(rename = "Users")]
+pub struct UserList {
     users: Vec<UserRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
@@ -109,10 +113,10 @@ struct UserRow {
 }
 
 /// `GET /v1/users?ns=&prefix=&limit=&after=`: users that have a session or a room, ordered by name.
-pub async fn list_users(read: ReadRequest) -> ReadResult<Users> {
+pub async fn list_users(read: ReadRequest) -> ReadResult<UserList> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
     let prefix = read.params.get("prefix").unwrap_or_default();
-    let after = read.params.name("after", |text| User::new(text))?;
+    let after = read.params.parse_name("after", |text| User::new(text))?;
     let found = read.read_page(after, limit, |state, after, limit| {
         let row = |user: &User| {
             let (rooms, sids) = (state.rooms_of_user(&ns, user).len(), state.sids_of_user(&ns, user).len());
@@ -121,44 +125,46 @@ pub async fn list_users(read: ReadRequest) -> ReadResult<Users> {
         };
         scan_page(state.users_after(&ns, prefix, after), limit, row)
     });
-    Ok(found.await.map(|(users, next)| Users { users, next }))
+    Ok(found.await.map(|(users, next)| UserList { users, next }))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct OneUser {
+#[schemars(rename = "OneUser")]
+pub struct UserDetails {
     user: User,
     /// True if the user is online in at least one namespace.
     online: bool,
     /// The user's ban, if one is in force now.
-    banned: Option<Banned>,
-    namespaces: Vec<UserIn>,
+    banned: Option<BanDetails>,
+    namespaces: Vec<UserInNamespace>,
 }
 
 /// A user in one namespace.
 #[derive(Serialize, JsonSchema)]
-struct UserIn {
+#[schemars(rename = "UserIn")]
+struct UserInNamespace {
     ns: Namespace,
     /// Online status as other users see it: for the time `presence.grace`, a user without a transport still counts as
     /// online.
     online: bool,
     rooms: Vec<Room>,
-    sids: Vec<Place>,
+    sids: Vec<SessionLocation>,
 }
 
 /// `GET /v1/users/{user}`
-pub async fn get_user(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<OneUser> {
+pub async fn get_user(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<UserDetails> {
     let now = read.node.store.time();
     read.read_or_not_found("user", |state| {
         let user = state.resolve_user(User::new(name)?);
         let within = |ns: Namespace| {
             let (rooms, sessions) = (state.rooms_of_user(&ns, &user), state.sessions_of(&ns, &user));
-            let sids: Vec<Place> = sessions.iter().map(|session| Place::of(state, session)).collect();
+            let sids: Vec<SessionLocation> = sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
             let known = !rooms.is_empty() || !sids.is_empty();
-            known.then(|| UserIn { online: state.is_online(&ns, &user), ns, rooms, sids })
+            known.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
         };
-        let namespaces: Vec<UserIn> = state.namespaces().into_iter().filter_map(within).collect();
+        let namespaces: Vec<UserInNamespace> = state.namespaces().into_iter().filter_map(within).collect();
         let online = namespaces.iter().any(|ns| ns.online);
-        let banned: Option<Banned> = state.active_ban(&user).and_then(|ban| Banned::active_at(now, ban, state));
-        (!namespaces.is_empty() || banned.is_some()).then_some(OneUser { user, online, banned, namespaces })
+        let banned: Option<BanDetails> = state.active_ban(&user).and_then(|ban| BanDetails::active_at(now, ban, state));
+        (!namespaces.is_empty() || banned.is_some()).then_some(UserDetails { user, online, banned, namespaces })
     })
 }

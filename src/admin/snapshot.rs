@@ -6,18 +6,19 @@ use axum::extract::State;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{mutation::Done, request_response::AdminFailure};
+use super::{mutation::MutationResponse, request_response::AdminFailure};
 use crate::node::Node;
 
 #[derive(Serialize, JsonSchema)]
-pub struct Snapshot {
+#[schemars(rename = "Snapshot")]
+pub struct TakeSnapshotResponse {
     /// Last log index that the snapshot includes.
     index: u64,
     /// Size of its file.
     bytes: u64,
 }
 
-pub async fn take_snapshot(State(node): State<Arc<Node>>) -> Result<Done<Snapshot>, AdminFailure> {
+pub async fn take_snapshot(State(node): State<Arc<Node>>) -> Result<MutationResponse<TakeSnapshotResponse>, AdminFailure> {
     let (index, bytes) = node.store.snapshot().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
-    Ok(Done::new(Snapshot { index, bytes }))
+    Ok(MutationResponse::new(TakeSnapshotResponse { index, bytes }))
 }

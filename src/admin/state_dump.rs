@@ -29,15 +29,15 @@ use serde::{Serialize, Serializer};
 use tokio::sync::Semaphore;
 
 use super::{
-    request_response::{AdminFailure, Answer, ReadRequest, SCAN_BATCH},
+    request_response::{AdminFailure, ReadResponse, ReadRequest, SCAN_BATCH},
     streaming_body,
     typed_handler::{ContentSpec, HandlerResponse},
 };
 
 /// Largest number of users, rooms and memberships of a namespace that is read at once.
-const SINGLE_READ_MAX: usize = 1000;
+const SINGLE_READ_ROWS_MAX: usize = 1000;
 /// Shortest pause between two reads.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+const READ_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
 static DUMP_PERMITS: Semaphore = Semaphore::const_new(2);
 
@@ -52,7 +52,7 @@ impl IntoResponse for StateDump {
 
 impl HandlerResponse for StateDump {
     fn content(schemas: &mut SchemaGenerator) -> ContentSpec {
-        Answer::<Maps>::content(schemas)
+        ReadResponse::<NamespaceMaps>::content(schemas)
     }
 }
 
@@ -60,9 +60,9 @@ impl HandlerResponse for StateDump {
 pub async fn dump_state(read: ReadRequest) -> Result<StateDump, AdminFailure> {
     let ns = read.ns()?;
     let at_once = read.node.store.read_at(|state, applied| {
-        let reader = MapReader::new(&ns, RowSource::Locked(state, usize::MAX), applied);
+        let reader = NamespaceMapReader::new(&ns, RowSource::Locked(state, usize::MAX), applied);
         state
-            .is_namespace_small(&ns, SINGLE_READ_MAX)
+            .is_namespace_small(&ns, SINGLE_READ_ROWS_MAX)
             .then(|| Json(read.response_at(applied, reader.maps())).into_response())
     });
     if let Some(response) = at_once {
@@ -71,11 +71,11 @@ pub async fn dump_state(read: ReadRequest) -> Result<StateDump, AdminFailure> {
     let permit = DUMP_PERMITS.try_acquire().map_err(|_| {
         AdminFailure::unavailable("this node is sending the whole state to others; retry later, or use another node")
     })?;
-    let body = streaming_body::from_writer("the state", move |out| {
+    let body = streaming_body::body_from_writer("the state", move |out| {
         let _permit = permit;
         let store = &read.node.store;
         let applied = store.read_at(|_, applied| applied);
-        let reader = MapReader::new(&ns, RowSource::Shared(store), applied);
+        let reader = NamespaceMapReader::new(&ns, RowSource::Shared(store), applied);
         serde_json::to_writer(out, &read.response_at(applied, reader.maps()))?;
         tracing::debug!(reads = reader.reads.get(), "the state was sent");
         Ok(())
@@ -85,7 +85,8 @@ pub async fn dump_state(read: ReadRequest) -> Result<StateDump, AdminFailure> {
 
 /// Socket.IO's two maps and the members of rooms, for one namespace. They are read while they are serialized.
 #[derive(Serialize, JsonSchema)]
-struct Maps<'a> {
+#[schemars(rename = "Maps")]
+struct NamespaceMaps<'a> {
     /// Rooms of every session, also of sessions in no room.
     #[schemars(with = "BTreeMap<Sid, Vec<Room>>")]
     sids: RoomsOfSids<'a>,
@@ -101,11 +102,11 @@ struct Maps<'a> {
     until: LastReadIndex<'a>,
 }
 
-struct RoomsOfSids<'a>(&'a MapReader<'a>);
-struct SidsOfRooms<'a>(&'a MapReader<'a>);
-struct MembersOfRooms<'a>(&'a MapReader<'a>);
-struct MembersOfRoom<'a>(&'a MapReader<'a>, Room);
-struct LastReadIndex<'a>(&'a MapReader<'a>);
+struct RoomsOfSids<'a>(&'a NamespaceMapReader<'a>);
+struct SidsOfRooms<'a>(&'a NamespaceMapReader<'a>);
+struct MembersOfRooms<'a>(&'a NamespaceMapReader<'a>);
+struct MembersOfRoom<'a>(&'a NamespaceMapReader<'a>, Room);
+struct LastReadIndex<'a>(&'a NamespaceMapReader<'a>);
 
 impl Serialize for RoomsOfSids<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
@@ -150,7 +151,7 @@ impl LastReadIndex<'_> {
     }
 }
 
-/// Source of the rows that a [`MapReader`] reads.
+/// Source of the rows that a [`NamespaceMapReader`] reads.
 enum RowSource<'a> {
     /// The state, locked for the whole dump, and the batch size.
     Locked(&'a State, usize),
@@ -160,7 +161,7 @@ enum RowSource<'a> {
 }
 
 /// Reads the maps of a namespace.
-struct MapReader<'a> {
+struct NamespaceMapReader<'a> {
     ns: &'a Namespace,
     source: RowSource<'a>,
     /// Index of the log at the first and at the last read.
@@ -171,7 +172,7 @@ struct MapReader<'a> {
     read_time: Cell<Duration>,
 }
 
-impl<'a> MapReader<'a> {
+impl<'a> NamespaceMapReader<'a> {
     fn new(ns: &'a Namespace, source: RowSource<'a>, first_index: u64) -> Self {
         Self {
             ns,
@@ -183,8 +184,8 @@ impl<'a> MapReader<'a> {
         }
     }
 
-    fn maps(&self) -> Maps<'_> {
-        Maps {
+    fn maps(&self) -> NamespaceMaps<'_> {
+        NamespaceMaps {
             sids: RoomsOfSids(self),
             rooms: SidsOfRooms(self),
             members: MembersOfRooms(self),
@@ -210,7 +211,7 @@ impl<'a> MapReader<'a> {
                     // The pause lets apply lock the state. Otherwise this thread would usually lock it again first.
                     // Short reads share one pause, because the system cannot sleep for less than its timer resolution.
                     let read_time = self.read_time.get() + begun.elapsed();
-                    let is_due = read_time >= PAUSE_MIN;
+                    let is_due = read_time >= READ_PAUSE_MIN;
                     self.read_time.set(if is_due { Duration::ZERO } else { read_time });
                     if is_due {
                         sleep(read_time);
@@ -242,22 +243,23 @@ impl<'a> MapReader<'a> {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Hash {
+#[schemars(rename = "Hash")]
+pub struct StateHashResponse {
     index: u64,
     hash: String,
 }
 
 /// `GET /v1/state/hash?index=`: the state hash at an index. If it is not known, the 404 says for which indexes it is.
-pub async fn state_hash(read: ReadRequest) -> Result<Answer<Hash>, AdminFailure> {
-    let index = read.params.parsed("index", "a number", |text| text.parse().ok())?;
-    let Answer { applied, consistency, data } = read.read_state(|state| state.hash());
+pub async fn state_hash(read: ReadRequest) -> Result<ReadResponse<StateHashResponse>, AdminFailure> {
+    let index = read.params.parse_value("index", "a number", |text| text.parse().ok())?;
+    let ReadResponse { applied, consistency, data } = read.read_state(|state| state.hash());
     let (index, hash) = match index {
         Some(index) if index != applied => read.node.store.hash_at(Some(index)).map_err(|(oldest, newest)| {
             AdminFailure::not_found(format!("the hash is known from index {oldest} to index {newest}"))
         })?,
         _ => (applied, data),
     };
-    Ok(Answer { applied, consistency, data: Hash { index, hash: format!("{hash:032x}") } })
+    Ok(ReadResponse { applied, consistency, data: StateHashResponse { index, hash: format!("{hash:032x}") } })
 }
 
 #[cfg(test)]

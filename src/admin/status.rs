@@ -8,37 +8,37 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{StatusCode, header};
-use moim_raft::{NodeId, Status, raft::Peer, state};
+use moim_raft::{NodeId, StoreStatus, raft::Peer, state};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::{
     access::Caller,
-    deploy_summary::Deploy,
-    peer::{self, NodeReport},
-    request_response::{AdminFailure, Answer, QueryParams, ReadRequest},
+    deploy_summary::DeploySummary,
+    peer_requests::{self, NodeReport},
+    request_response::{AdminFailure, ReadResponse, QueryParams, ReadRequest},
     status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus},
 };
 use crate::{
     auth::operators::Role,
     node::Node,
-    observe::{health, metrics::GaugeValues, session_report::Attachment},
+    observe::{health, metrics::GaugeValues, session_report::AttachRecord},
 };
 
 /// Number of starts within [`RESTART_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
-const RESTART_WARNING_MIN: usize = 4;
+const RESTART_WARNING_THRESHOLD: usize = 4;
 const RESTART_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// `GET /v1/cluster`
-pub async fn cluster_status(Extension(caller): Extension<Caller>, read: ReadRequest) -> Answer<ClusterStatus> {
+pub async fn cluster_status(Extension(caller): Extension<Caller>, read: ReadRequest) -> ReadResponse<ClusterStatus> {
     let status = read.node.store.status();
     let this_node = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
-    let members = members(&status, this_node);
-    let reports = peer::fetch_reports(&read.node, members.keys().copied()).await;
+    let members = members_by_id(&status, this_node);
+    let reports = peer_requests::fetch_node_reports(&read.node, members.keys().copied()).await;
     // The state is read last, so that no node's own report is newer than the rows around it.
-    let seen = read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), Deploy::of(state)));
-    let starts = read.node.records.events.starts_since(read.node.store.time().saturating_sub(RESTART_WINDOW_MS));
+    let seen = read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
+    let starts = read.node.observers.events.node_starts_since(read.node.store.time().saturating_sub(RESTART_WINDOW_MS));
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         cluster.nodes.iter_mut().for_each(|node| warn_of_restarts(node, &starts));
@@ -49,21 +49,21 @@ pub async fn cluster_status(Extension(caller): Extension<Caller>, read: ReadRequ
 /// Warns of a node in a crash loop. Each start may seem healthy by itself.
 fn warn_of_restarts(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
-    if count >= RESTART_WARNING_MIN {
+    if count >= RESTART_WARNING_THRESHOLD {
         let warning = format!("it has started {count} times in the last 10 minutes: its log says why it ends");
         node.warnings.get_or_insert_default().push(warning);
     }
 }
 
 /// Returns the members by id, with name and peer address. Includes this node even before it is a member.
-fn members(status: &Status, this_node: Peer) -> BTreeMap<NodeId, Peer> {
+fn members_by_id(status: &StoreStatus, this_node: Peer) -> BTreeMap<NodeId, Peer> {
     let mut members: BTreeMap<_, _> = status.peers.iter().cloned().collect();
     members.entry(status.node).or_insert(this_node);
     members
 }
 
 fn build_status(
-    status: &Status,
+    status: &StoreStatus,
     caller_role: Role,
     members: BTreeMap<NodeId, Peer>,
     reports: &BTreeMap<NodeId, NodeReport>,
@@ -82,7 +82,7 @@ fn build_status(
             client: info.map(|info| info.client.clone()),
             admin: info.map(|info| info.admin.clone()),
             peer: peer.addr,
-            role: role(status, id).into(),
+            role: node_role(status, id).into(),
             leader: leader == Some(id),
             version: about.map(|about| about.version.clone()).or_else(|| info.map(|info| info.version.clone())),
             max_level: info.map(|info| info.levels.max),
@@ -129,7 +129,7 @@ fn build_status(
     }
 }
 
-fn role(status: &Status, id: NodeId) -> &'static str {
+fn node_role(status: &StoreStatus, id: NodeId) -> &'static str {
     match status.peers.iter().any(|(member, _)| *member == id) {
         true if status.voters.contains(&id) => "voter",
         true => "learner",
@@ -142,47 +142,49 @@ fn node_name(nodes: &[state::Node], id: NodeId) -> Option<String> {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Gaps {
+#[schemars(rename = "Gaps")]
+pub struct ReconnectGapReport {
     position: u64,
     /// Number of sessions that were resumed.
     resumed: usize,
     /// Number of sessions that were newly opened.
     fresh: usize,
-    gaps: Vec<Gap>,
+    gaps: Vec<ReconnectGap>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Gap {
+#[schemars(rename = "Gap")]
+struct ReconnectGap {
     sid: moim_raft::command::Sid,
     ms: u64,
 }
 
 /// `GET /v1/gaps?after=`: sessions that were opened or resumed after a position, as far as this node has applied the
 /// log.
-pub async fn list_gaps(read: ReadRequest) -> Result<Answer<Gaps>, AdminFailure> {
-    let after = read.params.parsed("after", "a number", |text| text.parse().ok())?.unwrap_or(0);
+pub async fn list_reconnect_gaps(read: ReadRequest) -> Result<ReadResponse<ReconnectGapReport>, AdminFailure> {
+    let after = read.params.parse_value("after", "a number", |text| text.parse().ok())?.unwrap_or(0);
     let response = read.read_state(|state| state.position().0);
-    let seen = read.node.records.report.attachments_after(moim_raft::command::Position(after));
+    let seen = read.node.observers.report.attachments_after(moim_raft::command::Position(after));
     Ok(response.map(|position| {
         let resumed = seen.iter().filter(|attachment| attachment.resumed).count();
         let fresh = seen.len() - resumed;
-        let gap = |attachment: Attachment| Some(Gap { sid: attachment.sid, ms: attachment.gap_ms? });
-        Gaps { position, resumed, fresh, gaps: seen.into_iter().filter_map(gap).collect() }
+        let gap = |attachment: AttachRecord| Some(ReconnectGap { sid: attachment.sid, ms: attachment.gap_ms? });
+        ReconnectGapReport { position, resumed, fresh, gaps: seen.into_iter().filter_map(gap).collect() }
     }))
 }
 
 /// `GET /metrics`
-pub async fn metrics(State(node): State<Arc<Node>>) -> Response {
+pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let store = node.store.clone();
     // The files are measured on another thread, because a file system that hangs must not block the runtime.
     let measures = spawn_blocking(move || store.gauges()).await.unwrap_or_default();
     let text = node.chat.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         sockets: node.chat.seats.len(),
-        ready: node.health.check().is_ok(),
+        ready: node.health.check_ready().is_ok(),
         bus_dropped: node.store.bus_dropped(),
         clients: node.chat.transports.counts(),
-        measures,
+        store_gauges: measures,
         starts: node.store.incarnation(),
         certificates: node.certificates.clone(),
     });
@@ -234,7 +236,7 @@ mod tests {
             warn_of_restarts(&mut node, &BTreeMap::from([(7, starts)]));
             node.warnings.unwrap_or_default()
         };
-        assert!(warnings(RESTART_WARNING_MIN - 1).is_empty());
-        assert!(warnings(RESTART_WARNING_MIN)[0].contains("has started 4 times"));
+        assert!(warnings(RESTART_WARNING_THRESHOLD - 1).is_empty());
+        assert!(warnings(RESTART_WARNING_THRESHOLD)[0].contains("has started 4 times"));
     }
 }

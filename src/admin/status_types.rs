@@ -7,8 +7,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{deploy_summary::Deploy, peer::Vitals};
-use crate::node::upgrade::Outcome;
+use super::{deploy_summary::DeploySummary, peer_requests::NodeVitals};
+use crate::node::upgrade::UpgradeOutcome;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -34,7 +34,7 @@ pub struct ClusterStatus {
     /// Alarm: the nodes do not have the same state. `null` if all is well.
     pub diverged: Option<DivergedStatus>,
     /// The last planned restarts, as clients noticed them. `null` before the first one.
-    pub deploy: Option<Deploy>,
+    pub deploy: Option<DeploySummary>,
     pub nodes: Vec<NodeStatus>,
     /// Index of the enclosing response. Not serialized, because that response has the field itself.
     #[serde(skip_serializing)]
@@ -90,11 +90,11 @@ pub struct NodeStatus {
     pub why: Option<Vec<String>>,
     /// Reason why the node is still a learner.
     pub note: Option<String>,
-    pub vitals: Option<Vitals>,
+    pub vitals: Option<NodeVitals>,
     /// Problems that do not stop the node from working.
     pub warnings: Option<Vec<String>>,
     /// Outcome of the upgrade in place that started the node's process: connections that were kept and closed.
-    pub upgraded: Option<Outcome>,
+    pub upgraded: Option<UpgradeOutcome>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -18,7 +18,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns a body that `write` produces on a blocking thread. The thread waits while the caller reads slowly
 /// (backpressure), and ends when the caller has everything or is gone. `what` names the response in the log if it is
 /// aborted.
-pub fn from_writer(
+pub fn body_from_writer(
     what: &'static str,
     write: impl FnOnce(&mut BufWriter<ChunkWriter>) -> io::Result<()> + Send + 'static,
 ) -> Body {

@@ -5,21 +5,21 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
-    peer,
-    request_response::{Answer, ReadRequest},
+    peer_requests,
+    request_response::{ReadResponse, ReadRequest},
 };
 use crate::{
     node::Node,
     observe::{
         health,
-        timeline::{ClusterHistory, Seen},
+        timeline::{ClusterHistory, NodeSample},
     },
 };
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// `GET /v1/cluster/history`
-pub async fn cluster_history(read: ReadRequest) -> Answer<ClusterHistory> {
+pub async fn cluster_history(read: ReadRequest) -> ReadResponse<ClusterHistory> {
     let history = read.node.timeline.history();
     read.read_state(|_| history)
 }
@@ -31,14 +31,14 @@ pub async fn record_timeline(node: &Arc<Node>) {
     loop {
         tick.tick().await;
         let status = node.store.status();
-        let reports = peer::fetch_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
+        let reports = peer_requests::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
         let leader = health::live_leader(&status);
         let seen = status
             .peers
             .into_iter()
             .map(|(id, peer)| {
                 let about = reports.get(&id);
-                Seen {
+                NodeSample {
                     name: peer.name,
                     leader: leader == Some(id),
                     sockets: about.map(|about| about.sockets),

@@ -1,5 +1,5 @@
 //! Typed handlers: the handler of each route, with the types of its request and response. The OpenAPI document
-//! ([`super::openapi`]) is generated from these types, so it always agrees with the code.
+//! ([`super::serve_openapi`]) is generated from these types, so it always agrees with the code.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 
 use super::{
-    mutation::{Done, JsonBody, RequestBody},
-    request_response::{AdminFailure, Answer, NameInPath, QueryParams, ReadRequest},
+    mutation::{MutationResponse, JsonBody, RequestBody},
+    request_response::{AdminFailure, ReadResponse, NameInPath, QueryParams, ReadRequest},
 };
 use crate::node::Node;
 
@@ -58,15 +58,15 @@ impl TypedHandler {
     }
 }
 
-pub fn get<H: Handler<M, Arc<Node>> + HandlerTypes<A>, M: 'static, A>(handler: H) -> TypedHandler {
+pub fn typed_get<H: Handler<M, Arc<Node>> + HandlerTypes<A>, M: 'static, A>(handler: H) -> TypedHandler {
     TypedHandler::new::<H, A>(routing::get(handler))
 }
 
-pub fn post<H: Handler<M, Arc<Node>> + HandlerTypes<A>, M: 'static, A>(handler: H) -> TypedHandler {
+pub fn typed_post<H: Handler<M, Arc<Node>> + HandlerTypes<A>, M: 'static, A>(handler: H) -> TypedHandler {
     TypedHandler::new::<H, A>(routing::post(handler))
 }
 
-pub fn delete<H: Handler<M, Arc<Node>> + HandlerTypes<A>, M: 'static, A>(handler: H) -> TypedHandler {
+pub fn typed_delete<H: Handler<M, Arc<Node>> + HandlerTypes<A>, M: 'static, A>(handler: H) -> TypedHandler {
     TypedHandler::new::<H, A>(routing::delete(handler))
 }
 
@@ -134,13 +134,13 @@ impl<T: HandlerResponse> HandlerResponse for Result<T, AdminFailure> {
     }
 }
 
-impl<T: JsonSchema> HandlerResponse for Answer<T> {
+impl<T: JsonSchema> HandlerResponse for ReadResponse<T> {
     fn content(schemas: &mut SchemaGenerator) -> ContentSpec {
         ContentSpec::json::<Self>(schemas)
     }
 }
 
-impl<T: JsonSchema> HandlerResponse for Done<T> {
+impl<T: JsonSchema> HandlerResponse for MutationResponse<T> {
     fn content(schemas: &mut SchemaGenerator) -> ContentSpec {
         ContentSpec::json::<Self>(schemas)
     }

@@ -9,45 +9,47 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    mutation::{Done, JsonBody, Nothing, RequestBody, execute_command},
+    mutation::{MutationResponse, JsonBody, NoData, RequestBody, execute_command},
     request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest, scan_page},
     room_queries::ReadResult,
 };
 use crate::{
-    chat::wire::names::SentName,
+    chat::wire::names::UncheckedName,
     config::{Auth, value},
     node::Node,
     socketio::invalid_name_message,
 };
 
 /// Largest size of a ban's reason, in bytes. It is limited because every node stores it.
-const REASON_BYTES_MAX: usize = 1024;
+const BAN_REASON_BYTES_MAX: usize = 1024;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Disconnect {
+#[schemars(rename = "Disconnect")]
+pub struct DisconnectRequest {
     /// If true, the clients reconnect by themselves and resume their sessions.
     #[serde(default)]
     reconnect: bool,
 }
 
-impl RequestBody for Disconnect {
+impl RequestBody for DisconnectRequest {
     const EXAMPLE: &'static str = r#"{ "reconnect": true }"#;
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Disconnected {
+#[schemars(rename = "Disconnected")]
+pub struct DisconnectResponse {
     /// Number of sessions that the user had.
     sessions: usize,
 }
 
 /// `POST /v1/users/{user}/disconnect`, with `{ reconnect? }`: ends the user's sessions, or only cuts their connections
 /// if `reconnect` is true.
-pub async fn disconnect(
+pub async fn disconnect_user(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
-    JsonBody(body): JsonBody<Disconnect>,
-) -> Result<Done<Disconnected>, AdminFailure> {
+    JsonBody(body): JsonBody<DisconnectRequest>,
+) -> Result<MutationResponse<DisconnectResponse>, AdminFailure> {
     let user = resolve_user(&node, &name)?;
     let epochs = sessions_of_user(&node, &user).await?;
     let sessions = epochs.len();
@@ -56,12 +58,13 @@ pub async fn disconnect(
         true => execute_command(&node, Command::Lost(epochs)).await?,
         false => execute_command(&node, Command::Disconnect { user }).await?,
     };
-    Ok(Done::new(Disconnected { sessions }).with_detail(format!("reconnect: {}", body.reconnect)))
+    Ok(MutationResponse::new(DisconnectResponse { sessions }).with_detail(format!("reconnect: {}", body.reconnect)))
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Ban {
+#[schemars(rename = "Ban")]
+pub struct BanRequest {
     /// Length of the ban, such as `10m` or `7d`. The ban has no end if this is missing.
     #[serde(rename = "for")]
     time: Option<String>,
@@ -70,12 +73,13 @@ pub struct Ban {
     reason: String,
 }
 
-impl RequestBody for Ban {
+impl RequestBody for BanRequest {
     const EXAMPLE: &'static str = r#"{ "for": "1h", "reason": "spam" }"#;
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct BanMade {
+#[schemars(rename = "BanMade")]
+pub struct BanResponse {
     /// Number of sessions that the user had.
     sessions: usize,
     /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
@@ -86,19 +90,19 @@ pub struct BanMade {
 
 /// `POST /v1/users/{user}/ban`, with `{ for?, reason? }`: bans the user from all namespaces until the time is over or
 /// `unban` is called.
-pub async fn ban(
+pub async fn ban_user(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
-    JsonBody(body): JsonBody<Ban>,
-) -> Result<Done<BanMade>, AdminFailure> {
+    JsonBody(body): JsonBody<BanRequest>,
+) -> Result<MutationResponse<BanResponse>, AdminFailure> {
     let user = resolve_user(&node, &name)?;
     let time = body.time.as_deref().map(value::duration::parse).transpose();
     let time = time.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
     if time.is_some_and(|time| time.is_zero()) {
         return Err(AdminFailure::bad_request("for must be longer than 0s; without it a ban has no end"));
     }
-    if body.reason.len() > REASON_BYTES_MAX {
-        return Err(AdminFailure::bad_request(format!("a reason has at most {REASON_BYTES_MAX} bytes")));
+    if body.reason.len() > BAN_REASON_BYTES_MAX {
+        return Err(AdminFailure::bad_request(format!("a reason has at most {BAN_REASON_BYTES_MAX} bytes")));
     }
     let sessions = sessions_of_user(&node, &user).await?.len();
     let is_known = node.store.read(|state| state.is_known_user(&user));
@@ -110,28 +114,30 @@ pub async fn ban(
         Some(Auth::Open) => Some("auth is open, so this user can come back under another name"),
         _ => None,
     };
-    let made = BanMade { sessions, until, warning };
-    Ok(Done::new(made).with_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
+    let made = BanResponse { sessions, until, warning };
+    Ok(MutationResponse::new(made).with_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
 }
 
 /// `POST /v1/users/{user}/unban`
-pub async fn unban(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<Done, AdminFailure> {
+pub async fn unban_user(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<MutationResponse, AdminFailure> {
     execute_command(&node, Command::Unban { user: resolve_user(&node, &name)? }).await?;
-    Ok(Done::new(Nothing {}))
+    Ok(MutationResponse::new(NoData {}))
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct InRoom {
-    room: SentName,
+#[schemars(rename = "InRoom")]
+pub struct MembershipRequest {
+    room: UncheckedName,
 }
 
-impl RequestBody for InRoom {
+impl RequestBody for MembershipRequest {
     const EXAMPLE: &'static str = r#"{ "room": "lobby" }"#;
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Joined {
+#[schemars(rename = "Joined")]
+pub struct JoinResponse {
     room: Room,
     /// Number of the room's members.
     count: u64,
@@ -139,39 +145,41 @@ pub struct Joined {
 
 /// `POST /v1/users/{user}/join?ns=`, with `{ room }`: makes the user a member of the room. The user may be offline, and
 /// their sessions need no right for the room.
-pub async fn join(
+pub async fn add_user_to_room(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
     params: QueryParams,
-    JsonBody(body): JsonBody<InRoom>,
-) -> Result<Done<Joined>, AdminFailure> {
+    JsonBody(body): JsonBody<MembershipRequest>,
+) -> Result<MutationResponse<JoinResponse>, AdminFailure> {
     let (ns, user, room) = resolve_membership(&node, &name, &params, &body)?;
     let reply = execute_command(&node, Command::Grant { ns, user, room: room.clone() }).await?.reply;
     let count = if let Reply::Joined { count } = reply { count } else { 0 };
     let detail = format!("room: {room:?}");
-    Ok(Done::new(Joined { room, count }).with_detail(detail))
+    Ok(MutationResponse::new(JoinResponse { room, count }).with_detail(detail))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Left {
+#[schemars(rename = "Left")]
+pub struct LeaveResponse {
     room: Room,
 }
 
 /// `POST /v1/users/{user}/leave?ns=`, with `{ room }`: takes the user out of the room, with all their sessions.
-pub async fn leave(
+pub async fn remove_user_from_room(
     State(node): State<Arc<Node>>,
     NameInPath(name): NameInPath,
     params: QueryParams,
-    JsonBody(body): JsonBody<InRoom>,
-) -> Result<Done<Left>, AdminFailure> {
+    JsonBody(body): JsonBody<MembershipRequest>,
+) -> Result<MutationResponse<LeaveResponse>, AdminFailure> {
     let (ns, user, room) = resolve_membership(&node, &name, &params, &body)?;
     execute_command(&node, Command::Revoke { ns, user, room: room.clone() }).await?;
     let detail = format!("room: {room:?}");
-    Ok(Done::new(Left { room }).with_detail(detail))
+    Ok(MutationResponse::new(LeaveResponse { room }).with_detail(detail))
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Bans {
+#[schemars(rename = "Bans")]
+pub struct BanList {
     bans: Vec<BanRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
@@ -181,18 +189,19 @@ pub struct Bans {
 struct BanRow {
     user: User,
     #[serde(flatten)]
-    ban: Banned,
+    ban: BanDetails,
 }
 
 /// A ban, as it appears in responses.
 #[derive(Serialize, JsonSchema)]
-pub struct Banned {
+#[schemars(rename = "Banned")]
+pub struct BanDetails {
     /// End of the ban in milliseconds since the Unix epoch. `null` if it has no end.
     until: Option<Stamp>,
     reason: String,
 }
 
-impl Banned {
+impl BanDetails {
     /// Returns `None` for a ban that has expired at `now`. The state notices the expiry only with the next command,
     /// which may take long in a quiet cluster.
     pub fn active_at(now: Stamp, ban: moim_raft::state::Ban, state: &moim_raft::state::State) -> Option<Self> {
@@ -201,17 +210,17 @@ impl Banned {
 }
 
 /// `GET /v1/bans?limit=&after=`: the bans that are in force now, ordered by user.
-pub async fn list_bans(read: ReadRequest) -> ReadResult<Bans> {
+pub async fn list_bans(read: ReadRequest) -> ReadResult<BanList> {
     let limit = read.params.limit()?;
-    let after = read.params.name("after", |text| User::new(text))?;
+    let after = read.params.parse_name("after", |text| User::new(text))?;
     let now = read.node.store.time();
     let found = read.read_page(after, limit, |state, after, limit| {
         let (bans, next) = scan_page(state.bans_after(after), limit, |(user, ban)| {
-            Some(BanRow { user: user.clone(), ban: Banned::active_at(now, ban.clone(), state)? })
+            Some(BanRow { user: user.clone(), ban: BanDetails::active_at(now, ban.clone(), state)? })
         });
         (bans, next.map(|(user, _)| user))
     });
-    Ok(found.await.map(|(bans, next)| Bans { bans, next }))
+    Ok(found.await.map(|(bans, next)| BanList { bans, next }))
 }
 
 /// The user that an operator means with this name.
@@ -230,7 +239,7 @@ fn resolve_membership(
     node: &Node,
     name: &str,
     params: &QueryParams,
-    body: &InRoom,
+    body: &MembershipRequest,
 ) -> Result<(Namespace, User, Room), AdminFailure> {
     let ns = params.served_ns(node)?;
     let room = resolve_room(node, &ns, &body.room.0)?;

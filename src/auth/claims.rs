@@ -9,7 +9,7 @@ use super::{Rights, key::ShortFingerprint, rights::ClaimedRights, token::TokenRe
 use crate::json::{self, RawObject};
 
 /// Largest size of the data that others may see of a user, as JSON.
-const INFO_BYTES_MAX: usize = 1024;
+const USER_INFO_BYTES_MAX: usize = 1024;
 
 /// Requirements for the claims of all tokens.
 #[derive(Clone, Debug, Default)]
@@ -208,7 +208,7 @@ pub fn parse_timestamp(value: &Value) -> Option<Duration> {
 /// none, because an invalid picture or status must not lock its user out.
 pub fn user_info(of: &RawObject, name: Option<&str>) -> Option<String> {
     let info = json::minify(of.get_non_null(name?)?);
-    (info.starts_with(['{', '"']) && info.len() <= INFO_BYTES_MAX && !json::is_too_deep(&info)).then_some(info)
+    (info.starts_with(['{', '"']) && info.len() <= USER_INFO_BYTES_MAX && !json::is_too_deep(&info)).then_some(info)
 }
 
 /// Reads a user's name. A whole number counts as its digits, because ids from a database are numbers: `42` and `"42"`

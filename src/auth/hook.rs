@@ -45,15 +45,15 @@ const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Largest size of a response, in bytes. All of it may be stored with a session.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// Largest number of characters of the backend's `message` that a refused client gets.
-const MESSAGE_CHARS_MAX: usize = 200;
+const REFUSAL_CHARS_MAX: usize = 200;
 /// Time for which the backend counts as down after the last failure of an outage. Clients with a cached response need
 /// not wait for it then.
 const OUTAGE_WINDOW: Duration = Duration::from_secs(5);
 /// Shortest interval between two log lines about the same failure.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Client for the application's backend, configured by the settings `hook.…`.
-pub struct Backend {
+pub struct AuthBackend {
     url: Uri,
     headers: Vec<HeaderName>,
     timeout: Duration,
@@ -63,14 +63,14 @@ pub struct Backend {
     info_field: Option<String>,
     client: HttpClient,
     quota: AddressQuota,
-    outage: Mutex<Outage>,
+    outage: Mutex<BackendOutage>,
     /// Throttles log lines about failed requests.
     log_throttle: LogThrottle,
 }
 
 /// Requests that have failed since the backend's last response to anybody.
 #[derive(Debug, Default)]
-struct Outage {
+struct BackendOutage {
     /// Addresses of the affected clients. Two are enough, and one is not: a single client may have caused the failure.
     addresses: Vec<IpAddr>,
     last_failure: Option<Instant>,
@@ -165,7 +165,7 @@ struct CachedResponse {
     answer: HookResponse,
 }
 
-impl Backend {
+impl AuthBackend {
     /// # Errors
     /// If the settings cannot be used.
     pub fn open(config: &Config, rights: Arc<Rights>) -> Result<Self, String> {
@@ -180,7 +180,7 @@ impl Backend {
             info_field: config.user_info.clone(),
             quota: AddressQuota::new(CONCURRENT_REQUESTS_MAX),
             outage: Mutex::default(),
-            log_throttle: LogThrottle::new(LOG_INTERVAL),
+            log_throttle: LogThrottle::new(FAILURE_LOG_INTERVAL),
         })
     }
 
@@ -353,7 +353,7 @@ impl Backend {
                 why
             }
             result => {
-                *outage = Outage { last_response: Some(Instant::now()), ..Outage::default() };
+                *outage = BackendOutage { last_response: Some(Instant::now()), ..BackendOutage::default() };
                 let Err(BackendFailure::Inconclusive(why)) = result else { return };
                 why
             }
@@ -384,5 +384,5 @@ fn hash_request(namespace: &str, body: &Value) -> Vec<u8> {
 fn refusal_reason(body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = body["message"].as_str().filter(|message| !message.is_empty());
-    message.unwrap_or("refused by the server's backend").chars().take(MESSAGE_CHARS_MAX).collect()
+    message.unwrap_or("refused by the server's backend").chars().take(REFUSAL_CHARS_MAX).collect()
 }

@@ -12,13 +12,13 @@ use serde_json::{Map, Value};
 use super::{key::TokenKey, key_file};
 
 /// Base 64 with or without padding. RFC 7515 forbids padding, but some programs write it.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
+const JWK_BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 /// Names of all algorithms that this server knows.
-const ALGORITHMS: [&str; 11] =
+const JWT_ALGORITHMS: [&str; 11] =
     ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "EdDSA"];
 
 #[derive(Deserialize)]
@@ -101,14 +101,14 @@ pub fn canonical_algorithm(algorithm: &str) -> &str {
 fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
     let field = |name: &str, value: &Option<String>| {
         // People paste secrets in the standard alphabet of base 64, whose last two characters differ.
-        let bytes = value.as_ref().and_then(|value| BASE64.decode(value.replace('+', "-").replace('/', "_")).ok());
+        let bytes = value.as_ref().and_then(|value| JWK_BASE64.decode(value.replace('+', "-").replace('/', "_")).ok());
         bytes.ok_or_else(|| format!("a key in it has no usable \"{name}\""))
     };
     if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") {
         return Ok(None);
     }
     // The key of an unknown algorithm may have a format that this server cannot read.
-    let is_known = |alg: &String| ALGORITHMS.contains(&canonical_algorithm(alg));
+    let is_known = |alg: &String| JWT_ALGORITHMS.contains(&canonical_algorithm(alg));
     if !jwk.alg.as_ref().is_none_or(is_known) {
         return Ok(None);
     }

@@ -107,7 +107,7 @@ impl TokenKey {
     }
 
     fn new(public: VerifyingKey) -> Self {
-        let fingerprint = fingerprint(&public);
+        let fingerprint = key_fingerprint(&public);
         Self { id: None, fingerprint, is_published: false, only_algorithm: None, public, private: None }
     }
 
@@ -195,7 +195,7 @@ impl TokenKey {
     }
 }
 
-fn fingerprint(public: &VerifyingKey) -> Vec<u8> {
+fn key_fingerprint(public: &VerifyingKey) -> Vec<u8> {
     match public {
         // No token has this text, so the result is not the signature of any token.
         VerifyingKey::Secret(secret) => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use moim_raft::user_file::{Content, FileWatcher, redacted_path};
+use moim_raft::user_file::{FileContent, FileWatcher, redacted_path};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::digest::{SHA256, digest};
 use tokio::{
@@ -27,11 +27,11 @@ use super::{
 use crate::{config::endpoint, http_client::HttpClient};
 
 /// Interval at which the files are polled, and the age of the keys from URLs is checked.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const KEY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between two fetches of the URLs, unless a token names an unknown key.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Delay before the next fetch after one of the URLs has failed.
-const RETRY_DELAY: Duration = Duration::from_secs(30);
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Rate limit: shortest interval between two fetches that tokens cause, whatever keys they name.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Timeout of one fetch.
@@ -48,14 +48,14 @@ pub struct Keyring {
     /// The URLs, each with its index in `sources`.
     endpoints: Vec<(usize, KeyEndpoint)>,
     /// State of the last fetch of the URLs. The lock is held during a fetch.
-    last_fetch: Mutex<LastFetch>,
+    last_fetch: Mutex<LastKeyFetch>,
     /// Notified when a key is removed from its file.
     key_removed: Notify,
 }
 
 /// State of the last fetch of the URLs.
 #[derive(Default)]
-struct LastFetch {
+struct LastKeyFetch {
     begun: Option<Instant>,
     /// Time at which a token last caused a fetch.
     caused_by_token: Option<Instant>,
@@ -67,7 +67,7 @@ struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
     /// Result of the last check, so that each change is applied and logged once.
-    version: SourceVersion,
+    version: KeySourceVersion,
     /// True if that check found usable keys.
     is_usable: bool,
 }
@@ -78,7 +78,7 @@ struct KeyEndpoint {
 }
 
 #[derive(PartialEq)]
-enum SourceVersion {
+enum KeySourceVersion {
     Digest(Vec<u8>),
     Unreadable(String),
 }
@@ -92,17 +92,17 @@ impl Keyring {
         let (mut sources, mut endpoints) = (Vec::new(), Vec::new());
         // Files come first, because a key that is also in a file counts as the file's.
         let (uris, files): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
-        let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), POLL_INTERVAL);
+        let watcher = FileWatcher::open(files.iter().map(Into::into).collect(), KEY_POLL_INTERVAL);
         for (name, content) in files.into_iter().zip(watcher.contents()) {
             let keys = content.clone().and_then(|content| parse_public_keys(name, &content));
             let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", redacted_path(name.as_ref())))?;
-            sources.push(KeySource { name: name.clone(), keys, version: SourceVersion::of(content), is_usable: true });
+            sources.push(KeySource { name: name.clone(), keys, version: KeySourceVersion::of(content), is_usable: true });
         }
         for name in uris {
             let endpoint =
-                KeyEndpoint::new(name, plain_http).map_err(|why| format!("jwt.keys: {}: {why}", without_query(name)));
+                KeyEndpoint::new(name, plain_http).map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
             endpoints.push((sources.len(), endpoint?));
-            let version = SourceVersion::Unreadable(String::new());
+            let version = KeySourceVersion::Unreadable(String::new());
             sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, is_usable: false });
         }
         Ok(Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() })
@@ -165,7 +165,7 @@ impl Keyring {
     /// Reloads the files and refreshes the keys from URLs. Never returns.
     pub async fn watch(&self) {
         // Each source logs its own errors, because a broken file must not hold back the others.
-        let reload = |contents: &[Content]| {
+        let reload = |contents: &[FileContent]| {
             self.reload(contents);
             Ok(())
         };
@@ -175,16 +175,16 @@ impl Keyring {
     /// Fetches the URLs whenever their keys are too old. Returns if there is no URL.
     async fn refresh_endpoints(&self) {
         while !self.endpoints.is_empty() {
-            let LastFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
-            if begun.is_none_or(|begun| begun.elapsed() >= if has_failed { RETRY_DELAY } else { REFRESH_INTERVAL }) {
+            let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
+            if begun.is_none_or(|begun| begun.elapsed() >= if has_failed { FETCH_RETRY_DELAY } else { KEY_REFRESH_INTERVAL }) {
                 self.fetch_endpoints(Instant::now(), false).await;
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(KEY_POLL_INTERVAL).await;
         }
     }
 
     /// Reloads the keys of those files that have changed.
-    pub(super) fn reload(&self, contents: &[Content]) {
+    pub(super) fn reload(&self, contents: &[FileContent]) {
         let before = self.file_fingerprints();
         for (index, content) in contents.iter().enumerate() {
             self.update_source(index, content.clone());
@@ -232,12 +232,12 @@ fn may_need_new_key(why: &TokenRefusal) -> bool {
 impl KeySource {
     /// Loads the keys in `content`, if it has changed and can be used. Returns true if it holds usable keys.
     fn update(&mut self, content: Result<Vec<u8>, String>) -> bool {
-        let version = SourceVersion::of(&content);
+        let version = KeySourceVersion::of(&content);
         if version == self.version {
             return self.is_usable;
         }
         self.version = version;
-        let name = without_query(&self.name);
+        let name = strip_url_query(&self.name);
         let keys = content.and_then(|content| parse_public_keys(name, &content));
         self.is_usable = keys.is_ok();
         match keys {
@@ -257,7 +257,7 @@ impl KeySource {
 }
 
 /// Strips the query from a URL for the log, because it can hold a password.
-fn without_query(name: &str) -> &str {
+fn strip_url_query(name: &str) -> &str {
     match name.split_once('?') {
         Some((endpoint, _)) if name.contains("://") => endpoint,
         _ => name,
@@ -291,7 +291,7 @@ impl KeyEndpoint {
     }
 }
 
-impl SourceVersion {
+impl KeySourceVersion {
     fn of(content: &Result<Vec<u8>, String>) -> Self {
         match content {
             Ok(content) => Self::Digest(digest(&SHA256, content).as_ref().to_vec()),

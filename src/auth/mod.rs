@@ -35,9 +35,9 @@ use http::{HeaderMap, header::AUTHORIZATION};
 #[doc(hidden)]
 pub use self::{
     claims::{ClaimNames, ClaimRules, Identity},
-    hook::Backend,
+    hook::AuthBackend,
     key::{ShortFingerprint, TokenKey},
-    rights::{Patterns, Rights},
+    rights::{GlobPatterns, Rights},
     token::TokenRefusal,
 };
 pub(crate) use claims::user_info;
@@ -73,7 +73,7 @@ pub enum AuthMode {
     Open,
     Tokens(Box<TokenVerifier>),
     /// The application's backend identifies the clients.
-    Hook(Box<Backend>),
+    Hook(Box<AuthBackend>),
 }
 
 /// Keys and rules that decide which tokens admit a client.
@@ -94,17 +94,17 @@ impl Authenticator {
     /// If a file with keys or another setting cannot be used.
     pub fn open(config: &Config) -> Result<Self, String> {
         let config::Rights { namespaces, rooms, read } = &config.rights;
-        let everywhere = || Patterns::new(["*"]);
+        let everywhere = || GlobPatterns::new(["*"]);
         let rights = Arc::new(Rights {
-            namespaces: if namespaces.is_empty() { everywhere() } else { Patterns::new(namespaces) },
-            rooms: Patterns::new(rooms),
-            read: Patterns::new(read),
+            namespaces: if namespaces.is_empty() { everywhere() } else { GlobPatterns::new(namespaces) },
+            rooms: GlobPatterns::new(rooms),
+            read: GlobPatterns::new(read),
         });
         let mode = match config.auth {
             Some(Auth::Open) => AuthMode::Open,
             // Tokens are the safe default: if the setting `auth` is missing, no client is trusted without proof.
             Some(Auth::Jwt) | None => AuthMode::Tokens(Box::new(TokenVerifier::open(config, rights.clone())?)),
-            Some(Auth::Hook) => AuthMode::Hook(Box::new(Backend::open(config, rights.clone())?)),
+            Some(Auth::Hook) => AuthMode::Hook(Box::new(AuthBackend::open(config, rights.clone())?)),
         };
         let leeway = if let AuthMode::Tokens(tokens) = &mode { tokens.rules.leeway } else { Duration::ZERO };
         Ok(Self { mode, rights, info: config.user_info.clone(), leeway })

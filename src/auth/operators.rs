@@ -9,7 +9,7 @@
 
 use std::{fmt, path::Path, str::FromStr, time::Duration};
 
-use moim_raft::user_file::{self, Content, FileWatcher, redacted_path};
+use moim_raft::user_file::{self, FileContent, FileWatcher, redacted_path};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
@@ -17,9 +17,9 @@ use tokio::sync::Notify;
 use crate::config::value;
 
 /// Interval at which the file is polled.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prefix of a hash. It distinguishes a hash from a token, which has the same number of digits.
-const HASH_PREFIX: &str = "sha256:";
+const TOKEN_HASH_PREFIX: &str = "sha256:";
 
 /// Rights of an operator. Each role includes the rights of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +81,7 @@ impl Operator {
 
 impl fmt::Display for Operator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {HASH_PREFIX}", self.name, self.role)?;
+        write!(f, "{} {} {TOKEN_HASH_PREFIX}", self.name, self.role)?;
         self.hash.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
@@ -95,13 +95,13 @@ impl FromStr for Operator {
             return Err("a line has three words: name, role and hash".to_owned());
         };
         value::name::parse(name).map_err(|_| "a name has letters, digits, \"-\", \"_\" and \".\"")?;
-        let hash = hash.strip_prefix(HASH_PREFIX).and_then(parse_hash);
-        let hash = hash.ok_or_else(|| format!("a hash is {HASH_PREFIX} and 64 hexadecimal digits"))?;
+        let hash = hash.strip_prefix(TOKEN_HASH_PREFIX).and_then(parse_token_hash);
+        let hash = hash.ok_or_else(|| format!("a hash is {TOKEN_HASH_PREFIX} and 64 hexadecimal digits"))?;
         Ok(Self { name: name.to_owned(), role: role.parse()?, hash })
     }
 }
 
-fn parse_hash(text: &str) -> Option<[u8; 32]> {
+fn parse_token_hash(text: &str) -> Option<[u8; 32]> {
     let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
     let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect();
     bytes.try_into().ok().filter(|_| digits.len() == 64)
@@ -121,8 +121,8 @@ impl Operators {
     /// Fails if the file cannot be read or used. The text says what to do.
     pub fn open(file: Option<&Path>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
-        let watcher = FileWatcher::open(vec![file.to_owned()], POLL_INTERVAL);
-        let known = file_text(&watcher.contents()[0]).and_then(|text| parse(&text));
+        let watcher = FileWatcher::open(vec![file.to_owned()], FILE_POLL_INTERVAL);
+        let known = file_text(&watcher.contents()[0]).and_then(|text| parse_operators(&text));
         let known = known.map_err(|why| format!("--admin-tokens-file {}: {why}", redacted_path(file)))?;
         Ok(Self { watcher, known: RwLock::new(known), ..Self::default() })
     }
@@ -155,7 +155,7 @@ impl Operators {
 
     /// Reloads the file when it changes. Never returns.
     pub async fn watch(&self) {
-        let reload = |contents: &[Content]| {
+        let reload = |contents: &[FileContent]| {
             file_text(&contents[0]).and_then(|text| self.reload(&text)).map_err(|why| {
                 let file = self.watcher.files()[0].display();
                 format!("admin-tokens-file: {file}: {why}. The tokens that it named before stay valid")
@@ -166,7 +166,7 @@ impl Operators {
 
     /// Replaces the operators with those in the file's new text. An invalid text changes nothing.
     fn reload(&self, text: &str) -> Result<(), String> {
-        let read = parse(text)?;
+        let read = parse_operators(text)?;
         let mut known = self.known.write();
         if *known != read {
             tracing::info!("admin-tokens-file has changed: {} tokens are valid from now on", read.len());
@@ -177,13 +177,13 @@ impl Operators {
     }
 }
 
-fn file_text(content: &Content) -> Result<String, String> {
+fn file_text(content: &FileContent) -> Result<String, String> {
     user_file::text(content.as_ref()?)
 }
 
 /// Reads all lines except empty ones and comments. A file that names no operator is refused, because it was probably
 /// cut off or is still being written.
-fn parse(text: &str) -> Result<Vec<Operator>, String> {
+fn parse_operators(text: &str) -> Result<Vec<Operator>, String> {
     let lines = text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let read = |(at, line): (usize, &str)| line.parse().map_err(|why| format!("line {}: {why}", at + 1));
     let known: Vec<Operator> = lines.map(read).collect::<Result<_, _>>()?;
@@ -201,11 +201,11 @@ mod tests {
     fn operator_is_found_by_exact_token() {
         let (ada, probe) = (Operator::new("ada", Role::Operate, "one"), Operator::new("probe", Role::Metrics, "two"));
         let text = format!("{ada}\n\n# Prometheus\n  {probe}\r\n");
-        assert_eq!(parse(&text), Ok(vec![ada.clone(), probe.clone()]));
+        assert_eq!(parse_operators(&text), Ok(vec![ada.clone(), probe.clone()]));
         let operators = Operators { known: RwLock::new(vec![ada.clone(), probe.clone()]), ..Operators::default() };
         assert_eq!((operators.find("one"), operators.find("two")), (Some(ada.clone()), Some(probe)));
         let hash = ada.to_string().rsplit(' ').next().map(str::to_owned).unwrap_or_default();
-        for wrong in ["", "One", "one ", "on", &hash, hash.trim_start_matches(HASH_PREFIX)] {
+        for wrong in ["", "One", "one ", "on", &hash, hash.trim_start_matches(TOKEN_HASH_PREFIX)] {
             assert_eq!(operators.find(wrong), None, "{wrong}");
         }
     }
@@ -235,12 +235,12 @@ mod tests {
             (secret.clone(), "three words"),
             (format!("ada read sha256:{secret} more"), "three words"),
         ] {
-            let error = parse(&format!("{good}\n{line}\n")).unwrap_err();
+            let error = parse_operators(&format!("{good}\n{line}\n")).unwrap_err();
             assert!(error.starts_with("line 2: ") && error.contains(why), "{error}");
             assert!(!error.contains(&secret[1..]), "{error}");
         }
         for nobody in ["", "\n# ada\n"] {
-            assert!(parse(nobody).unwrap_err().contains("moim token admin"));
+            assert!(parse_operators(nobody).unwrap_err().contains("moim token admin"));
         }
     }
 }

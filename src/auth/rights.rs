@@ -7,20 +7,20 @@ use moim_raft::command::normalize_name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::protocol::Right;
+use crate::protocol::RequiredRight;
 
 /// Glob patterns for names. `*` stands for any number of characters, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Patterns(Vec<String>);
+pub struct GlobPatterns(Vec<String>);
 
 /// Rights that a token grants. The configuration supplies each right that the token does not claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rights {
-    pub namespaces: Patterns,
+    pub namespaces: GlobPatterns,
     /// Rooms to read and write.
-    pub rooms: Patterns,
+    pub rooms: GlobPatterns,
     /// Rooms to read.
-    pub read: Patterns,
+    pub read: GlobPatterns,
 }
 
 /// Rights as a token or the backend names them. `None` stands for a field that is missing.
@@ -44,8 +44,8 @@ impl Rights {
         if namespaces.is_none() && rooms.is_none() && read.is_none() {
             return Ok(self.clone());
         }
-        let claimed = |claim: Option<&Value>, otherwise: &Patterns, wrong| match claim {
-            Some(patterns) => Patterns::read(patterns).ok_or(wrong),
+        let claimed = |claim: Option<&Value>, otherwise: &GlobPatterns, wrong| match claim {
+            Some(patterns) => GlobPatterns::read(patterns).ok_or(wrong),
             None => Ok(otherwise.clone()),
         };
         Ok(Arc::new(Self {
@@ -69,16 +69,16 @@ impl Rights {
     }
 
     /// True if the session has this right in the room.
-    pub fn allows(&self, right: Right, room: &str) -> bool {
+    pub fn allows(&self, right: RequiredRight, room: &str) -> bool {
         match right {
-            Right::None => true,
-            Right::Read => self.may_read(room),
-            Right::Write => self.may_write(room),
+            RequiredRight::None => true,
+            RequiredRight::Read => self.may_read(room),
+            RequiredRight::Write => self.may_write(room),
         }
     }
 }
 
-impl Patterns {
+impl GlobPatterns {
     pub fn new(patterns: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self(patterns.into_iter().map(Into::into).map(|pattern| normalize_name(&pattern).unwrap_or(pattern)).collect())
     }
@@ -130,19 +130,19 @@ mod tests {
             ("[a-z].?", &["[a-z].?"], &["b.x"]),
             ("*가*", &["가", "나가다"], &["나"]),
         ] {
-            let patterns = Patterns::new([pattern]);
+            let patterns = GlobPatterns::new([pattern]);
             assert!(covered.iter().all(|name| patterns.matches(name)), "{pattern} covers {covered:?}");
             assert!(!others.iter().any(|name| patterns.matches(name)), "{pattern} covers none of {others:?}");
         }
-        assert!(!Patterns::default().matches(""));
+        assert!(!GlobPatterns::default().matches(""));
     }
 
     #[test]
-    fn rooms_to_read_are_not_written() {
+    fn read_only_rooms_are_not_writable() {
         let rights = Rights {
-            namespaces: Patterns::new(["*"]),
-            rooms: Patterns::new(["team-*"]),
-            read: Patterns::new(["news", "team-1"]),
+            namespaces: GlobPatterns::new(["*"]),
+            rooms: GlobPatterns::new(["team-*"]),
+            read: GlobPatterns::new(["news", "team-1"]),
         };
         let right =
             |event| crate::protocol::EventKind::classify(event, false, &["cursor".into()]).unwrap().spec().right;

@@ -20,7 +20,7 @@ const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const BASE64_DECODERS: [GeneralPurpose; 2] =
     [GeneralPurpose::new(&STANDARD, LENIENT_BASE64), GeneralPurpose::new(&URL_SAFE, LENIENT_BASE64)];
 /// Extensions of file names. Secrets in base 64 contain no dot.
-const FILE_EXTENSIONS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
+const KEY_FILE_EXTENSIONS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", ".der", ".json", ".txt", ".secret"];
 /// Prime numbers that divide most random numbers, but no modulus.
 const SMALL_PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
 
@@ -42,7 +42,7 @@ pub fn parse_keys(text: &str) -> Result<Vec<TokenKey>, String> {
             "it holds the sample secret of jwt.io, which everybody knows; \"moim token secret\" makes one".to_owned()
         );
     }
-    if let Some(why) = text_refusal(secret) {
+    if let Some(why) = why_text_is_no_secret(secret) {
         return Err(format!(
             "{why}. If it is a secret all the same, write it as {{ \"kty\": \"oct\", \"k\": \"the secret in base 64\" }}"
         ));
@@ -58,9 +58,9 @@ pub fn parse_keys(text: &str) -> Result<Vec<TokenKey>, String> {
 }
 
 /// Reason why a text is no secret, as the end of a sentence that begins with the file's name.
-fn text_refusal(text: &str) -> Option<&'static str> {
+fn why_text_is_no_secret(text: &str) -> Option<&'static str> {
     let is_file = || {
-        FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending)) || text.starts_with('/') && Path::new(text).exists()
+        KEY_FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending)) || text.starts_with('/') && Path::new(text).exists()
     };
     let packed: String = text.split_whitespace().collect();
     match () {
@@ -76,7 +76,7 @@ fn text_refusal(text: &str) -> Option<&'static str> {
         }
         () if is_file() => Some("it holds the name of another file: write that name into jwt.keys"),
         () if is_fingerprint(text) => Some("it holds the fingerprint of a key, and must hold the key"),
-        () => decodings(&packed).find_map(|bytes| bytes_refusal(&bytes)),
+        () => decode_hex_and_base64(&packed).find_map(|bytes| why_bytes_are_no_secret(&bytes)),
     }
 }
 
@@ -87,7 +87,7 @@ fn is_fingerprint(text: &str) -> bool {
 }
 
 /// Decodes a text as hex and as base 64, and returns each result. The text may be truncated.
-fn decodings(text: &str) -> impl Iterator<Item = Vec<u8>> {
+fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
     let whole = text.trim_end_matches('=');
     let from_base64 = BASE64_DECODERS.iter().filter_map(move |alphabet| {
         alphabet.decode(whole).or_else(|_| alphabet.decode(&whole[..whole.len() / 4 * 4])).ok()
@@ -98,7 +98,7 @@ fn decodings(text: &str) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Reason why a text with these bytes is no secret.
-fn bytes_refusal(bytes: &[u8]) -> Option<&'static str> {
+fn why_bytes_are_no_secret(bytes: &[u8]) -> Option<&'static str> {
     let text = bytes.trim_ascii_start();
     match () {
         () if Der::detect(bytes).is_some() => Some(BARE_KEY_ERROR),

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::{claims::SignedClaims, *};
 
-const SECRET: &str = "a secret of more than thirty-two bytes";
-const NOW: u64 = 1_767_225_600;
+const TEST_SECRET: &str = "a secret of more than thirty-two bytes";
+const NOW_UNIX_SECONDS: u64 = 1_767_225_600;
 
 /// Generates a P-256 and an Ed25519 private key, as PEM.
 fn generate_key_pairs() -> [String; 2] {
@@ -26,7 +26,7 @@ fn read_keys(file: &str) -> Vec<TokenKey> {
     key_file::read(file.as_bytes()).unwrap()
 }
 
-fn read_error(file: impl AsRef<[u8]>) -> String {
+fn key_file_error(file: impl AsRef<[u8]>) -> String {
     key_file::read(file.as_ref()).err().unwrap_or_else(|| panic!("it was accepted as a key"))
 }
 
@@ -54,7 +54,7 @@ fn invalid_key_file_is_never_used_as_a_secret() {
         ("nothing", b" \n".into(), "empty"),
         ("a short secret", b"x".repeat(31), "has 31 bytes"),
         ("white space is no part of a secret", format!("  {}\n\n", "x".repeat(31)).into(), "has 31 bytes"),
-        ("two lines", format!("{SECRET}\n{SECRET}").into(), "one line"),
+        ("two lines", format!("{TEST_SECRET}\n{TEST_SECRET}").into(), "one line"),
         ("DER", spki.clone(), "openssl pkey"),
         ("PEM without its end", cut(&pem, 30).into(), "damaged"),
         ("PEM without its beginning", pem[20..].into(), "damaged"),
@@ -80,7 +80,7 @@ fn invalid_key_file_is_never_used_as_a_secret() {
         ),
     ];
     for (what, file, expected) in cases {
-        let why = read_error(file);
+        let why = key_file_error(file);
         assert!(why.contains(expected), "{what}: {why}");
         assert!(!why.contains("thirty-two") && !why.contains(&STANDARD.encode(&spki)[20..30]), "{what}: {why}");
     }
@@ -129,16 +129,16 @@ fn public_text_is_never_used_as_a_secret() {
 #[test]
 fn secret_is_read_from_common_file_formats() {
     let claims = json!({ "sub": "ada" });
-    let secret = TokenKey::secret(SECRET.as_bytes()).unwrap();
+    let secret = TokenKey::secret(TEST_SECRET.as_bytes()).unwrap();
     let token = token::create(&secret, &claims).unwrap();
     for file in [
-        format!("{SECRET}\r\n"),
-        format!("\u{feff}{SECRET}"),
-        format!("\"{SECRET}\""),
-        format!("JWT_SECRET='{SECRET}'\n"),
-        format!("secret: {SECRET}\n"),
-        format!("{SECRET}\u{200b}"),
-        format!("# of the chat\n{SECRET}"),
+        format!("{TEST_SECRET}\r\n"),
+        format!("\u{feff}{TEST_SECRET}"),
+        format!("\"{TEST_SECRET}\""),
+        format!("JWT_SECRET='{TEST_SECRET}'\n"),
+        format!("secret: {TEST_SECRET}\n"),
+        format!("{TEST_SECRET}\u{200b}"),
+        format!("# of the chat\n{TEST_SECRET}"),
     ] {
         assert!(token::verify(&token, read_keys(&file).iter()).is_ok(), "{file}");
         if let [whole, _] = &read_keys(&file)[..] {
@@ -198,9 +198,9 @@ fn keys_are_read_as_login_services_publish_them() {
         key_file::is_pem_or_json(marked.as_bytes()) && read_keys(&marked).len() == 1,
         "some programs write a byte-order mark"
     );
-    let why = read_error(format!("{certificate}{certificate}"));
+    let why = key_file_error(format!("{certificate}{certificate}"));
     assert!(why.contains("several certificates"), "the authority's key would sign tokens: {why}");
-    let why = read_error(r#"{ "issuer": "https://login.example", "jwks_uri": "https://login.example/keys" }"#);
+    let why = key_file_error(r#"{ "issuer": "https://login.example", "jwks_uri": "https://login.example/keys" }"#);
     assert!(why.contains("jwks_uri"), "{why}");
 }
 
@@ -208,8 +208,8 @@ fn keys_are_read_as_login_services_publish_them() {
 fn each_key_type_verifies_its_own_signatures() {
     let claims = json!({ "sub": "ada" });
     let [p256, ed25519] = generate_key_pairs();
-    let jwk = json!({ "kty": "oct", "kid": "1", "k": URL_SAFE_NO_PAD.encode(SECRET) }).to_string();
-    for (file, algorithm) in [(SECRET, "HS256"), (&p256, "ES256"), (&ed25519, "EdDSA"), (&jwk, "HS256")] {
+    let jwk = json!({ "kty": "oct", "kid": "1", "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string();
+    for (file, algorithm) in [(TEST_SECRET, "HS256"), (&p256, "ES256"), (&ed25519, "EdDSA"), (&jwk, "HS256")] {
         let mut keys = read_keys(file);
         let token = token::create(&keys[0], &claims).unwrap();
         let is_pair = keys[0].forget_private();
@@ -233,14 +233,14 @@ fn key_accepts_each_algorithm_of_its_type() {
     let signed = |name: &str, algorithm| {
         let text = raw_token(&json!({ "alg": name }), &claims, b"");
         let text = text.trim_end_matches('.');
-        format!("{text}.{}", URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, SECRET.as_bytes()), text.as_bytes())))
+        format!("{text}.{}", URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, TEST_SECRET.as_bytes()), text.as_bytes())))
     };
     let only = |algorithm: &str| {
-        read_keys(&json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(SECRET) }).to_string())
+        read_keys(&json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string())
     };
     for (name, algorithm) in [("HS256", HMAC_SHA256), ("HS384", HMAC_SHA384), ("HS512", HMAC_SHA512)] {
         let token = signed(name, algorithm);
-        assert!(token::verify(&token, read_keys(SECRET).iter()).is_ok(), "{name}");
+        assert!(token::verify(&token, read_keys(TEST_SECRET).iter()).is_ok(), "{name}");
         assert!(token::verify(&token, only(name).iter()).is_ok(), "{name}");
         assert_eq!(
             token::verify(&token, only(if name == "HS256" { "HS512" } else { "HS256" }).iter()),
@@ -249,7 +249,7 @@ fn key_accepts_each_algorithm_of_its_type() {
         let made = token::create(&only(name)[0], &claims).unwrap();
         assert!(token::verify(&made, only(name).iter()).is_ok(), "{name}");
         let other = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
-        assert_eq!(token::verify(&other, read_keys(SECRET).iter()), Err(TokenRefusal::Signature), "{name}");
+        assert_eq!(token::verify(&other, read_keys(TEST_SECRET).iter()), Err(TokenRefusal::Signature), "{name}");
     }
 }
 
@@ -258,7 +258,7 @@ fn the_key_decides_the_algorithm() {
     let [_, ed25519] = generate_key_pairs();
     let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
     let public_keys = read_keys(&pem);
-    let claims = json!({ "sub": "ada", "exp": NOW + 60 });
+    let claims = json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 60 });
     for public in [pem.as_bytes(), pem.trim().as_bytes(), &public_key_der(&ed25519)] {
         let token = token::create(&TokenKey::secret(public).unwrap(), &claims).unwrap();
         assert_eq!(token::verify(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
@@ -289,7 +289,7 @@ fn the_key_decides_the_algorithm() {
 #[test]
 fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
     let jwk = |kid: &str, secret: &str| json!({ "kty": "oct", "kid": kid, "k": URL_SAFE_NO_PAD.encode(secret) });
-    let (old, new) = (SECRET, SECRET.to_uppercase());
+    let (old, new) = (TEST_SECRET, TEST_SECRET.to_uppercase());
     let set = read_keys(&json!({ "keys": [jwk("old", old), jwk("new", &new)] }).to_string());
     let claims = json!({});
     let signed = |kid: Option<&str>, secret: &str| {
@@ -319,32 +319,32 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         ..ClaimRules::default()
     };
     let (any, strict) = (rules(&[], &[]), rules(&["login", "old"], &["chat"]));
-    let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": NOW + 9, "iss": issuer, "aud": audience });
+    let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "iss": issuer, "aud": audience });
     let cases = [
-        (&any, json!({ "sub": "ada", "exp": NOW + 9 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW as f64 + 0.5, "iss": "anybody", "scope": 7 }), Ok("ada")),
-        (&any, json!({ "sub": 42, "exp": NOW + 9 }), Ok("42")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS as f64 + 0.5, "iss": "anybody", "scope": 7 }), Ok("ada")),
+        (&any, json!({ "sub": 42, "exp": NOW_UNIX_SECONDS + 9 }), Ok("42")),
         (&any, json!({ "sub": -9_007_199_254_740_991_i64, "exp": 1e300 }), Ok("-9007199254740991")),
-        (&any, json!({ "sub": "ada", "exp": NOW - 29 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW - 30 }), Err("token expired")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS - 29 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS - 30 }), Err("token expired")),
         (&any, json!({ "sub": "ada", "exp": -1 }), Err("token expired")),
         // JavaScript's `Date.now()` has milliseconds.
-        (&any, json!({ "sub": "ada", "exp": (NOW - 99) * 1000 }), Err("token expired")),
-        (&any, json!({ "sub": "ada", "exp": (NOW + 9) * 1000, "nbf": NOW * 1000 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW + 9, "nbf": NOW + 30 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW + 99, "nbf": NOW + 31 }), Err("token not valid yet")),
+        (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS - 99) * 1000 }), Err("token expired")),
+        (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9) * 1000, "nbf": NOW_UNIX_SECONDS * 1000 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": NOW_UNIX_SECONDS + 30 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 99, "nbf": NOW_UNIX_SECONDS + 31 }), Err("token not valid yet")),
         (&any, json!({ "sub": "ada" }), Err("bad claim: exp is missing")),
         (&any, json!({ "sub": "ada", "exp": null }), Err("bad claim: exp is missing")),
-        (&any, json!({ "sub": "ada", "exp": (NOW + 9).to_string() }), Err("bad claim: exp is no number of seconds")),
-        (&any, json!({ "sub": "ada", "exp": NOW + 9, "nbf": "0" }), Err("bad claim: nbf is no number of seconds")),
-        (&any, json!({ "exp": NOW + 9 }), Err("bad claim: sub is missing")),
-        (&any, json!({ "sub": ["ada"], "exp": NOW + 9 }), Err("bad claim: sub is neither text nor a whole number")),
-        (&any, json!({ "sub": 1.5, "exp": NOW + 9 }), Err("bad claim: sub is neither text nor a whole number")),
+        (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9).to_string() }), Err("bad claim: exp is no number of seconds")),
+        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": "0" }), Err("bad claim: nbf is no number of seconds")),
+        (&any, json!({ "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is missing")),
+        (&any, json!({ "sub": ["ada"], "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is neither text nor a whole number")),
+        (&any, json!({ "sub": 1.5, "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is neither text nor a whole number")),
         // Ids of some services have more digits than JavaScript can count.
-        (&any, json!({ "sub": u64::MAX, "exp": NOW + 9 }), Ok("18446744073709551615")),
+        (&any, json!({ "sub": u64::MAX, "exp": NOW_UNIX_SECONDS + 9 }), Ok("18446744073709551615")),
         (
             &any,
-            json!({ "sub": "", "exp": NOW + 9 }),
+            json!({ "sub": "", "exp": NOW_UNIX_SECONDS + 9 }),
             Err("bad claim: sub is not 1 to 128 bytes without control characters"),
         ),
         (&any, full(json!("login"), json!("chat")), Err("wrong audience: the server has no jwt.audience")),
@@ -358,37 +358,37 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         (&strict, full(json!("login"), Value::Null), Err("wrong audience")),
     ];
     for (rules, claims, expected) in cases {
-        let found = rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW));
+        let found = rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS));
         let found = found.map(|identity| identity.user.as_str().to_owned()).map_err(|why| why.to_string());
         assert_eq!(found.as_deref().map_err(String::as_str), expected, "{claims}");
     }
     let renamed =
         ClaimRules { names: ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() }, ..any.clone() };
-    let claims = json!({ "user_id": 7, "sub": "ada", "exp": NOW + 9 }).to_string();
-    assert_eq!(renamed.check(claims.as_bytes(), Duration::from_secs(NOW)).unwrap().user.as_str(), "7");
+    let claims = json!({ "user_id": 7, "sub": "ada", "exp": NOW_UNIX_SECONDS + 9 }).to_string();
+    assert_eq!(renamed.check(claims.as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)).unwrap().user.as_str(), "7");
     // A login service signs tokens for many applications with one key, and may name the application without `aud`.
     let of = |program: &str| SignedClaims {
-        json: json!({ "sub": "ada", "exp": NOW + 9, "iss": "login", program: "shop" }).to_string().into_bytes(),
+        json: json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "iss": "login", program: "shop" }).to_string().into_bytes(),
         is_key_published: true,
         key: None,
     };
     for program in ["client_id", "azp"] {
-        let check = |rules: &ClaimRules| rules.check_signed(&of(program), Duration::from_secs(NOW)).map(|_| ());
+        let check = |rules: &ClaimRules| rules.check_signed(&of(program), Duration::from_secs(NOW_UNIX_SECONDS)).map(|_| ());
         assert_eq!([check(&any), check(&strict)], [Err(TokenRefusal::NoAudience), Err(TokenRefusal::Audience)]);
         assert_eq!(check(&rules(&[], &["shop"])), Ok(()));
     }
-    let twice = format!(r#"{{ "sub": "ada", "sub": "bob", "exp": {} }}"#, NOW + 9);
-    assert_eq!(any.check(twice.as_bytes(), Duration::from_secs(NOW)), Err(TokenRefusal::Malformed));
+    let twice = format!(r#"{{ "sub": "ada", "sub": "bob", "exp": {} }}"#, NOW_UNIX_SECONDS + 9);
+    assert_eq!(any.check(twice.as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)), Err(TokenRefusal::Malformed));
 }
 
 #[test]
 fn claimed_rights_override_configured_defaults() {
-    let patterns = |names: &[&str]| Patterns::new(names.iter().copied());
+    let patterns = |names: &[&str]| GlobPatterns::new(names.iter().copied());
     let configured = Rights { namespaces: patterns(&["*"]), rooms: patterns(&["a"]), read: patterns(&["b"]) };
     let rules = ClaimRules { rights: Arc::new(configured.clone()), ..ClaimRules::default() };
     let check = |name: &str, value: Value| {
-        let claims = json!({ "sub": "ada", "exp": NOW + 9, name: value });
-        rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW)).map(|identity| (*identity.rights).clone())
+        let claims = json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, name: value });
+        rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)).map(|identity| (*identity.rights).clone())
     };
     assert_eq!(check("other", json!(["c"])), Ok(configured.clone()));
     let renamed = check("https://chat.example/rooms", json!(["c"]));
@@ -428,7 +428,7 @@ fn key_url_with_plain_http_needs_its_setting() {
 async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("key");
-    let (old, new) = (SECRET.to_owned(), SECRET.to_uppercase());
+    let (old, new) = (TEST_SECRET.to_owned(), TEST_SECRET.to_uppercase());
     std::fs::write(&path, &old).unwrap();
     let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
     let taken = async |secret: &str| {

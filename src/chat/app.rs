@@ -12,7 +12,7 @@ pub mod handshake;
 pub mod middleware;
 pub mod session_end;
 pub mod socket_handlers;
-pub mod states;
+pub mod state_map;
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc};
 
@@ -22,7 +22,7 @@ use socketioxide::{handler::Value, socket::Socket};
 pub use self::socket_handlers::SocketHandlers;
 use self::{
     handshake::AdmissionCheck, middleware::Middleware, session_end::OnSessionEnd, socket_handlers::OnEvent,
-    states::AppStateMap,
+    state_map::AppStateMap,
 };
 use crate::socketio::{
     PeerAdapter,

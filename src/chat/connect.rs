@@ -29,7 +29,7 @@ mod attach;
 mod authenticate;
 pub(super) mod connect_rate;
 pub(super) mod identity;
-pub(crate) mod inherited;
+pub(crate) mod inherited_seats;
 mod register;
 mod replay;
 mod transport_loss;
@@ -47,10 +47,10 @@ use socketioxide::{
 };
 use tokio::time::timeout;
 
-pub(crate) use self::register::register;
-pub use self::register::register_unserved;
+pub(crate) use self::register::register_namespace;
+pub use self::register::register_unserved_fallback;
 use self::{
-    attach::{AttachError, Attachment},
+    attach::{AttachError, SessionAttachment},
     identity::IdentifiedClient,
 };
 use super::{
@@ -62,7 +62,7 @@ use super::{
 };
 use crate::{
     client::Transport,
-    socketio::{Outlet, PeerAdapter, SavedSocket, SocketRef, lifetimes, service},
+    socketio::{SocketOutlet, PeerAdapter, SavedSocket, SocketRef, lifetimes, service},
     workarounds::connect_reply,
 };
 
@@ -82,21 +82,21 @@ impl FromConnectParts<PeerAdapter> for ConnectedSocket {
 
 /// Result of the middleware. The socket keeps it until the connect handler takes it.
 #[derive(Clone)]
-struct AdmissionSlot(Arc<Mutex<Option<Admission>>>);
+struct AdmissionSlot(Arc<Mutex<Option<AdmissionOutcome>>>);
 
 /// Next step for a client that has its CONNECT reply.
-enum Admission {
-    Seat(Attachment),
+enum AdmissionOutcome {
+    Seat(SessionAttachment),
     /// The client gets the reason, and its transport is closed. A stock client then reconnects by itself.
     Rejected(ChatRefusal),
 }
 
 impl AdmissionSlot {
-    fn new(admission: Admission) -> Self {
+    fn new(admission: AdmissionOutcome) -> Self {
         Self(Arc::new(Mutex::new(Some(admission))))
     }
 
-    fn take(self) -> Option<Admission> {
+    fn take(self) -> Option<AdmissionOutcome> {
         self.0.lock().take()
     }
 }
@@ -108,7 +108,7 @@ impl Chat {
         socket: SocketRef,
         client: Result<IdentifiedClient, ConnectRefusal>,
     ) -> Result<(), ConnectRefusal> {
-        let Some(transport) = service::transport(&socket) else { return Err(ConnectRefusal::Cut) };
+        let Some(transport) = service::transport_of(&socket) else { return Err(ConnectRefusal::Cut) };
         if self.stopping.is_cancelled() || matches!(client, Err(ConnectRefusal::Cut)) {
             transport.cut();
             return Err(ConnectRefusal::Cut);
@@ -124,7 +124,7 @@ impl Chat {
                 let sid = Sid::from_random(random_bytes());
                 let reply = connect_reply::build_reply(socket.ns(), sid.as_str(), None);
                 transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-                socket.extensions.insert(AdmissionSlot::new(Admission::Rejected(refusal::TOO_MANY_SESSIONS)));
+                socket.extensions.insert(AdmissionSlot::new(AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS)));
                 return Ok(());
             }
             Err(AttachError::Banned(reason)) => {
@@ -147,7 +147,7 @@ impl Chat {
         socket: &SocketRef,
         transport: &Transport,
         client: &IdentifiedClient,
-        attachment: Attachment,
+        attachment: SessionAttachment,
         reply: Vec<u8>,
     ) -> Result<(), ConnectRefusal> {
         let session = (attachment.seat.holder.clone(), attachment.seat.user.clone());
@@ -165,9 +165,9 @@ impl Chat {
             transport.set_initial_offset(socket.ns(), &self.encoder.offset(attachment.received_up_to));
         }
         transport.substitute(connect_reply::replace_reply(socket.ns(), socket.id, reply));
-        attachment.seat.set_credentials(client.expires, client.key);
+        attachment.seat.set_credentials(client.expires, client.signing_key);
         inbox::register(self, socket, transport, attachment.seat.clone(), client.rights.clone());
-        socket.extensions.insert(AdmissionSlot::new(Admission::Seat(attachment)));
+        socket.extensions.insert(AdmissionSlot::new(AdmissionOutcome::Seat(attachment)));
         Ok(())
     }
 
@@ -196,13 +196,13 @@ impl Chat {
     async fn handle_connect(&self, ConnectedSocket(connected): ConnectedSocket) {
         let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
-        let Attachment { seat, transport_loss: resumed, mut replay, gaps, is_inherited, former, last_node, .. } =
+        let SessionAttachment { seat, transport_loss: resumed, mut replay, gaps, is_inherited, former, last_node, .. } =
             match socket.extensions.get::<AdmissionSlot>().and_then(AdmissionSlot::take) {
-                Some(Admission::Seat(attachment)) => attachment,
-                Some(Admission::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
+                Some(AdmissionOutcome::Seat(attachment)) => attachment,
+                Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
                 None => return,
             };
-        let Some(transport) = service::transport(&socket).filter(|transport| !transport.is_closed()) else {
+        let Some(transport) = service::transport_of(&socket).filter(|transport| !transport.is_closed()) else {
             return self.release_seat(&seat);
         };
         // The seat is claimed before the registered handler runs, because that handler may be slow, and a seat that
@@ -219,7 +219,7 @@ impl Chat {
         };
         // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
         let later = connecting.take_if(|_| app.as_ref().is_some_and(|app| app.of.keeps_events));
-        let outlet = handle(connecting).await.then(|| Outlet::new(&self.hub, socket.clone(), transport));
+        let outlet = handle(connecting).await.then(|| SocketOutlet::new(&self.hub, socket.clone(), transport));
         let Some(outlet) = outlet.flatten() else {
             seat.evict();
             return self.release_seat(&seat);
@@ -248,11 +248,11 @@ impl Chat {
     }
 
     async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
-        let Some(transport) = service::transport(&socket) else { return };
-        if let Some(outlet) = Outlet::new(&self.hub, socket, transport.clone()) {
+        let Some(transport) = service::transport_of(&socket) else { return };
+        if let Some(outlet) = SocketOutlet::new(&self.hub, socket, transport.clone()) {
             // An error means that the transport has ended, so there is nobody to notify.
             _ = outlet.send_event(&server_events::error(None, refused));
-            _ = timeout(REFUSAL_FLUSH_TIMEOUT, transport.drained(0)).await;
+            _ = timeout(REFUSAL_FLUSH_TIMEOUT, transport.wait_until_drained(0)).await;
         }
         transport.close_gracefully().await;
     }
@@ -263,7 +263,7 @@ impl Chat {
         if seat.is_disconnected() {
             // An error means that the socket has ended already.
             _ = lifetimes::disconnect(socket);
-        } else if service::transport(&socket).is_none_or(|transport| transport.is_closed()) {
+        } else if service::transport_of(&socket).is_none_or(|transport| transport.is_closed()) {
             self.release_seat(seat);
         }
         // While the transport is open, the client has only left the namespace, and its disconnect handler ends the session. A

@@ -16,5 +16,5 @@ pub mod player;
 pub mod seat;
 mod seat_cleanup;
 pub mod seats;
-pub mod trace;
+pub mod message_trace;
 mod volatile;

@@ -6,6 +6,6 @@
 //! | `post` | checks a message, and makes its command |
 //! | `emit` | sends an event to sockets on all nodes, without the log |
 
-pub mod change;
+pub mod commit_change;
 pub mod emit;
-pub mod post;
+pub mod post_message;

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `inbox` | queues the events of one socket for its worker |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
-//! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
+//! | this one | checks an event against its row in the [table of events](crate::protocol::ClusterEventKind) |
 //! | `dispatch` | the action for each kind of event |
 //! | `view`, `read_marks`, `token`, `profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
@@ -22,7 +22,7 @@ pub(super) mod inbox;
 mod profile;
 pub mod read_marks;
 mod token;
-mod view;
+mod queries;
 
 use std::{sync::Arc, time::Instant};
 
@@ -36,15 +36,15 @@ use serde_json::value::RawValue;
 use self::{
     ack_body::AckSubject,
     ack_writer::AckWriter,
-    inbox::{ClientEvent, split_event},
+    inbox::{ClientEvent, event_name_and_payload},
 };
 use super::{
     Chat,
     app::SocketHandlers,
-    delivery::{seat::Seat, trace},
+    delivery::{seat::Seat, message_trace},
     wire::{
         payload::EventPayload,
-        refusal::{BLOCKED, ChatRefusal, FORBIDDEN, NOT_MEMBER, UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
+        refusal::{USER_BLOCKED, ChatRefusal, FORBIDDEN_IN_ROOM, NOT_MEMBER, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
     },
 };
 use crate::{auth::Rights, json, protocol::EventKind, socketio::Ack};
@@ -63,7 +63,7 @@ impl EventWorker {
     /// Processes one event. Its command may still be in flight when this returns.
     pub async fn process_event(&mut self, event: ClientEvent) {
         let ClientEvent { json, is_binary, ack } = event;
-        let (name, payload) = split_event(&json);
+        let (name, payload) = event_name_and_payload(&json);
         let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
         let resolve_room = |room| chat.resolve_room(&ns, room);
         let payload = EventPayload::new(&name, payload, &resolve_room);
@@ -87,7 +87,7 @@ impl EventWorker {
             _ if is_binary => Err(payload.bad_request("binary data is not taken, but any JSON is")),
             _ if !self.chat.store.supports(kind.spec().level) => Err(UNSUPPORTED_BY_CLUSTER),
             _ if self.may_send(kind, payload).await => Ok(kind),
-            _ => Err(FORBIDDEN),
+            _ => Err(FORBIDDEN_IN_ROOM),
         }
     }
 
@@ -124,10 +124,10 @@ impl EventWorker {
             let result = match outcome {
                 Ok(applied) => {
                     chat.metrics.record_applied(applied);
-                    trace::log_acknowledged(applied, sid.as_str(), arrived_at);
+                    message_trace::log_acknowledged(applied, sid.as_str(), arrived_at);
                     subject.ack_body(&chat.store, &ns, &applied.reply)
                 }
-                Err(_) => Err(UNAVAILABLE),
+                Err(_) => Err(QUORUM_UNAVAILABLE),
             };
             acks.write_ack(slot, &event, ack, result);
         });
@@ -146,7 +146,7 @@ impl EventWorker {
         let room = self.require_member(room).await?;
         let is_stopped = Conversation::has_prefix(&room)
             && self.chat.store.read(|state| state.is_room_blocked(&self.seat.ns, &room));
-        if is_stopped { Err(BLOCKED) } else { Ok(room) }
+        if is_stopped { Err(USER_BLOCKED) } else { Ok(room) }
     }
 
     /// Returns the room if this client receives in it. If it does not, the client's earlier commands are awaited first,

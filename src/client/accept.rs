@@ -16,4 +16,4 @@ mod http_connection;
 mod idle_connections;
 pub mod listener;
 pub mod origins;
-mod setup;
+mod connection_setup;

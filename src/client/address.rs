@@ -100,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    fn resolve_client(proxies: &TrustedProxies, peer: &str, header: &'static str, values: &[&'static str]) -> String {
+    fn resolve_client_address(proxies: &TrustedProxies, peer: &str, header: &'static str, values: &[&'static str]) -> String {
         let mut headers = HeaderMap::new();
         values.iter().for_each(|value| _ = headers.append(header, HeaderValue::from_static(value)));
         proxies.client_address(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn client_is_the_last_untrusted_address() {
         let proxies = trusted_proxies("x-forwarded-for");
-        let resolve = |peer, values| resolve_client(&proxies, peer, "x-forwarded-for", values);
+        let resolve = |peer, values| resolve_client_address(&proxies, peer, "x-forwarded-for", values);
         assert_eq!(resolve("203.0.113.9", &["1.1.1.1"]), "203.0.113.9:7", "the peer is not trusted");
         assert_eq!(resolve("10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0");
         assert_eq!(resolve("::ffff:10.0.0.1", &["1.1.1.1"]), "1.1.1.1:0", "IPv4 on a port for both");
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn forwarded_and_vendor_headers_are_parsed() {
-        let resolve = |header, value| resolve_client(&trusted_proxies(header), "10.0.0.1", header, &[value]);
+        let resolve = |header, value| resolve_client_address(&trusted_proxies(header), "10.0.0.1", header, &[value]);
         assert_eq!(
             resolve("forwarded", "for=6.6.6.6, For=\"[2001:db8::1]:47\";proto=https;by=10.0.0.1"),
             "[2001:db8::1]:47"
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn header_is_ignored_without_trusted_proxies() {
         assert_eq!(
-            resolve_client(&TrustedProxies::default(), "127.0.0.1", "x-forwarded-for", &["1.1.1.1"]),
+            resolve_client_address(&TrustedProxies::default(), "127.0.0.1", "x-forwarded-for", &["1.1.1.1"]),
             "127.0.0.1:7"
         );
         assert!(TrustedProxies::new(&[], "x-forwarded-for", true).unwrap_err().contains("--trusted-proxies"));

@@ -16,7 +16,7 @@ use std::{
 use super::address::TrustedProxies;
 use crate::limits::{
     address_quota::client_network,
-    hits::{Limit, LimitHits},
+    limit_hits::{ClientLimit, LimitHits},
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -68,10 +68,10 @@ impl AddressLimit {
         let count = counts.entry(address).or_default();
         if *count < self.0.max {
             *count += 1;
-            return Ok(AddressSlot(Some(Arc::new(SlotGuard { limit: self.clone(), address }))));
+            return Ok(AddressSlot(Some(Arc::new(AddressSlotGuard { limit: self.clone(), address }))));
         }
         drop(counts);
-        if let Some(refused) = self.0.limit_hits.record(Limit::ConnectionsPerAddress) {
+        if let Some(refused) = self.0.limit_hits.record(ClientLimit::ConnectionsPerAddress) {
             tracing::warn!(
                 %address, max = self.0.max, refused,
                 "an address has too many connections: further ones are refused; limits.connections-per-address sets how many \
@@ -82,7 +82,7 @@ impl AddressLimit {
     }
 
     fn is_exempt(&self, client: IpAddr, proxies: &TrustedProxies) -> bool {
-        let is_exempt = !proxies.is_configured() && is_private(client);
+        let is_exempt = !proxies.is_configured() && is_private_address(client);
         if is_exempt && !self.0.exemption_logged.swap(true, Relaxed) {
             tracing::info!(
                 %client,
@@ -107,15 +107,15 @@ pub(super) struct AddressLimitReached;
 /// Slot of one connection among those of its address, or `None` if the address is exempt. The slot is released when the
 /// last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct AddressSlot(#[expect(dead_code, reason = "held for its drop")] Option<Arc<SlotGuard>>);
+pub(crate) struct AddressSlot(#[expect(dead_code, reason = "held for its drop")] Option<Arc<AddressSlotGuard>>);
 
 #[derive(Debug)]
-struct SlotGuard {
+struct AddressSlotGuard {
     limit: AddressLimit,
     address: IpAddr,
 }
 
-impl Drop for SlotGuard {
+impl Drop for AddressSlotGuard {
     fn drop(&mut self) {
         let mut counts = self.limit.0.lock();
         if let Some(count) = counts.get_mut(&self.address) {
@@ -129,7 +129,7 @@ impl Drop for SlotGuard {
 
 /// True if an address belongs to this machine or a private network, including the shared range of clouds
 /// (100.64.0.0/10).
-fn is_private(client: IpAddr) -> bool {
+fn is_private_address(client: IpAddr) -> bool {
     match client {
         IpAddr::V4(v4) => {
             let [a, b, ..] = v4.octets();

@@ -45,10 +45,10 @@ use self::post_body::{POST_TIMEOUTS, PostError};
 use super::{
     address::ClientAddress,
     polling_id,
-    proxy::{Proxy, RETRY_STATUS},
+    proxy::{Proxy, UPGRADING_STATUS},
     request::{
-        BAD_PROTOCOL, BAD_REQUEST, ProxiedMarker, RejectedMarker, SessionOperation, SessionRequest, UNKNOWN_SID,
-        is_engineio_path, parse,
+        BAD_PROTOCOL, BAD_REQUEST, ProxiedMarker, RejectedHandshakeMarker, SessionOperation, SessionRequest, UNKNOWN_SID,
+        is_engineio_path, parse_session_request,
     },
     transport,
     transport::{
@@ -59,7 +59,7 @@ use super::{
     warnings,
 };
 use crate::workarounds::{
-    outbound::{Substitution, rewrite_open},
+    outbound::{Substitution, rewrite_open_packet},
     probe_replay::ProbedWebSocket,
     request_copy::copy_out_of_buffer,
     synthetic_client::{close_session, session_uri},
@@ -77,7 +77,7 @@ pub struct EngineIoRouter<S> {
     pub(super) transports: Transports,
     proxy: Proxy,
     pub(super) max_payload: usize,
-    pub(super) hangup: CloseSessionFn,
+    pub(super) close_session: CloseSessionFn,
 }
 
 impl<S, B> EngineIoRouter<S>
@@ -93,7 +93,7 @@ where
     pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
         let closing = inner.clone();
         let hangup = Arc::new(move |sid| close_session(closing.clone(), sid));
-        Self { inner, pages, transports, proxy, max_payload, hangup }
+        Self { inner, pages, transports, proxy, max_payload, close_session: hangup }
     }
 
     async fn respond<R>(mut self, request: Request<R>) -> Response<Body>
@@ -108,14 +108,14 @@ where
         else {
             return BAD_REQUEST.response();
         };
-        let (id, node, secret, operation) = match parse(&parts) {
+        let (id, node, secret, operation) = match parse_session_request(&parts) {
             Err(refusal) => {
                 if refusal == BAD_PROTOCOL {
                     warnings::warn_old_version(client);
                 }
                 return refusal.response();
             }
-            Ok(SessionRequest::Open { .. }) if parts.extensions.get::<RejectedMarker>().is_some() => {
+            Ok(SessionRequest::Open { .. }) if parts.extensions.get::<RejectedHandshakeMarker>().is_some() => {
                 return self.reject_websocket(parts, &connection);
             }
             Ok(SessionRequest::Open { websocket }) => {
@@ -142,7 +142,7 @@ where
             None => None,
             Some((_, transport)) => match transport.begin_post() {
                 Ok(posting) => Some(posting),
-                Err(PollingError::Paused) if proxied => return empty_response(RETRY_STATUS),
+                Err(PollingError::Paused) if proxied => return empty_response(UPGRADING_STATUS),
                 // A client does not retry a post, and later packets would follow a gap.
                 Err(why) => {
                     transport.cut();
@@ -207,13 +207,13 @@ where
         client: SocketAddr,
     ) -> Response<Body> {
         let transport =
-            self.transports.open(InitialTransport::WebSocket, client, self.max_payload, self.hangup.clone());
+            self.transports.open(InitialTransport::WebSocket, client, self.max_payload, self.close_session.clone());
         transport.set_slot(parts.extensions.remove());
         transport.editor().substitute(Substitution::MaxPayload(self.max_payload));
         parts.extensions.insert(TransportGuard::new(transport.clone()));
         transport.attach_websocket(connection, client, false);
         let mut protocol = HeaderMap::new();
-        handshake::choose_protocol(&parts.headers, &mut protocol);
+        handshake::choose_subprotocol(&parts.headers, &mut protocol);
         let Ok(mut response) = self.inner.call(Request::from_parts(parts, Full::default())).await;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => connection.hold_handshake_response(),
@@ -227,7 +227,7 @@ where
         let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
             return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
-        let transport = self.transports.open(InitialTransport::Polling, client, self.max_payload, self.hangup.clone());
+        let transport = self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_permit(permit);
         transport.set_slot(parts.extensions.remove());
         parts.extensions.insert(TransportGuard::new(transport.clone()));
@@ -237,7 +237,7 @@ where
         };
         let secret = Sid::new();
         let id = polling_id::encode(self.proxy.node_id(), secret);
-        let Some((internal, open)) = rewrite_open(&body, self.max_payload, |_| id.clone()) else {
+        let Some((internal, open)) = rewrite_open_packet(&body, self.max_payload, |_| id.clone()) else {
             return BAD_REQUEST.response();
         };
         transport.register_ids(PollingIds { secret, internal });
@@ -248,11 +248,11 @@ where
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.
     fn reject_websocket(&self, mut parts: Parts, connection: &Connection) -> Response<Body> {
         let upgrade = parts.extensions.remove::<OnUpgrade>();
-        let (Some(response), Some(upgrade)) = (handshake::accept_response(&parts.headers), upgrade) else {
+        let (Some(response), Some(upgrade)) = (handshake::websocket_accept_response(&parts.headers), upgrade) else {
             return BAD_REQUEST.response();
         };
         connection.hold_handshake_response();
-        self.transports.spawn_upgrade(handshake::open_and_close(upgrade));
+        self.transports.spawn_upgrade(handshake::open_and_close_websocket(upgrade));
         response
     }
 }

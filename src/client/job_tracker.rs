@@ -84,7 +84,7 @@ impl Drop for JobGuard {
 
 /// The application's work in progress for one client.
 #[derive(Default)]
-pub struct ClientWork {
+pub struct ClientAppWork {
     /// Events of the client until their handlers have returned, and acks that the client owes.
     pub handlers: JobTracker,
     /// Changes of the client's sockets that are not in the log yet. Packets that were emitted after one wait for it.
@@ -94,7 +94,7 @@ pub struct ClientWork {
     is_closing: AtomicBool,
 }
 
-impl ClientWork {
+impl ClientAppWork {
     /// Records that an ack is requested from the client.
     pub fn expect_ack(&self, timeout: Duration) {
         const ACK_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn ack_is_pending_until_it_arrives_or_times_out() {
         const HOUR: Duration = Duration::from_secs(3600);
-        let work = ClientWork::default();
+        let work = ClientAppWork::default();
         [HOUR * 3, HOUR].into_iter().for_each(|timeout| work.expect_ack(timeout));
         work.record_acks(1);
         work.expire_acks(Instant::now() + HOUR * 2);

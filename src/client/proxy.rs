@@ -47,9 +47,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(super) use self::retry::RETRY_STATUS;
+pub(super) use self::retry::UPGRADING_STATUS;
 pub use self::tunnel::DialFn;
-use self::tunnel::{TunnelBody, TunnelPool, prepare_request, prepare_response};
+use self::tunnel::{TunnelBody, TunnelPool, prepare_tunnel_request, prepare_client_response};
 pub(crate) use self::websocket::ProxiedWebSocket;
 use super::{
     request::UNKNOWN_SID,
@@ -58,7 +58,7 @@ use super::{
         connection::{Connection, DetachedConnection},
     },
 };
-use crate::packet::PATH;
+use crate::packet::SOCKET_IO_PATH;
 
 /// Closes a transport as a drain does.
 pub type CloseTransportFn = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -96,7 +96,7 @@ struct ProxyInner {
 
 /// A node to which requests or WebSockets are in flight.
 struct WatchedNode {
-    entries: usize,
+    in_flight_count: usize,
     /// Cancelled when the node does not respond, or when nothing is in flight to it any more.
     watch_ended: CancellationToken,
 }
@@ -104,7 +104,7 @@ struct WatchedNode {
 /// A proxied request or WebSocket that has not ended yet.
 #[derive(Clone)]
 struct ProxiedRequest {
-    to: u64,
+    target_node: u64,
     id: String,
     kind: TrafficKind,
 }
@@ -191,18 +191,18 @@ impl Proxy {
         mut request: Request<Full<Bytes>>,
         client: SocketAddr,
     ) -> Result<Response<Body>, axum::BoxError> {
-        let to = in_flight.to;
+        let to = in_flight.target_node;
         let mut tunnel = self.0.tunnels.get(to).await?;
         let from = request.extensions_mut().remove::<OnUpgrade>();
         let is_plain = request.extensions().get().is_some_and(Connection::is_plain);
         let mut response = tokio::select! {
-            response = tunnel.send_request(prepare_request(request, client)) => response?,
+            response = tunnel.send_request(prepare_tunnel_request(request, client)) => response?,
             () = in_flight.watch_ended.cancelled() => return Err("its node does not respond".into()),
         };
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (parts, body) = response.into_parts();
             let body = TunnelBody::new(body, self.0.tunnels.clone(), to, tunnel, in_flight);
-            return Ok(Response::from_parts(prepare_response(parts), Body::new(body)));
+            return Ok(Response::from_parts(prepare_client_response(parts), Body::new(body)));
         }
         let from = from.ok_or("it was not an upgrade")?;
         let upstream = hyper::upgrade::on(&mut response);
@@ -229,7 +229,7 @@ impl Proxy {
 
     /// Sends a control request of this node about the session `id`, and waits for the response.
     async fn send_control(&self, method: Method, to: u64, id: &str) -> Result<(), axum::BoxError> {
-        let uri = format!("{PATH}/?EIO=4&transport=polling&sid={id}");
+        let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport=polling&sid={id}");
         self.round_trip(to, Request::builder().method(method).uri(uri).body(Full::default())?).await
     }
 
@@ -252,16 +252,16 @@ impl Proxy {
 
     fn register(&self, in_flight: ProxiedRequest) -> InFlightGuard {
         let key = self.0.next_key.fetch_add(1, Relaxed);
-        let to = in_flight.to;
+        let to = in_flight.target_node;
         self.0.in_flight.lock().insert(key, in_flight);
         let mut watched = self.0.watched.lock();
         let watch = watched.entry(to).or_insert_with(|| {
             let (watch_ended, stop) = (CancellationToken::new(), self.0.stop.clone());
             self.0.tasks.spawn(stop.run_until_cancelled_owned(self.clone().watch_node(to, watch_ended.clone())));
-            WatchedNode { entries: 0, watch_ended }
+            WatchedNode { in_flight_count: 0, watch_ended }
         });
-        watch.entries += 1;
-        InFlightGuard { proxy: self.clone(), key, to, watch_ended: watch.watch_ended.clone() }
+        watch.in_flight_count += 1;
+        InFlightGuard { proxy: self.clone(), key, target_node: to, watch_ended: watch.watch_ended.clone() }
     }
 }
 
@@ -269,7 +269,7 @@ impl Proxy {
 struct InFlightGuard {
     proxy: Proxy,
     key: u64,
-    to: u64,
+    target_node: u64,
     watch_ended: CancellationToken,
 }
 
@@ -292,11 +292,11 @@ impl Drop for InFlightGuard {
         let mut watched = self.proxy.0.watched.lock();
         // The watch of this entry has ended if its node did not respond. Another watch may be in the table by now,
         // which does not count this entry.
-        if let Some(watch) = watched.get_mut(&self.to).filter(|_| !self.watch_ended.is_cancelled()) {
-            watch.entries -= 1;
-            if watch.entries == 0 {
+        if let Some(watch) = watched.get_mut(&self.target_node).filter(|_| !self.watch_ended.is_cancelled()) {
+            watch.in_flight_count -= 1;
+            if watch.in_flight_count == 0 {
                 watch.watch_ended.cancel();
-                watched.remove(&self.to);
+                watched.remove(&self.target_node);
             }
         }
     }

@@ -11,14 +11,14 @@ use std::{
 };
 
 use crate::limits::{
-    hits::{Limit, LimitHits},
+    limit_hits::{ClientLimit, LimitHits},
     rate::{Rate, RateMeter},
 };
 
 /// Size of a burst of events, in seconds at the allowed rate.
-const BURST_SECONDS: u64 = 10;
+const EVENT_BURST_SECONDS: u64 = 10;
 /// Smallest burst of events, whatever the rate.
-const BURST_MIN: u64 = 1000;
+const EVENT_BURST_MIN: u64 = 1000;
 /// Factor by which the packets of a throttled client are read faster than its events are handled.
 const READ_RATE_FACTOR: u64 = 4;
 /// Longest delay before the next read from a client.
@@ -44,7 +44,7 @@ impl ClientRates {
     /// Allows this many events and bytes per second.
     pub fn new(events: usize, bytes: usize, limit_hits: LimitHits) -> Self {
         let (events, bytes) = (events as u64, bytes as u64);
-        let burst = events.saturating_mul(BURST_SECONDS).max(BURST_MIN);
+        let burst = events.saturating_mul(EVENT_BURST_SECONDS).max(EVENT_BURST_MIN);
         Self(Arc::new(ClientRatesInner {
             packets: Rate { per_second: events.saturating_mul(READ_RATE_FACTOR), burst: burst / 2 },
             events: Rate { per_second: events, burst },
@@ -84,8 +84,8 @@ impl ClientRateLimiter {
             rates.limit_hits.record(limit);
             Some(delay)
         };
-        let packets = delay(&self.packets, packets, rates.packets, Limit::Events);
-        packets.max(delay(&self.bytes, bytes, rates.bytes, Limit::Bytes))
+        let packets = delay(&self.packets, packets, rates.packets, ClientLimit::Events);
+        packets.max(delay(&self.bytes, bytes, rates.bytes, ClientLimit::Bytes))
     }
 
     /// Counts an event. Returns false if it exceeds the rate and must be refused.
@@ -93,7 +93,7 @@ impl ClientRateLimiter {
         let rates = &self.rates.0;
         let admitted = self.events.spend(1, rates.events, Duration::ZERO, now).is_some();
         if !admitted {
-            rates.limit_hits.record(Limit::Events);
+            rates.limit_hits.record(ClientLimit::Events);
         }
         admitted
     }

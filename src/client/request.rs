@@ -14,7 +14,7 @@ use http::{
 use socketioxide::socket::Sid;
 
 use super::polling_id;
-use crate::packet::PATH;
+use crate::packet::SOCKET_IO_PATH;
 
 /// Marks a request that another node has forwarded.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub(super) struct ProxiedMarker;
 
 /// Marks a WebSocket handshake that is not admitted. `client/engineio/handshake.rs` responds to it.
 #[derive(Clone, Copy)]
-pub(super) struct RejectedMarker;
+pub(super) struct RejectedHandshakeMarker;
 
 /// Error response of Engine.IO to a refused request: the JSON text of its body.
 #[derive(PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub(in crate::client) fn is_poll(method: &Method, uri: &Uri) -> bool {
 }
 
 pub(super) fn is_engineio_path(uri: &Uri) -> bool {
-    uri.path().strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest == "/")
+    uri.path().strip_prefix(SOCKET_IO_PATH).is_some_and(|rest| rest.is_empty() || rest == "/")
 }
 
 fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
@@ -83,19 +83,19 @@ fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
 }
 
 /// True if a request names `transport` before `EIO`. The JavaScript client and its copies name `EIO` first.
-pub(crate) fn names_transport_first(uri: &Uri) -> bool {
+pub(crate) fn is_transport_param_first(uri: &Uri) -> bool {
     let names = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
     names.into_iter().find(|name| ["transport", "EIO"].contains(name)) == Some("transport")
 }
 
 /// Determines the operation of a request, or returns the reason for refusing it.
-pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, EngineIoError> {
+pub(super) fn parse_session_request(parts: &Parts) -> Result<SessionRequest<'_>, EngineIoError> {
     let websocket = match query_param(&parts.uri, "transport") {
         Some("polling") => false,
         Some("websocket") => true,
         _ => return Err(UNKNOWN_TRANSPORT),
     };
-    let Some(id) = query_param(&parts.uri, "sid") else { return parse_open(parts, websocket) };
+    let Some(id) = query_param(&parts.uri, "sid") else { return parse_open_request(parts, websocket) };
     let (node, sid) = polling_id::parse(id).ok_or(UNKNOWN_SID)?;
     let operation = match (websocket, &parts.method) {
         (_, &Method::DELETE) if parts.extensions.get::<ProxiedMarker>().is_some() => SessionOperation::Release,
@@ -108,7 +108,7 @@ pub(super) fn parse(parts: &Parts) -> Result<SessionRequest<'_>, EngineIoError> 
     Ok(SessionRequest::Existing { id, node, sid, operation })
 }
 
-fn parse_open(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, EngineIoError> {
+fn parse_open_request(parts: &Parts, websocket: bool) -> Result<SessionRequest<'_>, EngineIoError> {
     match () {
         () if parts.method != Method::GET => Err(BAD_METHOD),
         () if websocket && !is_websocket_handshake(&parts.headers) => Err(BAD_REQUEST),

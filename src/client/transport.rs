@@ -48,7 +48,7 @@ use self::{
 };
 use super::{
     address_limit::AddressSlot,
-    job_tracker::ClientWork,
+    job_tracker::ClientAppWork,
     rate_limit::{ClientRateLimiter, ClientRates},
 };
 use crate::{
@@ -80,12 +80,12 @@ struct TransportInner {
     rate_limiter: ClientRateLimiter,
     editor: OutboundEditor,
     queue: QueuedBytes,
-    work: ClientWork,
+    work: ClientAppWork,
     /// Wakes the tasks in [`Transport::wait_until`].
     progress: Notify,
     /// Wakes the reader of the WebSocket, which may be waiting for a CONNECT reply or for another phase.
-    reader: AtomicWaker,
-    hangup: CloseSessionFn,
+    reader_waker: AtomicWaker,
+    close_session: CloseSessionFn,
     state: Mutex<TransportState>,
     /// True if another node proxies the WebSocket.
     proxied: AtomicBool,
@@ -125,11 +125,11 @@ struct TransportState {
     /// Weak, because the connection holds its transport.
     websocket: Option<WeakConnection>,
     /// True while a poll is in progress.
-    polled: bool,
+    is_polling: bool,
     /// True while a post is being read or handled.
-    posted: bool,
+    is_posting: bool,
     /// True while a WebSocket is offered that the client has not chosen yet.
-    offered: bool,
+    is_websocket_offered: bool,
     /// True if the node that proxies the WebSocket is draining.
     proxy_draining: bool,
     /// Set while a polling session moves to another process.
@@ -161,18 +161,18 @@ impl Transport {
             rate_limiter: ClientRateLimiter::new(rates),
             editor: OutboundEditor::default(),
             queue: QueuedBytes::default(),
-            work: ClientWork::default(),
+            work: ClientAppWork::default(),
             progress: Notify::new(),
-            reader: AtomicWaker::new(),
-            hangup,
+            reader_waker: AtomicWaker::new(),
+            close_session: hangup,
             state: Mutex::new(TransportState {
                 peer,
                 user: None,
                 ids: None,
                 websocket: None,
-                polled: false,
-                posted: false,
-                offered: false,
+                is_polling: false,
+                is_posting: false,
+                is_websocket_offered: false,
                 proxy_draining: false,
                 pause: None,
                 ended: false,
@@ -287,7 +287,7 @@ impl Transport {
         }
         // Needed even for a session that has just upgraded: socketioxide may not know of the upgrade yet.
         if let Some(ids) = ids.filter(|_| first) {
-            (self.0.hangup)(ids.internal);
+            (self.0.close_session)(ids.internal);
         }
     }
 
@@ -313,7 +313,7 @@ impl Transport {
     }
 
     /// The application's work in progress for this client.
-    pub fn app_work(&self) -> &ClientWork {
+    pub fn app_work(&self) -> &ClientAppWork {
         &self.0.work
     }
 
@@ -339,7 +339,7 @@ impl Transport {
     /// Registers the ids of a session that began with long-polling, so that later requests find it.
     pub(super) fn register_ids(&self, ids: PollingIds) {
         let Some(registry) = self.0.registry.upgrade() else { return };
-        let mut tables = table::lock(&registry);
+        let mut tables = table::lock_tables(&registry);
         let mut state = self.lock();
         if !state.ended {
             state.ids = Some(ids);
@@ -412,7 +412,7 @@ impl Transport {
             log_oversized_packet(state.user.as_deref().unwrap_or("unknown"), state.peer, bytes, self.packet_max());
         }
         if let Some(registry) = self.0.registry.upgrade() {
-            table::lock(&registry).remove(self.0.id, ids);
+            table::lock_tables(&registry).remove(self.0.id, ids);
         }
         self.0.close();
         self.0.progress.notify_waiters();
@@ -432,8 +432,8 @@ impl std::fmt::Debug for Transport {
 
 /// Logs a packet of `bytes` bytes, where only `max` are allowed.
 pub(super) fn log_oversized_packet(user: &str, peer: SocketAddr, bytes: u64, max: usize) {
-    static OVERSIZED_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-    if OVERSIZED_LOG.is_due(&format!("{user} at {}", client_network(peer.ip()))) {
+    static OVERSIZED_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+    if OVERSIZED_LOG_THROTTLE.is_due(&format!("{user} at {}", client_network(peer.ip()))) {
         tracing::warn!(user, %peer, bytes, max, "a client sent a packet that is too long: its connection is closed. See limits.packet");
     }
 }

@@ -5,11 +5,11 @@ use std::{net::SocketAddr, time::Duration};
 
 use crate::limits::log_throttle::LogThrottle;
 
-static CLIENT_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
+static CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
 
 /// Warns of a client that does not speak version 4 of Engine.IO.
 pub(super) fn warn_old_version(peer: SocketAddr) {
-    if CLIENT_LOG.is_due("version") {
+    if CLIENT_LOG_THROTTLE.is_due("version") {
         tracing::warn!(%peer, "a client's library is too old for this server: it needs socket.io-client 3 or later, or another \
             library for Socket.IO 3 or later. Others are not logged for an hour");
     }
@@ -17,20 +17,20 @@ pub(super) fn warn_old_version(peer: SocketAddr) {
 
 /// Warns of a client whose first packet is binary, which no packet of the default parser is.
 pub(super) fn warn_wrong_parser(peer: SocketAddr) {
-    if CLIENT_LOG.is_due("parser") {
+    if CLIENT_LOG_THROTTLE.is_due("parser") {
         tracing::warn!(%peer, "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: leave \
             out its option `parser`. Others are not logged for an hour");
     }
 }
 
 /// Throttle for log lines about balancers whose configuration does not match this node's.
-pub(super) static BALANCER_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+pub(super) static BALANCER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 /// Logs a warning if a connection begins with an unexpected PROXY header. The connection is refused like everything
 /// that is not HTTP, and neither the balancer nor its clients could show the reason.
 pub(super) fn warn_if_proxy_header(peer: SocketAddr, first: &[u8]) {
     let is_header = first.starts_with(b"PROXY ") || first.starts_with(b"\r\n\r\n\0");
-    if is_header && BALANCER_LOG.is_due("header") {
+    if is_header && BALANCER_LOG_THROTTLE.is_due("header") {
         tracing::warn!(
             "a connection from {} begins with a PROXY header, and is refused: if it is your balancer, name it in \
              trusted-proxies and set proxy-protocol to true, or switch the header off there (HAProxy: `send-proxy`)",

@@ -44,7 +44,7 @@ impl Key {
 }
 
 /// Names that other programs have for settings, and the names here. They are too different to count as typos.
-const FOREIGN_NAMES: [(&str, &str); 9] = [
+const FOREIGN_SETTING_NAMES: [(&str, &str); 9] = [
     ("log", "log.filter"),
     ("log.level", "log.filter"),
     ("loglevel", "log.filter"),
@@ -58,20 +58,20 @@ const FOREIGN_NAMES: [(&str, &str); 9] = [
 
 /// The key of this name, or else the name that is probably meant.
 pub fn find(name: &str) -> Result<&'static Key, String> {
-    find_spelled(name, str::to_owned)
+    find_key_by_spelling(name, str::to_owned)
 }
 
 /// The key of this environment variable, or else the variable that is probably meant.
 pub fn find_variable(name: &str) -> Result<&'static Key, String> {
-    find_spelled(name, variable_name)
+    find_key_by_spelling(name, variable_name)
 }
 
 /// The key whose name is written as `text`, or else the text that is probably meant.
-fn find_spelled(text: &str, write: fn(&str) -> String) -> Result<&'static Key, String> {
+fn find_key_by_spelling(text: &str, write: fn(&str) -> String) -> Result<&'static Key, String> {
     if let Some(key) = KEYS.iter().find(|key| write(key.name) == text) {
         return Ok(key);
     }
-    if let Some((_, meant)) = FOREIGN_NAMES.iter().find(|(other, _)| write(other) == text) {
+    if let Some((_, meant)) = FOREIGN_SETTING_NAMES.iter().find(|(other, _)| write(other) == text) {
         return Err(write(meant));
     }
     let names: Vec<String> = KEYS.iter().map(|key| write(key.name)).collect();

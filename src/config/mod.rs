@@ -19,7 +19,7 @@ use ipnet::IpNet;
 use crate::{
     client,
     socketio::service::SocketIoSettings,
-    tls::{Tls, peer::PeerTls},
+    tls::{PortTls, peer::PeerTls},
 };
 
 pub use crate::protocol::Ability;
@@ -308,9 +308,9 @@ pub struct TlsFiles {
 impl TlsFiles {
     /// # Errors
     /// Describes what is wrong with the files of the section `name`.
-    pub fn open(&self, name: &str) -> Result<Option<Tls>, String> {
+    pub fn open(&self, name: &str) -> Result<Option<PortTls>, String> {
         match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => Tls::open(cert, key).map(Some).map_err(|why| format!("{name}: {why}")),
+            (Some(cert), Some(key)) => PortTls::open(cert, key).map(Some).map_err(|why| format!("{name}: {why}")),
             _ => Ok(None),
         }
     }

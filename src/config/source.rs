@@ -84,7 +84,7 @@ impl Settings {
             Problem::new(format!("{}: {}{}", at(offset), error.message(), typography_hint(text, offset)))
         })?;
         let mut found = Vec::new();
-        collect_values("", table.get_ref(), &mut found);
+        collect_toml_values("", table.get_ref(), &mut found);
         for (name, value, offset) in found {
             let key = keys::find(&name).map_err(|near| {
                 Problem::new(format!("{}: unknown setting \"{name}\"; did you mean \"{near}\"?", at(offset)))
@@ -206,12 +206,12 @@ impl Config {
 type TomlValue<'i> = Spanned<DeValue<'i>>;
 
 /// Collects all values of a file, each with its full name and the position of that name.
-fn collect_values<'a, 'i>(section: &str, table: &'a DeTable<'i>, found: &mut Vec<(String, &'a TomlValue<'i>, usize)>) {
+fn collect_toml_values<'a, 'i>(section: &str, table: &'a DeTable<'i>, found: &mut Vec<(String, &'a TomlValue<'i>, usize)>) {
     for (name, value) in table {
         let full =
             if section.is_empty() { name.get_ref().to_string() } else { format!("{section}.{}", name.get_ref()) };
         match value.get_ref() {
-            DeValue::Table(inner) => collect_values(&full, inner, found),
+            DeValue::Table(inner) => collect_toml_values(&full, inner, found),
             _ => found.push((full, value, name.span().start)),
         }
     }

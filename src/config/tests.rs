@@ -51,12 +51,12 @@ fn toml_text(key: &Key, text: &str) -> String {
     }
 }
 
-fn key(name: &str) -> &'static Key {
+fn setting_key(name: &str) -> &'static Key {
     keys::find(name).unwrap_or_else(|_| panic!("{name} is a key"))
 }
 
 fn config_from_flags<const N: usize>(given: [(&str, &str); N]) -> Result<Config, Problem> {
-    Settings::default().flags(given.map(|(name, text)| (key(name), text.to_string())))?.finish()
+    Settings::default().flags(given.map(|(name, text)| (setting_key(name), text.to_string())))?.finish()
 }
 
 fn flags_error<const N: usize>(given: [(&str, &str); N]) -> String {
@@ -249,7 +249,7 @@ fn join_without_expect_never_forms_a_cluster() {
 }
 
 #[test]
-fn values_are_shown_as_they_are_read() {
+fn values_round_trip_through_parse_and_show() {
     for (text, ms) in [("500ms", 500), ("2m", 120_000), ("7d", 604_800_000), ("0s", 0)] {
         let value = value::duration::parse(text).expect(text);
         assert_eq!(value, Duration::from_millis(ms));
@@ -334,7 +334,7 @@ fn admin_variable_meant_for_the_cli_is_ignored() {
 }
 
 #[test]
-fn settings_are_read_back_as_they_were() {
+fn settings_round_trip_through_their_written_form() {
     let given = [
         ("auth", "hook"),
         ("hook.url", "http://127.0.0.1:5000/user"),

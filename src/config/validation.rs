@@ -5,7 +5,7 @@ use std::path::Path;
 use moim_raft::propose::TEXT_BYTES_MAX;
 
 use super::{Auth, Config, Problem, endpoint, keys::KEYS, value};
-use crate::{client, protocol::reserved, socketio::namespaces::ServedNamespaces};
+use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
 impl Config {
     /// Warnings about settings that are allowed, but rarely intended.
@@ -220,7 +220,7 @@ impl Config {
                 .into(),
         )?;
         self.proxies()?;
-        let taken = self.relay.iter().find(|name| reserved::is_reserved(name));
+        let taken = self.relay.iter().find(|name| reserved_names::is_reserved(name));
         rule(
             taken.is_none(),
             format!(

@@ -5,7 +5,7 @@ pub mod duration {
     use std::time::Duration;
 
     /// Largest unit first, so that `show` finds the shortest text. Each has the words that people write for it.
-    const UNITS_MS: [(&str, &[&str], u64); 5] = [
+    const DURATION_UNITS_MS: [(&str, &[&str], u64); 5] = [
         ("d", &["day", "days"], 86_400_000),
         ("h", &["hour", "hours"], 3_600_000),
         ("m", &["min", "minute", "minutes"], 60_000),
@@ -13,7 +13,7 @@ pub mod duration {
         ("ms", &["millisecond", "milliseconds"], 1),
     ];
     /// Weeks are read but not shown: `7d` says the same.
-    const WEEK: (&str, &[&str], u64) = ("w", &["week", "weeks"], 7 * 86_400_000);
+    const WEEK_UNIT: (&str, &[&str], u64) = ("w", &["week", "weeks"], 7 * 86_400_000);
 
     pub fn parse(text: &str) -> Result<Duration, String> {
         total_millis(text).map(Duration::from_millis).ok_or_else(|| {
@@ -28,7 +28,7 @@ pub mod duration {
             let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
             let tail = tail.trim_start();
             let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len()));
-            let mut units = UNITS_MS.iter().chain([&WEEK]);
+            let mut units = DURATION_UNITS_MS.iter().chain([&WEEK_UNIT]);
             let (_, _, ms) = units.find(|(short, words, _)| *short == unit || words.contains(&unit))?;
             sum = Some(number.parse::<u64>().ok()?.checked_mul(*ms)?.checked_add(sum.unwrap_or(0))?);
             rest = tail.trim_start();
@@ -39,7 +39,7 @@ pub mod duration {
     /// Writes the value in the largest unit that gives a whole number: `120s` is shown as `2m`.
     pub fn show(value: &Duration) -> String {
         let ms = value.as_millis() as u64;
-        match UNITS_MS.iter().find(|(_, _, unit)| ms != 0 && ms.is_multiple_of(*unit)) {
+        match DURATION_UNITS_MS.iter().find(|(_, _, unit)| ms != 0 && ms.is_multiple_of(*unit)) {
             Some((name, _, unit)) => format!("{}{name}", ms / unit),
             None => "0s".into(),
         }
@@ -48,23 +48,23 @@ pub mod duration {
 
 /// A number of bytes: `4MiB`, `64KiB`, `4MB` (a million each), `100B` or `100`.
 pub mod bytes {
-    const UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+    const BINARY_SIZE_UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
     /// Decimal units, which are read but not shown.
-    const DECIMAL_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
+    const DECIMAL_SIZE_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
     pub fn parse(text: &str) -> Result<usize, String> {
         let wrong = || format!("\"{text}\" is no size; write a number and a unit, such as 512B, 64KiB or 4MiB");
         let trimmed = text.trim();
         let (number, unit) = trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len()));
         let unit = if unit.is_empty() { "B" } else { unit.trim_start() };
-        let mut units = UNITS.iter().chain(&DECIMAL_UNITS);
+        let mut units = BINARY_SIZE_UNITS.iter().chain(&DECIMAL_SIZE_UNITS);
         let (_, factor) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or_else(wrong)?;
         let number: usize = number.parse().map_err(|_| wrong())?;
         number.checked_mul(*factor).ok_or_else(wrong)
     }
 
     pub fn show(value: &usize) -> String {
-        match UNITS.iter().find(|(_, unit)| *value != 0 && value.is_multiple_of(*unit)) {
+        match BINARY_SIZE_UNITS.iter().find(|(_, unit)| *value != 0 && value.is_multiple_of(*unit)) {
             Some((name, unit)) => format!("{}{name}", value / unit),
             None => "0B".into(),
         }
@@ -144,14 +144,14 @@ pub mod address {
 /// addresses of etcd or nats have them.
 pub mod host_port {
     pub fn parse(text: &str) -> Result<Option<String>, String> {
-        if text.is_empty() { Ok(None) } else { check(text).map(Some) }
+        if text.is_empty() { Ok(None) } else { check_host_port(text).map(Some) }
     }
 
     pub fn show(value: &Option<String>) -> String {
         value.clone().unwrap_or_default()
     }
 
-    pub(super) fn check(text: &str) -> Result<String, String> {
+    pub(super) fn check_host_port(text: &str) -> Result<String, String> {
         let address = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
         let is_host = |host: &str| !host.is_empty() && !host.contains(|c: char| c == '/' || c.is_whitespace());
         let parts = address.rsplit_once(':');
@@ -162,7 +162,7 @@ pub mod host_port {
 
 pub mod host_ports {
     pub fn parse(text: &str) -> Result<Vec<String>, String> {
-        super::list::parse(text)?.iter().map(|item| super::host_port::check(item)).collect()
+        super::list::parse(text)?.iter().map(|item| super::host_port::check_host_port(item)).collect()
     }
 
     pub fn show(value: &[String]) -> String {
@@ -263,7 +263,7 @@ pub mod abilities {
 /// Filter for log lines in tracing's syntax: `info`, or `warn,moim=debug`.
 pub mod log_filter {
     /// Levels of other programs. tracing would read such a word as the name of a module, and log nothing else.
-    const SYNONYMS: [(&str, &str); 8] = [
+    const LOG_LEVEL_SYNONYMS: [(&str, &str); 8] = [
         ("warning", "warn"),
         ("err", "error"),
         ("critical", "error"),
@@ -295,7 +295,7 @@ pub mod log_filter {
 
     fn replace_synonym(text: &str) -> String {
         let (module, level) = text.rsplit_once('=').map_or(("", text), |(module, level)| (module, level));
-        let synonym = SYNONYMS.iter().find(|(word, _)| word.eq_ignore_ascii_case(level));
+        let synonym = LOG_LEVEL_SYNONYMS.iter().find(|(word, _)| word.eq_ignore_ascii_case(level));
         match (synonym, module) {
             (None, _) => text.to_owned(),
             (Some((_, level)), "") => (*level).to_owned(),
@@ -311,14 +311,14 @@ pub mod log_filter {
 /// A node's name. It is used in file names, shell commands (`--restart 'CMD {name}'`) and addresses, so only plain
 /// characters are allowed.
 pub mod name {
-    const LENGTH_MAX: usize = 63;
+    const NAME_LENGTH_MAX: usize = 63;
 
     pub fn parse(text: &str) -> Result<String, String> {
         let plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
-        if text.len() <= LENGTH_MAX && plain && !text.starts_with(['-', '.']) {
+        if text.len() <= NAME_LENGTH_MAX && plain && !text.starts_with(['-', '.']) {
             Ok(text.to_string())
         } else {
-            Err(format!("\"{text}\" is no node name; use up to {LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""))
+            Err(format!("\"{text}\" is no node name; use up to {NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""))
         }
     }
 

@@ -6,7 +6,7 @@ use moim_raft::command::Refusal;
 use serde::{Serialize, Serializer};
 
 use crate::chat::{
-    external::change::ChangeError,
+    external::commit_change::ChangeError,
     wire::{refusal::ChatRefusal, server_events},
 };
 

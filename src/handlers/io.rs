@@ -31,53 +31,53 @@ impl SocketIo {
         Self::new(io, Cluster::of_socket(socket))
     }
 
-    fn select(&self, selected: socketioxide::operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
+    fn wrap_operators(&self, selected: socketioxide::operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
         BroadcastOperators(selected, self.cluster.try_chat().map(|chat| chat.hub.clone()))
     }
 
     /// Selects all sockets of a namespace. `None` if this node does not serve it, or has no client there yet.
     pub fn of(&self, ns: impl AsRef<str>) -> Option<BroadcastOperators> {
-        self.io.of(ns).map(|all| self.select(all))
+        self.io.of(ns).map(|all| self.wrap_operators(all))
     }
 
     /// All namespaces of this node.
     pub fn nsps(&self) -> Vec<BroadcastOperators> {
-        self.io.nsps().into_iter().map(|all| self.select(all)).collect()
+        self.io.nsps().into_iter().map(|all| self.wrap_operators(all)).collect()
     }
 
     /// Selects the sockets of `/` in any of these rooms.
     pub fn to(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.select(self.io.to(rooms))
+        self.wrap_operators(self.io.to(rooms))
     }
 
     /// Selects the sockets of `/` in any of these rooms.
     pub fn within(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.select(self.io.within(rooms))
+        self.wrap_operators(self.io.within(rooms))
     }
 
     /// Selects the sockets of `/` that are in none of these rooms.
     pub fn except(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        self.select(self.io.except(rooms))
+        self.wrap_operators(self.io.except(rooms))
     }
 
     /// Selects the sockets of `/` that are on this node.
     pub fn local(&self) -> BroadcastOperators {
-        self.select(self.io.local())
+        self.wrap_operators(self.io.local())
     }
 
     /// Selects all sockets of `/`.
     pub fn broadcast(&self) -> BroadcastOperators {
-        self.select(self.io.broadcast())
+        self.wrap_operators(self.io.broadcast())
     }
 
     /// Selects all sockets of `/`, and sets the timeout of acks.
     pub fn timeout(&self, timeout: Duration) -> BroadcastOperators {
-        self.select(self.io.timeout(timeout))
+        self.wrap_operators(self.io.timeout(timeout))
     }
 
     /// Selects all sockets of `/`, and allows the event to be dropped for those that are busy.
     pub fn volatile(&self) -> BroadcastOperators {
-        self.select(self.io.volatile())
+        self.wrap_operators(self.io.volatile())
     }
 
     /// The sockets of `/` that are on this node.

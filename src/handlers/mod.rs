@@ -87,7 +87,7 @@ pub use crate::chat::app::{
     session_end::{EndReason, SessionEnd},
 };
 use crate::{
-    chat::app::{AppHandlers, NamespaceHandlers, middleware::Middleware, states::AppStateMap},
+    chat::app::{AppHandlers, NamespaceHandlers, middleware::Middleware, state_map::AppStateMap},
     socketio::ServerSideHandlers,
 };
 

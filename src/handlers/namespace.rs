@@ -16,14 +16,14 @@ use super::{CallError, Cluster, extract::from_socket};
 use crate::{
     chat::{
         Chat,
-        external::{change::ChangeError, emit::Emit, post::command_from_json},
+        external::{commit_change::ChangeError, emit::EmitRequest, post_message::command_from_json},
         wire::{refusal::ChatRefusal, server_events},
     },
     socketio::{PeerAdapter, invalid_name_message},
 };
 
 /// Maximum number of rows in one read of the state, because the log waits meanwhile.
-const READ_BATCH: usize = 500;
+const READ_BATCH_ROWS: usize = 500;
 
 /// The rooms and users of one namespace, the same on every node. Cheap to clone.
 ///
@@ -191,7 +191,7 @@ impl Namespace {
     ) -> Result<usize, CallError> {
         let (user, args) = (parse_user(user)?, encode_arguments(event, data)?);
         let (chat, ns) = self.resolve().await?;
-        Ok(Emit::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
+        Ok(EmitRequest::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
     /// The same as [`Namespace::send_to_user`], for all sockets that get the messages of a room of the chat.
@@ -206,7 +206,7 @@ impl Namespace {
     ) -> Result<usize, CallError> {
         let (room, args) = (parse_room(room)?, encode_arguments(event, data)?);
         let (chat, ns) = self.resolve().await?;
-        Ok(Emit::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
+        Ok(EmitRequest::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
     }
 
     /// The rooms that a user is a member of, in the order of their names.
@@ -220,15 +220,15 @@ impl Namespace {
     pub fn members(&self, room: &str) -> Vec<Member> {
         let room = Room::new(room).and_then(|room| self.read_state(|state, ns| state.resolve_room(ns, room)));
         let Some(room) = room else { return Vec::new() };
-        self.collect_members(|state, ns, after| state.members(ns, &room, after, READ_BATCH))
+        self.collect_members(|state, ns, after| state.members(ns, &room, after, READ_BATCH_ROWS))
     }
 
     /// The users of the namespace, in the order of their names: all who have a session or a room, or lately had a room.
     pub fn users(&self) -> Vec<Member> {
-        self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(READ_BATCH).collect())
+        self.collect_members(|state, ns, after| state.users_after(ns, "", after).take(READ_BATCH_ROWS).collect())
     }
 
-    /// Reads users in batches, until `next` returns fewer than [`READ_BATCH`].
+    /// Reads users in batches, until `next` returns fewer than [`READ_BATCH_ROWS`].
     fn collect_members(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
         let (mut all, mut last) = (Vec::new(), None);
         loop {
@@ -237,7 +237,7 @@ impl Namespace {
                 users.into_iter().map(|user| (state.is_online(ns, &user), user)).collect::<Vec<_>>()
             });
             let found = found.unwrap_or_default();
-            let is_over = found.len() < READ_BATCH;
+            let is_over = found.len() < READ_BATCH_ROWS;
             last = found.last().map(|(_, user)| user.clone());
             all.extend(found.into_iter().map(|(online, user)| Member { user: user.as_str().to_owned(), online }));
             if is_over {
@@ -259,7 +259,7 @@ impl Namespace {
         let Some(room) = room else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
         let read = |state: &State, ns: &command::Namespace| {
-            let (entries, _) = state.history(ns, &room, None, before, limit.clamp(1, READ_BATCH), EntryKind::Message);
+            let (entries, _) = state.history(ns, &room, None, before, limit.clamp(1, READ_BATCH_ROWS), EntryKind::Message);
             entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
         let messages = self.read_state(read).unwrap_or_default();

@@ -211,7 +211,7 @@ impl ConfOperators<'_> {
         data: &T,
     ) -> Result<AckStream<V>, SendError> {
         if let Some(transport) =
-            self.1.filter(|socket| socket.connected()).and_then(|socket| service::transport(socket))
+            self.1.filter(|socket| socket.connected()).and_then(|socket| service::transport_of(socket))
         {
             transport.app_work().expect_ack(self.2);
         }

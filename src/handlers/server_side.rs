@@ -15,7 +15,7 @@ use crate::{
 /// Timeout for the responses of the other nodes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an event's data.
-const DATA_BYTES_MAX: usize = 1 << 20;
+const EVENT_DATA_BYTES_MAX: usize = 1 << 20;
 
 impl Handlers {
     /// Responds to an event that other nodes send with [`Cluster::server_side_emit`](super::Cluster::server_side_emit).
@@ -53,8 +53,8 @@ pub struct Answers<A> {
 impl<A: DeserializeOwned> Answers<A> {
     /// Sends an event to all other live nodes. `data` is JSON.
     pub(super) async fn request_all(chat: &Chat, event: &str, data: String) -> Result<Self, CallError> {
-        if data.len() > DATA_BYTES_MAX {
-            let why = format!("the data has {} bytes as JSON, and {DATA_BYTES_MAX} can be sent", data.len());
+        if data.len() > EVENT_DATA_BYTES_MAX {
+            let why = format!("the data has {} bytes as JSON, and {EVENT_DATA_BYTES_MAX} can be sent", data.len());
             return Err(CallError::refused("too_large", why));
         }
         let me = chat.store.node();

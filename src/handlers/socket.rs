@@ -93,7 +93,7 @@ impl SocketRef {
 
     /// The client's address. It is that of the balancer unless the setting `trusted_proxies` names the balancer.
     pub fn address(&self) -> IpAddr {
-        service::transport(&self.socket).map_or(Ipv4Addr::UNSPECIFIED.into(), |transport| transport.peer().ip())
+        service::transport_of(&self.socket).map_or(Ipv4Addr::UNSPECIFIED.into(), |transport| transport.peer().ip())
     }
 
     /// Sets a value of the socket's data, which comes back when the client recovers, on any node. `null` removes it. Other

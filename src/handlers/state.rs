@@ -11,7 +11,7 @@ use socketioxide::socket::Socket;
 
 use super::extract::from_socket;
 use crate::{
-    chat::app::{SocketHandlers, states::AppStateMap},
+    chat::app::{SocketHandlers, state_map::AppStateMap},
     socketio::PeerAdapter,
 };
 

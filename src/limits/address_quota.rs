@@ -16,18 +16,18 @@ use tokio::sync::oneshot;
 
 /// A pool of permits that addresses share fairly. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct AddressQuota(Arc<Pool>);
+pub struct AddressQuota(Arc<PermitPool>);
 
 #[derive(Debug)]
-struct Pool {
+struct PermitPool {
     size: usize,
-    state: Mutex<PoolState>,
+    state: Mutex<PermitPoolState>,
 }
 
 #[derive(Debug, Default)]
-struct PoolState {
+struct PermitPoolState {
     in_use: usize,
-    by_address: HashMap<IpAddr, AddressState>,
+    by_address: HashMap<IpAddr, AddressPermits>,
     /// Addresses with waiters, in the order in which they get the next permits: by the number of permits that each
     /// holds, then by the arrival of its first waiter.
     next_waiting: BTreeSet<(usize, u64, IpAddr)>,
@@ -36,7 +36,7 @@ struct PoolState {
 
 /// Number of permits that one address holds, and its queue of waiters.
 #[derive(Debug, Default)]
-struct AddressState {
+struct AddressPermits {
     held: usize,
     waiting: VecDeque<(u64, oneshot::Sender<QuotaPermit>)>,
 }
@@ -44,13 +44,13 @@ struct AddressState {
 /// A permit of an [`AddressQuota`]. Dropping it releases the permit.
 #[derive(Debug)]
 pub struct QuotaPermit {
-    pool: Arc<Pool>,
+    pool: Arc<PermitPool>,
     address: IpAddr,
 }
 
 impl AddressQuota {
     pub fn new(size: usize) -> Self {
-        Self(Arc::new(Pool { size, state: Mutex::default() }))
+        Self(Arc::new(PermitPool { size, state: Mutex::default() }))
     }
 
     /// Acquires a permit for a client at `address`. Returns `None` if none is free, or the address has reached its
@@ -86,24 +86,24 @@ impl AddressQuota {
     }
 }
 
-impl Pool {
-    fn grant(self: &Arc<Self>, state: &mut PoolState, address: IpAddr) -> QuotaPermit {
+impl PermitPool {
+    fn grant(self: &Arc<Self>, state: &mut PermitPoolState, address: IpAddr) -> QuotaPermit {
         state.in_use += 1;
         state.update(address, |entry| entry.held += 1);
         QuotaPermit { pool: self.clone(), address }
     }
 }
 
-impl PoolState {
+impl PermitPoolState {
     fn held(&self, address: IpAddr) -> usize {
         self.by_address.get(&address).map_or(0, |entry| entry.held)
     }
 
     /// Updates the state of an address, and its position in `next_waiting`.
-    fn update<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressState) -> T) -> T {
+    fn update<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
         let mut entry = self.by_address.remove(&address).unwrap_or_default();
         let queue_key =
-            |entry: &AddressState| entry.waiting.front().map(|(arrival, _)| (entry.held, *arrival, address));
+            |entry: &AddressPermits| entry.waiting.front().map(|(arrival, _)| (entry.held, *arrival, address));
         if let Some(before) = queue_key(&entry) {
             self.next_waiting.remove(&before);
         }
@@ -154,17 +154,17 @@ mod tests {
 
     use super::*;
 
-    fn ip(text: &str) -> IpAddr {
+    fn parse_ip(text: &str) -> IpAddr {
         text.parse().unwrap()
     }
 
     #[test]
     fn no_address_gets_all_permits() {
         let pool = AddressQuota::new(100);
-        let take = |address: &str| std::iter::from_fn(|| pool.try_acquire(ip(address))).collect::<Vec<_>>();
+        let take = |address: &str| std::iter::from_fn(|| pool.try_acquire(parse_ip(address))).collect::<Vec<_>>();
         let greedy = take("203.0.113.9");
         let second = take("2001:db8::1");
-        assert!(pool.try_acquire(ip("2001:db8::2")).is_none(), "it is of the same network");
+        assert!(pool.try_acquire(parse_ip("2001:db8::2")).is_none(), "it is of the same network");
         let third = take("203.0.113.8");
         assert_eq!([greedy.len(), second.len(), third.len()], [50, 25, 13]);
         drop((greedy, second, third));
@@ -174,7 +174,7 @@ mod tests {
     #[tokio::test]
     async fn waiter_whose_address_holds_fewer_permits_is_served_first() {
         let pool = AddressQuota::new(2);
-        let (greedy, other) = (ip("203.0.113.9"), ip("203.0.113.8"));
+        let (greedy, other) = (parse_ip("203.0.113.9"), parse_ip("203.0.113.8"));
         let mut held = vec![pool.acquire(greedy).await, pool.acquire(greedy).await];
         let mut third = Box::pin(pool.acquire(greedy));
         let mut gone = Box::pin(pool.acquire(other));

@@ -12,8 +12,8 @@ use tokio::{
 };
 
 use super::{
-    descriptors,
-    hits::{Limit, LimitHits},
+    file_descriptors,
+    limit_hits::{ClientLimit, LimitHits},
 };
 
 /// Slots for all connections of a node. Cheap to clone.
@@ -44,11 +44,11 @@ impl ConnectionCapacity {
     /// logged.
     pub fn try_admit(&self, connection: &TcpStream) -> Option<OwnedSemaphorePermit> {
         let limit = match self.try_acquire() {
-            None => Limit::Connections,
-            Some(slot) if !descriptors::is_reserved(connection) => return Some(slot),
-            Some(_) => Limit::Files,
+            None => ClientLimit::Connections,
+            Some(slot) if !file_descriptors::is_reserved(connection) => return Some(slot),
+            Some(_) => ClientLimit::Files,
         };
-        self.0.lacks_files.fetch_or(limit == Limit::Files, Relaxed);
+        self.0.lacks_files.fetch_or(limit == ClientLimit::Files, Relaxed);
         if let Some(refused) = self.0.limit_hits.record(limit) {
             tracing::warn!(refused, "{}", self.describe_limit(limit));
         }
@@ -68,20 +68,20 @@ impl ConnectionCapacity {
     /// Reason why the next client would be rejected; `None` if there is capacity for it.
     pub fn full_reason(&self) -> Option<String> {
         if self.0.slots.available_permits() == 0 {
-            return Some(self.describe_limit(Limit::Connections));
+            return Some(self.describe_limit(ClientLimit::Connections));
         }
         // Probe the system only after it has run out of descriptors.
-        let lacks_files = self.0.lacks_files.load(Relaxed) && descriptors::is_exhausted();
+        let lacks_files = self.0.lacks_files.load(Relaxed) && file_descriptors::is_exhausted();
         self.0.lacks_files.store(lacks_files, Relaxed);
-        lacks_files.then(|| self.describe_limit(Limit::Files))
+        lacks_files.then(|| self.describe_limit(ClientLimit::Files))
     }
 
-    fn describe_limit(&self, limit: Limit) -> String {
+    fn describe_limit(&self, limit: ClientLimit) -> String {
         match limit {
-            Limit::Files => format!(
+            ClientLimit::Files => format!(
                 "this process has all of its {} files open, so further clients are rejected: allow more (`ulimit -n`, or \
                  LimitNOFILE= of systemd)",
-                descriptors::file_limit()
+                file_descriptors::file_limit()
             ),
             _ => format!(
                 "limits.connections ({}) is reached, so further clients are rejected: allow more, or add a node",

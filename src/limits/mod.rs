@@ -10,7 +10,7 @@
 
 pub mod address_quota;
 pub mod capacity;
-pub mod descriptors;
-pub mod hits;
+pub mod file_descriptors;
+pub mod limit_hits;
 pub mod log_throttle;
 pub(crate) mod rate;

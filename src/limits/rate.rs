@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Time zero of all meters.
-static TIME_ZERO: LazyLock<Instant> = LazyLock::new(Instant::now);
+static METER_START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Rate at which something may be spent.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl RateMeter {
     /// Spends `amount`, and returns how long to wait until that is within the rate. The wait is zero within the burst.
     /// Returns `None` and spends nothing if the wait would be longer than `wait_max`.
     pub fn spend(&self, amount: u64, rate: Rate, wait_max: Duration, now: Instant) -> Option<Duration> {
-        let now = now.saturating_duration_since(*TIME_ZERO).as_nanos() as u64;
+        let now = now.saturating_duration_since(*METER_START_TIME).as_nanos() as u64;
         let (cost, burst) = (rate.cost_nanos(amount), rate.cost_nanos(rate.burst));
         let mut wait = Duration::ZERO;
         let spent = self.0.fetch_update(Relaxed, Relaxed, |level| {
@@ -47,7 +47,7 @@ impl RateMeter {
 
     /// True if the whole burst is available again.
     pub fn is_replenished(&self, now: Instant) -> bool {
-        self.0.load(Relaxed) <= now.saturating_duration_since(*TIME_ZERO).as_nanos() as u64
+        self.0.load(Relaxed) <= now.saturating_duration_since(*METER_START_TIME).as_nanos() as u64
     }
 }
 

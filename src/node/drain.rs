@@ -34,9 +34,9 @@ use crate::{
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
-const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a condition is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a drain was refused. The text says what to do.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl Drainer {
         self.chat.told_to_stop.cancel();
         if !self.health.is_draining() {
             self.health.set_draining(true);
-            if tokio::time::timeout(TOKEN_TIMEOUT, self.store().execute(Command::TakeDrain { force: false }))
+            if tokio::time::timeout(DRAIN_TOKEN_TIMEOUT, self.store().execute(Command::TakeDrain { force: false }))
                 .await
                 .is_err()
             {
@@ -171,7 +171,7 @@ impl Drainer {
     async fn wait_until_isolated(&self) {
         let silent = || self.health.silent_for().is_none_or(|silent| silent >= READINESS_TIMEOUT);
         while !(silent() && self.chat.transports.is_empty()) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
@@ -194,7 +194,7 @@ impl Drainer {
         let needed = self.balancers.detection_time().min(deadline.saturating_sub(window));
         let since = |time| self.health.draining_since().is_some_and(|since| since.elapsed() < time);
         while since(needed) || since(delay) && !self.chat.transports.is_empty() {
-            tokio::time::sleep(POLL_INTERVAL.min(delay.max(needed))).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL.min(delay.max(needed))).await;
         }
     }
 
@@ -209,7 +209,7 @@ impl Drainer {
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin = |transport: Transport, seats| {
             if begun.insert(transport.id()) {
-                closing.spawn(graceful_close::close_after_work(transport, seats, deadline));
+                closing.spawn(graceful_close::close_after_handlers(transport, seats, deadline));
             }
         };
         let mut transports = self.chat.seats.transports();
@@ -220,7 +220,7 @@ impl Drainer {
         transports.sort_by_key(|(transport, _)| !transport.is_proxied());
         // The clients of a lone node have nowhere else to go. They wait for its next start, so the window is skipped.
         let window = if self.chat.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
-        let mut times = close_times(window, transports.len() + proxied);
+        let mut times = jittered_close_times(window, transports.len() + proxied);
         self.proxy.drain(&mut times).await;
         for ((transport, seats), close_at) in transports.into_iter().zip(times) {
             tokio::select! {
@@ -238,7 +238,7 @@ impl Drainer {
             for (transport, seats) in self.chat.seats.transports() {
                 begin(transport, seats);
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
         while closing.join_next().await.is_some() {}
         self.drain_proxied(deadline).await;
@@ -251,14 +251,14 @@ impl Drainer {
         let may_work = || !self.chat.team.is_empty() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
         while self.is_active() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
             self.proxy.drain(std::iter::repeat_with(Instant::now)).await;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 }
 
 /// Times at which transports are closed: the first at once, each other one with random jitter in its part of the
 /// window. If there are more than `count`, the rest are closed at the end of the window.
-fn close_times(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
+fn jittered_close_times(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
     let (begin, interval) = (Instant::now(), window / count.max(1) as u32);
     let within = move |nth: u32| interval * nth + interval.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX));
     std::iter::once(begin).chain((0..).map(move |nth| begin + within(nth).min(window)))
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn transports_are_closed_one_after_another_within_the_window() {
         let (window, count) = (Duration::from_secs(10), 5);
-        let all: Vec<Instant> = close_times(window, count).take(count + 3).collect();
+        let all: Vec<Instant> = jittered_close_times(window, count).take(count + 3).collect();
         assert!(all.is_sorted() && all[0] <= Instant::now(), "the first is not kept waiting");
         assert!(all[count - 1] - all[0] <= window / 5 * 4, "the last one has its part of the window left");
         assert_eq!(all[count + 2] - all[0], window, "more than were counted do not make it longer");

@@ -10,7 +10,7 @@ use crate::{
     config::{Config, Problem, value},
     handlers::Handlers,
     socketio::namespaces::ServedNamespaces,
-    tls::{Tls, peer::PeerTls},
+    tls::{PortTls, peer::PeerTls},
 };
 
 /// Parts of a node that are made from its settings alone.
@@ -19,8 +19,8 @@ pub(crate) struct LoadedSettings {
     pub origins: AllowedOrigins,
     pub proxies: TrustedProxies,
     pub operators: Operators,
-    pub tls: Option<Tls>,
-    pub admin_tls: Option<Tls>,
+    pub tls: Option<PortTls>,
+    pub admin_tls: Option<PortTls>,
     pub peer_tls: Option<PeerTls>,
     pub secret: Secret,
     pub namespaces: ServedNamespaces,

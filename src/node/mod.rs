@@ -22,7 +22,7 @@ use std::{sync::Arc, time::Instant};
 use moim_raft::Store;
 
 pub use self::loaded_settings::check_config;
-use self::{drain::Drainer, settings_check::AccessCheck, upgrade::UpgradeState};
+use self::{drain::Drainer, settings_check::AccessComparison, upgrade::UpgradeState};
 use crate::{
     auth::operators::Operators,
     chat::{Chat, delivery::player::PlayObservers},
@@ -30,7 +30,7 @@ use crate::{
     config::Config,
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
-    observe::{health::Health, metrics::PortCertificate, timeline::Timeline},
+    observe::{health::Health, metrics::PortCertificate, timeline::ClusterTimeline},
 };
 
 /// Parts that the tasks of a running node share.
@@ -45,12 +45,12 @@ pub struct Node {
     pub capacity: ConnectionCapacity,
     pub proxy: Proxy,
     pub drain: Arc<Drainer>,
-    pub records: PlayObservers,
+    pub observers: PlayObservers,
     /// Number of clients of each node in the last minutes.
-    pub timeline: Timeline,
+    pub timeline: ClusterTimeline,
     pub upgrade: UpgradeState,
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificate>,
     pub started_at: Instant,
-    pub(crate) access_check: AccessCheck,
+    pub(crate) access_check: AccessComparison,
 }

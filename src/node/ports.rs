@@ -18,7 +18,7 @@ use crate::config::Config;
 /// Maximum number of connections that wait to be accepted. When a node goes away, its clients all come to the others at
 /// once, and a client that does not fit retries after a second. The system may allow fewer (`net.core.somaxconn`,
 /// 4096).
-const BACKLOG: i32 = 4096;
+const LISTEN_BACKLOG: i32 = 4096;
 
 /// Total time for which binding a port that is in use is retried.
 const BIND_RETRY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ impl Ports {
 /// # Errors
 /// Names the reason, and says what to do about it. `Unavailable` if the error may be transient.
 pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
-    listen_with_retry(address).map_err(|error| open_error(name, address, &error))
+    listen_with_retry(address).map_err(|error| port_open_error(name, address, &error))
 }
 
 /// Checks that the successor can open the port of the setting `name`. If the port number `is_ours`, this process still
@@ -58,10 +58,10 @@ pub fn open(name: &str, address: SocketAddr) -> Result<TcpListener> {
 pub fn probe(name: &str, address: SocketAddr, is_ours: bool) -> Result<()> {
     let port = if is_ours { 0 } else { address.port() };
     let tried = listen_with_retry(SocketAddr::new(address.ip(), port));
-    tried.map(drop).map_err(|error| open_error(name, address, &error))
+    tried.map(drop).map_err(|error| port_open_error(name, address, &error))
 }
 
-fn open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error {
+fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error {
     const RESOURCE_ERRORS: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
     let why = |advice: &str| format!("--{name} {address}: {error}; {advice}");
     match error.kind() {
@@ -89,7 +89,7 @@ pub fn open_ipv6_localhost(client: &tokio::net::TcpListener) -> Option<tokio::ne
     let port = is_local.then(|| listen_once((Ipv6Addr::LOCALHOST, address.port()).into()))?;
     port.inspect_err(|error| tracing::debug!(%error, "the client port does not listen on ::1"))
         .ok()
-        .and_then(|port| into_tokio(port).ok())
+        .and_then(|port| into_tokio_listener(port).ok())
 }
 
 /// Opens a port, and retries briefly if it is in use: the previous process may still hold it, and so does each process
@@ -109,12 +109,12 @@ fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
+    socket.listen(LISTEN_BACKLOG)?;
     Ok(socket.into())
 }
 
 /// Registers a listener with the current tokio runtime.
-pub fn into_tokio(port: TcpListener) -> Result<tokio::net::TcpListener> {
+pub fn into_tokio_listener(port: TcpListener) -> Result<tokio::net::TcpListener> {
     let served = port.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(port));
     served.map_err(|e| Error::fatal(format!("a port cannot be served: {e}")))
 }

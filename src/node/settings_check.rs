@@ -15,7 +15,7 @@ use crate::{
     observe::health,
 };
 
-pub use access::AccessCheck;
+pub use access::AccessComparison;
 
 /// Settings that [`Limits`] contains.
 const CLUSTER_SETTINGS: [&str; 8] = [
@@ -44,7 +44,7 @@ pub fn state_limits(config: &Config) -> Limits {
 }
 
 /// The same settings, with these limits.
-fn with_limits(config: &Config, limits: &Limits) -> Config {
+fn config_with_limits(config: &Config, limits: &Limits) -> Config {
     let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     let (ttl, window) = (Duration::from_millis(limits.history_ttl_ms), Duration::from_millis(limits.mid_window_ms));
     let mut config = config.clone();
@@ -57,8 +57,8 @@ fn with_limits(config: &Config, limits: &Limits) -> Config {
 }
 
 /// Describes each setting that differs from the cluster's.
-fn differences(own: &Config, clusters: &Limits) -> Vec<String> {
-    let there = with_limits(own, clusters);
+fn limit_differences(own: &Config, clusters: &Limits) -> Vec<String> {
+    let there = config_with_limits(own, clusters);
     let shared = CLUSTER_SETTINGS.iter().filter_map(|name| keys::find(name).ok());
     let shown = shared.map(|key| (key.name, (key.show)(own), (key.show)(&there)));
     shown
@@ -69,16 +69,16 @@ fn differences(own: &Config, clusters: &Limits) -> Vec<String> {
 
 /// Compares this node's limits with the cluster's. Holds the differences that were already logged.
 #[derive(Default)]
-pub struct LimitsCheck(Vec<String>);
+pub struct LimitsComparison(Vec<String>);
 
-impl LimitsCheck {
+impl LimitsComparison {
     /// Logs new differences. Called periodically, once the node has caught up.
     pub fn log_differences(&mut self, config: &Config, store: &Store) {
         let (own, clusters) = (state_limits(config), store.read(|state| state.limits().clone()));
         let differ = || clusters != own && clusters != Limits::UNBOUNDED;
         // The leader ignores differences, because it is about to store its own settings.
         let found = match differ() && health::live_leader(&store.status()) != Some(store.node()) {
-            true => differences(config, &clusters),
+            true => limit_differences(config, &clusters),
             false => Vec::new(),
         };
         if !found.is_empty() && found != self.0 {
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn every_setting_that_bounds_the_state_is_compared() {
         let own = Config::default();
-        assert_eq!(differences(&own, &state_limits(&own)), [""; 0]);
+        assert_eq!(limit_differences(&own, &state_limits(&own)), [""; 0]);
         let there = Limits {
             history_size: 10,
             history_ttl_ms: 60_000,
@@ -110,7 +110,7 @@ mod tests {
             sessions_per_user: 4,
             presence_limit: 5,
         };
-        let found = differences(&own, &there);
+        let found = limit_differences(&own, &there);
         assert_eq!(found.len(), CLUSTER_SETTINGS.len(), "{found:?}");
         assert_eq!(
             found[..3],
@@ -120,6 +120,6 @@ mod tests {
                 "history.bytes is 4MiB here and 1MiB there"
             ]
         );
-        assert_eq!(state_limits(&with_limits(&own, &there)), there);
+        assert_eq!(state_limits(&config_with_limits(&own, &there)), there);
     }
 }

@@ -30,13 +30,13 @@ mod next_settings;
 mod predecessor;
 mod presence;
 pub mod program;
-mod proxied;
+mod proxied_websockets;
 pub mod record;
 mod successor;
 
 pub use predecessor::PendingExec;
-pub use successor::Inheritance;
-pub(crate) use {next_settings::check_settings, predecessor::wait_for_upgrade, successor::take_over};
+pub use successor::InheritedState;
+pub(crate) use {next_settings::check_settings, predecessor::wait_for_upgrade, successor::take_over_clients};
 
 use std::{fmt, net::SocketAddr};
 
@@ -54,7 +54,7 @@ use crate::client::accept::listener::AcceptControl;
 pub struct UpgradeContext {
     pub program: Program,
     /// Everything that the predecessor has left open. `None` after an ordinary start.
-    pub inheritance: Option<Inheritance>,
+    pub inheritance: Option<InheritedState>,
 }
 
 /// Reason why the process was not replaced. The node continues as before.
@@ -94,7 +94,7 @@ pub struct UpgradeState {
     played: watch::Sender<Option<Position>>,
     /// True if this process has taken over the clients of another one.
     is_successor: bool,
-    outcome: watch::Sender<Option<Outcome>>,
+    outcome: watch::Sender<Option<UpgradeOutcome>>,
     /// Reason why the other nodes reject this node with its new settings.
     join_refusal: watch::Sender<Option<String>>,
     /// Address of the successor's admin port, if it changes.
@@ -103,7 +103,8 @@ pub struct UpgradeState {
 
 /// Effect of an upgrade in place on the clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct Outcome {
+#[schemars(rename = "Outcome")]
+pub struct UpgradeOutcome {
     /// Number of connections that were kept.
     pub kept: usize,
     /// Number of connections that were closed.
@@ -148,7 +149,7 @@ impl UpgradeState {
     }
 
     /// Effect of the upgrade with which this process began; `None` if it began otherwise, or the upgrade is not finished.
-    pub fn outcome(&self) -> Option<Outcome> {
+    pub fn outcome(&self) -> Option<UpgradeOutcome> {
         self.outcome.borrow().clone()
     }
 

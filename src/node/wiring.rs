@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Node,
     drain::Drainer,
-    settings_check::{self, AccessCheck},
+    settings_check::{self, AccessComparison},
     upgrade::UpgradeState,
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
     config::Config,
     handlers::Handlers,
     limits::capacity::ConnectionCapacity,
-    observe::{health::Health, metrics::Metrics, timeline::Timeline},
+    observe::{health::Health, metrics::Metrics, timeline::ClusterTimeline},
     socketio::{Hub, QueueLimit, namespaces::ServedNamespaces},
 };
 
@@ -115,12 +115,12 @@ impl Node {
             capacity,
             proxy,
             drain: Arc::new(drain),
-            records: PlayObservers::default(),
-            timeline: Timeline::default(),
+            observers: PlayObservers::default(),
+            timeline: ClusterTimeline::default(),
             upgrade,
             certificates: Vec::new(),
             started_at,
-            access_check: AccessCheck::default(),
+            access_check: AccessComparison::default(),
         }
     }
 
@@ -131,8 +131,8 @@ impl Node {
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
         let (admit, ready) = (self.health.clone(), self.health.clone());
         AdmissionGate {
-            admit: Arc::new(move || admit.admit()),
-            ready: Arc::new(move || ready.check()),
+            admit: Arc::new(move || admit.check_admission()),
+            ready: Arc::new(move || ready.check_ready()),
             is_full: false,
             live: Arc::new(|| Ok(())),
             balancers: self.drain.balancers.clone(),
@@ -152,7 +152,7 @@ fn proxy_callbacks(chat: &Chat, for_work: Duration) -> proxy::ProxyCallbacks {
         is_up: Arc::new(move |node| reading.read(|state| state.node(node)).is_some_and(|node| node.live)),
         close_transport: Arc::new(move |transport| {
             let seats = leaving.seats.on_transport(&transport);
-            graceful_close::close_after_work(transport, seats, Instant::now() + for_work).boxed()
+            graceful_close::close_after_handlers(transport, seats, Instant::now() + for_work).boxed()
         }),
     }
 }
@@ -162,8 +162,8 @@ pub(crate) fn store_config(
     config: &Config,
     secret: Secret,
     certificates: moim_raft::Certificates,
-) -> moim_raft::Config {
-    moim_raft::Config {
+) -> moim_raft::StoreConfig {
+    moim_raft::StoreConfig {
         data: config.data.clone(),
         info: NodeInfo {
             levels: moim_raft::level::KNOWN,

@@ -18,7 +18,7 @@ use moim_raft::{
     },
 };
 
-pub use self::buffer::{Cursor, EventBatch, EventBuffer, EventScope};
+pub use self::buffer::{EventCursor, EventBatch, EventBuffer, EventScope};
 
 /// One event.
 #[derive(Debug)]
@@ -26,11 +26,11 @@ pub struct ClusterEvent {
     /// Position of the command that caused it.
     pub position: Position,
     pub at: Stamp,
-    pub kind: EventKind,
+    pub kind: ClusterEventKind,
 }
 
 #[derive(Debug)]
-pub enum EventKind {
+pub enum ClusterEventKind {
     /// A session was opened or resumed on `node`. For a resume, `gap_ms` is the time without a transport.
     Attached {
         ns: Namespace,
@@ -70,7 +70,7 @@ pub enum EventKind {
     },
 }
 
-impl EventKind {
+impl ClusterEventKind {
     fn from_effect(effect: &Effect) -> Option<Self> {
         Some(match effect {
             Effect::Seated(attached) => Self::Attached {
@@ -162,6 +162,6 @@ pub const EVENT_TYPES: [&str; 16] = [
 
 impl ClusterEvent {
     fn is_leader_at(&self, position: Position) -> bool {
-        self.position == position && matches!(self.kind, EventKind::Leader { .. })
+        self.position == position && matches!(self.kind, ClusterEventKind::Leader { .. })
     }
 }

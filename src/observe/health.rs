@@ -20,11 +20,11 @@ use std::{
 };
 
 use moim_raft::{
-    NodeId, Status, Store,
+    NodeId, StoreStatus, Store,
     cluster::{
         clock::SKEW_MAX_MS,
         divergence::DIVERGENCE_ADVICE,
-        limits::{LAG_MAX, READINESS_TIMEOUT},
+        limits::{CAUGHT_UP_LAG_MAX, READINESS_TIMEOUT},
         majority,
     },
     raft::Peer,
@@ -34,11 +34,11 @@ use parking_lot::Mutex;
 use crate::limits::capacity::ConnectionCapacity;
 
 /// Interval at which [`Health::watch`] checks whether the leader is silent.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a node is not ready: a word for balancers, a sentence for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotReady {
+pub struct NotReadyReason {
     pub word: &'static str,
     pub why: String,
 }
@@ -53,7 +53,7 @@ struct HealthInner {
     /// Time at which the current drain began.
     draining: Mutex<Option<Instant>>,
     /// True once the current drain rejects new clients.
-    closed: AtomicBool,
+    rejects_clients: AtomicBool,
     stopping: AtomicBool,
     /// True once the namespaces are registered and the player runs.
     serving: AtomicBool,
@@ -68,19 +68,19 @@ impl Health {
         let no = || AtomicBool::new(false);
         let draining = Mutex::default();
         let (closed, stopping, serving, catching_up, was_ready) = (no(), no(), no(), no(), no());
-        Self(Arc::new(HealthInner { store, capacity, draining, closed, stopping, serving, catching_up, was_ready }))
+        Self(Arc::new(HealthInner { store, capacity, draining, rejects_clients: closed, stopping, serving, catching_up, was_ready }))
     }
 
     /// Begins or ends a drain. Idempotent: beginning it twice keeps the first start time.
     pub fn set_draining(&self, draining: bool) {
         let mut since = self.0.draining.lock();
         *since = draining.then(|| since.unwrap_or_else(Instant::now));
-        self.0.closed.fetch_and(draining, Ordering::Relaxed);
+        self.0.rejects_clients.fetch_and(draining, Ordering::Relaxed);
     }
 
     /// Rejects new clients from now on, until the drain ends.
     pub fn stop_admitting(&self) {
-        self.0.closed.store(true, Ordering::Relaxed);
+        self.0.rejects_clients.store(true, Ordering::Relaxed);
     }
 
     pub fn is_draining(&self) -> bool {
@@ -107,15 +107,15 @@ impl Health {
 
     /// All reasons why balancers should send no clients, the most important one first. A full node is healthy, but has
     /// no capacity for them.
-    pub fn reasons_for_balancers(&self) -> Vec<NotReady> {
-        let full = self.0.capacity.full_reason().map(|why| NotReady { word: "full", why });
-        self.reasons().into_iter().chain(full).collect()
+    pub fn reasons_for_balancers(&self) -> Vec<NotReadyReason> {
+        let full = self.0.capacity.full_reason().map(|why| NotReadyReason { word: "full", why });
+        self.not_ready_reasons().into_iter().chain(full).collect()
     }
 
     /// All reasons why the node is not ready, the most important one first.
-    pub fn reasons(&self) -> Vec<NotReady> {
+    pub fn not_ready_reasons(&self) -> Vec<NotReadyReason> {
         let mut found = Vec::new();
-        let mut add = |word, why: String| found.push(NotReady { word, why });
+        let mut add = |word, why: String| found.push(NotReadyReason { word, why });
         if self.0.stopping.load(Ordering::Relaxed) {
             add("stopping", "this node is stopping".to_owned());
         }
@@ -152,14 +152,14 @@ impl Health {
             add("disk", why);
         }
         let lag = status.committed.saturating_sub(status.applied);
-        if lag > LAG_MAX {
+        if lag > CAUGHT_UP_LAG_MAX {
             add("behind", format!("{lag} committed entries are not applied yet"));
         }
         if !self.0.was_ready.load(Ordering::Relaxed) {
             let live =
                 self.0.store.read(|state| state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect());
             match no_vote_reason(status.node, &status.voters, &status.peers, &live) {
-                Some(why) => found.push(NotReady { word: NO_VOTE, why }),
+                Some(why) => found.push(NotReadyReason { word: NO_VOTE_WORD, why }),
                 None => self.0.was_ready.store(found.is_empty(), Ordering::Relaxed),
             }
         }
@@ -168,7 +168,7 @@ impl Health {
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
     pub async fn watch(&self) {
-        let mut poll = tokio::time::interval(POLL_INTERVAL);
+        let mut poll = tokio::time::interval(LEADER_POLL_INTERVAL);
         poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let catching_up = &self.0.catching_up;
         loop {
@@ -190,15 +190,15 @@ impl Health {
     }
 
     /// Readiness as reported to balancers: `Ok`, or the word for the first reason against it.
-    pub fn check(&self) -> Result<(), &'static str> {
+    pub fn check_ready(&self) -> Result<(), &'static str> {
         self.reasons_for_balancers().first().map_or(Ok(()), |reason| Err(reason.word))
     }
 
     /// Checks whether a new client may connect.
-    pub fn admit(&self) -> Result<(), &'static str> {
-        let is_open = !self.0.closed.load(Ordering::Relaxed);
-        let reasons = self.reasons();
-        let counts = |reason: &&NotReady| reason.word != NO_VOTE && !(is_open && reason.word == "draining");
+    pub fn check_admission(&self) -> Result<(), &'static str> {
+        let is_open = !self.0.rejects_clients.load(Ordering::Relaxed);
+        let reasons = self.not_ready_reasons();
+        let counts = |reason: &&NotReadyReason| reason.word != NO_VOTE_WORD && !(is_open && reason.word == "draining");
         reasons.iter().find(counts).map_or(Ok(()), |reason| Err(reason.word))
     }
 
@@ -209,7 +209,7 @@ impl Health {
 }
 
 /// Word for a new node whose vote the cluster needs.
-const NO_VOTE: &str = "no_vote";
+const NO_VOTE_WORD: &str = "no_vote";
 
 /// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster
 /// would lose its quorum if one more live voter stopped.
@@ -236,7 +236,7 @@ fn no_vote_reason(
 }
 
 /// The leader, if this node had contact with it recently. A node that was cut off still remembers the previous one.
-pub fn live_leader(status: &Status) -> Option<NodeId> {
+pub fn live_leader(status: &StoreStatus) -> Option<NodeId> {
     status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READINESS_TIMEOUT))
 }
 

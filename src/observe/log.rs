@@ -36,7 +36,7 @@ pub fn subscriber(
 ///
 /// # Errors
 /// The same as for [`subscriber`].
-pub(crate) fn init_unless_set(
+pub(crate) fn init_default_subscriber(
     config: &Log,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> Result<(), String> {

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use moim_raft::{Observation, Status, state::AppliedCommand};
+use moim_raft::{Observation, StoreStatus, state::AppliedCommand};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
     core::Collector,
@@ -20,7 +20,7 @@ use prometheus::{
 use self::gauges::Gauges;
 pub use self::gauges::{GaugeValues, PortCertificate};
 use super::vitals::RecentMax;
-use crate::{auth::hook::HookOutcome, limits::hits::LimitHits};
+use crate::{auth::hook::HookOutcome, limits::limit_hits::LimitHits};
 
 /// Buckets for durations, from half a millisecond to half a minute.
 const DURATION_BUCKETS: [f64; 15] =
@@ -65,22 +65,22 @@ const ADMIN_REFUSALS: [&str; 3] = ["no_token", "unknown_token", "role"];
 
 pub struct Metrics {
     registry: Registry,
-    accepted: IntCounter,
+    messages_accepted: IntCounter,
     delivered: IntCounter,
     elections: DeltaCounter,
     snapshots: DeltaCounter,
     pub limit_hits: LimitHits,
-    gap: HistogramVec,
+    reconnect_gap: HistogramVec,
     connections_refused: IntCounterVec,
     admin_refused: IntCounterVec,
-    hook: HistogramVec,
+    hook_duration: HistogramVec,
     session_resumed: IntCounter,
-    refused: IntCounterVec,
+    replays_refused: IntCounterVec,
     replayed: IntCounter,
-    slow: IntCounter,
-    commit: Histogram,
-    sync: Histogram,
-    batch: Histogram,
+    slow_consumers: IntCounter,
+    commit_duration: Histogram,
+    sync_duration: Histogram,
+    batch_size: Histogram,
     slowest_commit: RecentMax,
     slowest_sync: RecentMax,
     gauges: Gauges,
@@ -166,12 +166,12 @@ impl Default for Metrics {
         factory.register(Ok(limit_hits.counter()));
         Self {
             limit_hits,
-            gap,
+            reconnect_gap: gap,
             connections_refused,
             admin_refused,
-            hook,
-            refused,
-            accepted: factory.counter(
+            hook_duration: hook,
+            replays_refused: refused,
+            messages_accepted: factory.counter(
                 "moim_messages_accepted_total",
                 "Messages that came to this node and were stored. A repeated one counts once.",
             ),
@@ -195,17 +195,17 @@ impl Default for Metrics {
                 "moim_messages_replayed_total",
                 "Entries of rooms that were sent again to clients that had missed them.",
             ),
-            slow: factory.counter(
+            slow_consumers: factory.counter(
                 "moim_slow_consumers_disconnected_total",
                 "Connections cut because the client did not take what was sent to it.",
             ),
-            commit: factory.histogram(
+            commit_duration: factory.histogram(
                 "moim_commit_seconds",
                 "From a batch of this node leaving it to its being committed by a quorum and applied here.",
                 &DURATION_BUCKETS,
             ),
-            sync: factory.histogram("moim_sync_seconds", "One sync of the log to disk.", &DURATION_BUCKETS),
-            batch: factory.histogram("moim_batch_commands", "Commands in one batch of this node.", &BATCH_BUCKETS),
+            sync_duration: factory.histogram("moim_sync_seconds", "One sync of the log to disk.", &DURATION_BUCKETS),
+            batch_size: factory.histogram("moim_batch_commands", "Commands in one batch of this node.", &BATCH_BUCKETS),
             slowest_commit: RecentMax::default(),
             slowest_sync: RecentMax::default(),
             gauges: Gauges::new(&factory),
@@ -217,14 +217,14 @@ impl Default for Metrics {
 impl Metrics {
     /// Records that a session is live again.
     pub fn session_resumed(&self, cause: GapCause, gap: Duration, replayed: usize) {
-        self.gap.with_label_values(&[cause.as_str()]).observe(gap.as_secs_f64());
+        self.reconnect_gap.with_label_values(&[cause.as_str()]).observe(gap.as_secs_f64());
         self.session_resumed.inc();
         self.replayed.inc_by(replayed as u64);
     }
 
     /// Counts a refused replay. `why` is one of `REPLAY_REFUSALS`.
     pub fn count_refused_replay(&self, why: &str) {
-        self.refused.with_label_values(&[why]).inc();
+        self.replays_refused.with_label_values(&[why]).inc();
     }
 
     /// Counts a refused connection. `why` is one of `CONNECT_REFUSALS`.
@@ -239,13 +239,13 @@ impl Metrics {
 
     /// Records a request to the application's backend about a client.
     pub fn record_hook_request(&self, outcome: HookOutcome, took: Duration) {
-        self.hook.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
+        self.hook_duration.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
 
     /// Counts an applied command if it is a new message.
     pub fn record_applied(&self, applied: &AppliedCommand) {
         if applied.is_new_message() {
-            self.accepted.inc();
+            self.messages_accepted.inc();
         }
     }
 
@@ -255,38 +255,38 @@ impl Metrics {
     }
 
     /// Counts new elections and snapshots. Called periodically.
-    pub fn update_from_status(&self, status: &Status) {
+    pub fn update_from_status(&self, status: &StoreStatus) {
         self.elections.update(status.term, |terms| terms);
         self.snapshots.update(status.snapshot + 1, |_| 1);
     }
 
     /// Counter of slow clients that were cut off.
     pub fn slow_consumers(&self) -> IntCounter {
-        self.slow.clone()
+        self.slow_consumers.clone()
     }
 
     pub fn observe(&self, observation: Observation) {
         match observation {
-            Observation::Batch(commands) => self.batch.observe(commands as f64),
+            Observation::Batch(commands) => self.batch_size.observe(commands as f64),
             Observation::Commit(took) => {
-                self.commit.observe(took.as_secs_f64());
+                self.commit_duration.observe(took.as_secs_f64());
                 self.slowest_commit.observe(took);
             }
             Observation::Sync(took) => {
-                self.sync.observe(took.as_secs_f64());
+                self.sync_duration.observe(took.as_secs_f64());
                 self.slowest_sync.observe(took);
             }
         }
     }
 
     /// The slowest commit and the slowest sync of the last seconds.
-    pub fn slowest(&self) -> (Duration, Duration) {
+    pub fn slowest_commit_and_sync(&self) -> (Duration, Duration) {
         (self.slowest_commit.get(), self.slowest_sync.get())
     }
 
     /// Number of sessions that could not be continued, for all causes.
     pub fn replays_refused(&self) -> u64 {
-        REPLAY_REFUSALS.iter().map(|cause| self.refused.with_label_values(&[*cause]).get()).sum()
+        REPLAY_REFUSALS.iter().map(|cause| self.replays_refused.with_label_values(&[*cause]).get()).sum()
     }
 
     /// All metrics in Prometheus' text format.

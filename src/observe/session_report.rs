@@ -16,11 +16,11 @@ use moim_raft::{
 use parking_lot::Mutex;
 
 /// Maximum number of attachments that are kept. The oldest are evicted first.
-const ATTACHMENTS_MAX: usize = 100_000;
+const ATTACH_RECORDS_MAX: usize = 100_000;
 
 /// One session that was opened or resumed.
 #[derive(Clone, Debug)]
-pub struct Attachment {
+pub struct AttachRecord {
     pub position: Position,
     pub sid: Sid,
     user_key: (Namespace, User),
@@ -31,7 +31,7 @@ pub struct Attachment {
 }
 
 #[derive(Default)]
-pub struct SessionReport(Mutex<VecDeque<Attachment>>);
+pub struct SessionReport(Mutex<VecDeque<AttachRecord>>);
 
 impl SessionReport {
     pub fn record(&self, applied: &AppliedCommand, effect: &Effect) {
@@ -40,10 +40,10 @@ impl SessionReport {
             return;
         }
         let mut seen = self.0.lock();
-        if seen.len() == ATTACHMENTS_MAX {
+        if seen.len() == ATTACH_RECORDS_MAX {
             seen.pop_front();
         }
-        seen.push_back(Attachment {
+        seen.push_back(AttachRecord {
             position: applied.position,
             sid: attached.holder.sid.clone(),
             user_key: (attached.ns.clone(), attached.user.clone()),
@@ -54,7 +54,7 @@ impl SessionReport {
 
     /// Attachments after a position, oldest first. A client that cannot continue its session gets an additional new
     /// one, and is listed once, as resumed.
-    pub fn attachments_after(&self, position: Position) -> Vec<Attachment> {
+    pub fn attachments_after(&self, position: Position) -> Vec<AttachRecord> {
         let seen = self.0.lock();
         let mut seen: Vec<_> = seen.iter().filter(|attachment| attachment.position > position).cloned().collect();
         let mut resumed = HashMap::<_, usize>::new();
@@ -83,7 +83,7 @@ mod tests {
             let (ns, user) = (Namespace::new("/").expect("a name"), User::new(user).expect("a name"));
             let sid = Sid::from_random([position as u8; 16]);
             let position = Position(position);
-            report.0.lock().push_back(Attachment { position, sid, user_key: (ns, user), resumed, gap_ms: None });
+            report.0.lock().push_back(AttachRecord { position, sid, user_key: (ns, user), resumed, gap_ms: None });
         };
         record(1, "ada", false);
         record(2, "ada", true); // A client that cannot recover: its old session is resumed only to be ended.

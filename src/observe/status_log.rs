@@ -33,7 +33,7 @@ impl StatusLog {
         let nodes = store.read(|state| state.nodes());
         let others = nodes.iter().filter(|node| node.id != status.node && !node.removed);
         let now = StatusSnapshot {
-            not_ready: health.reasons().into_iter().next().map(|reason| (reason.word, reason.why)),
+            not_ready: health.not_ready_reasons().into_iter().next().map(|reason| (reason.word, reason.why)),
             leader,
             others: others.filter_map(|node| Some((name(node.id)?, (node.live, node.incarnation)))).collect(),
         };

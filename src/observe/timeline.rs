@@ -8,15 +8,16 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 /// Maximum number of samples that are kept.
-const SAMPLES_MAX: usize = 90;
+const TIMELINE_SAMPLES_MAX: usize = 90;
 
 /// States of all nodes as this one saw them, every two seconds.
 #[derive(Default)]
-pub struct Timeline(Mutex<VecDeque<(Instant, Vec<Seen>)>>);
+pub struct ClusterTimeline(Mutex<VecDeque<(Instant, Vec<NodeSample>)>>);
 
 /// One node at one moment. Fields that only the node itself knows are `null` if it did not respond.
 #[derive(Clone, Serialize, JsonSchema)]
-pub struct Seen {
+#[schemars(rename = "Seen")]
+pub struct NodeSample {
     pub name: String,
     pub leader: bool,
     pub sockets: Option<usize>,
@@ -27,22 +28,23 @@ pub struct Seen {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "ClusterHistory")]
 pub struct ClusterHistory {
-    moments: Vec<Moment>,
+    moments: Vec<ClusterSample>,
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Moment {
+#[schemars(rename = "Moment")]
+struct ClusterSample {
     /// Milliseconds before the response.
     ago: u64,
-    nodes: Vec<Seen>,
+    nodes: Vec<NodeSample>,
 }
 
-impl Timeline {
+impl ClusterTimeline {
     /// Adds the states of all nodes as they are now.
-    pub fn add(&self, mut seen: Vec<Seen>) {
+    pub fn add(&self, mut seen: Vec<NodeSample>) {
         seen.sort_by(|a, b| a.name.cmp(&b.name));
         let mut kept = self.0.lock();
-        if kept.len() == SAMPLES_MAX {
+        if kept.len() == TIMELINE_SAMPLES_MAX {
             kept.pop_front();
         }
         kept.push_back((Instant::now(), seen));
@@ -50,7 +52,7 @@ impl Timeline {
 
     pub fn history(&self) -> ClusterHistory {
         let moment =
-            |(at, nodes): &(Instant, Vec<Seen>)| Moment { ago: at.elapsed().as_millis() as u64, nodes: nodes.clone() };
+            |(at, nodes): &(Instant, Vec<NodeSample>)| ClusterSample { ago: at.elapsed().as_millis() as u64, nodes: nodes.clone() };
         ClusterHistory { moments: self.0.lock().iter().map(moment).collect() }
     }
 }

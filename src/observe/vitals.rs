@@ -9,12 +9,12 @@ use moim_raft::disk::space;
 use parking_lot::Mutex;
 
 /// Length of one window. The maximum of the current and the previous window is reported.
-const WINDOW_LENGTH: Duration = Duration::from_secs(15);
+const RECENT_MAX_WINDOW: Duration = Duration::from_secs(15);
 
 /// Maximum of the durations that were observed in the last 15 to 30 seconds.
-pub struct RecentMax(Mutex<MaxWindows>);
+pub struct RecentMax(Mutex<RecentMaxState>);
 
-struct MaxWindows {
+struct RecentMaxState {
     since: Instant,
     current: Duration,
     previous: Duration,
@@ -22,7 +22,7 @@ struct MaxWindows {
 
 impl Default for RecentMax {
     fn default() -> Self {
-        Self(Mutex::new(MaxWindows { since: Instant::now(), current: Duration::ZERO, previous: Duration::ZERO }))
+        Self(Mutex::new(RecentMaxState { since: Instant::now(), current: Duration::ZERO, previous: Duration::ZERO }))
     }
 }
 
@@ -40,13 +40,13 @@ impl RecentMax {
     }
 }
 
-impl MaxWindows {
+impl RecentMaxState {
     fn rotate(&mut self, at: Instant) {
         let passed = at.saturating_duration_since(self.since);
-        if passed < WINDOW_LENGTH {
+        if passed < RECENT_MAX_WINDOW {
             return;
         }
-        self.previous = if passed < WINDOW_LENGTH * 2 { self.current } else { Duration::ZERO };
+        self.previous = if passed < RECENT_MAX_WINDOW * 2 { self.current } else { Duration::ZERO };
         self.current = Duration::ZERO;
         self.since = at;
     }
@@ -65,16 +65,16 @@ mod tests {
     fn maximum_expires_after_two_windows() {
         let start = Instant::now();
         let slow = Duration::from_secs(2);
-        let mut windows = MaxWindows { since: start, current: slow, previous: Duration::ZERO };
+        let mut windows = RecentMaxState { since: start, current: slow, previous: Duration::ZERO };
         let mut longest = |at| {
             windows.rotate(start + at);
             windows.current.max(windows.previous)
         };
-        assert_eq!(longest(WINDOW_LENGTH / 2), slow);
-        assert_eq!(longest(WINDOW_LENGTH), slow);
-        assert_eq!(longest(WINDOW_LENGTH * 2), Duration::ZERO);
-        let mut idle = MaxWindows { since: start, current: slow, previous: Duration::ZERO };
-        idle.rotate(start + WINDOW_LENGTH * 3);
+        assert_eq!(longest(RECENT_MAX_WINDOW / 2), slow);
+        assert_eq!(longest(RECENT_MAX_WINDOW), slow);
+        assert_eq!(longest(RECENT_MAX_WINDOW * 2), Duration::ZERO);
+        let mut idle = RecentMaxState { since: start, current: slow, previous: Duration::ZERO };
+        idle.rotate(start + RECENT_MAX_WINDOW * 3);
         assert_eq!(idle.previous, Duration::ZERO);
     }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 /// A close frame with code 1012, "service restart" (RFC 6455's registry): the client should reconnect.
-pub const CLOSE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
+pub const CLOSE_RESTART_FRAME: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
 /// The reason with which a packet of more than `max` bytes is rejected.
 pub fn too_large_reason(max: usize) -> String {
@@ -85,7 +85,7 @@ pub fn unmask(frame: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// A packet as a frame carries it.
-pub enum Packet<'a> {
+pub enum FramedPacket<'a> {
     Text(&'a [u8]),
     Attachment,
 }
@@ -104,14 +104,14 @@ pub enum PacketEdit {
 ///
 /// `written` must begin at the start of a frame. This function walks from frame to frame, so that the same bytes inside
 /// a message are never taken for a frame.
-pub fn edit(written: &[u8], edit: impl Fn(Packet<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
+pub fn edit(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     let mut edited: Option<Vec<u8>> = None;
     let (mut at, mut copied) = (0, 0);
     while let Some((header, length)) = frame_length(&written[at..]) {
         let end = at + length;
         let change = match written[at] {
-            TEXT_FIRST_BYTE => edit(Packet::Text(&written[at + header..end])),
-            BINARY_FIRST_BYTE => edit(Packet::Attachment),
+            TEXT_FIRST_BYTE => edit(FramedPacket::Text(&written[at + header..end])),
+            BINARY_FIRST_BYTE => edit(FramedPacket::Attachment),
             _ => None,
         };
         if let Some(change) = change {

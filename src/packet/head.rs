@@ -32,7 +32,7 @@ pub struct PacketHead<'a> {
 
 /// Reason why the head of a packet cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum HeadError {
+pub enum PacketHeadError {
     /// The available bytes end before the packet's namespace.
     Incomplete,
     /// The packet is not a Socket.IO packet.
@@ -46,11 +46,11 @@ pub fn is_ack(packet: &[u8]) -> bool {
 
 impl<'a> PacketHead<'a> {
     /// Parses the head of a packet, from the whole packet or from a prefix of it.
-    pub fn read(packet: &'a [u8]) -> Result<Self, HeadError> {
+    pub fn read(packet: &'a [u8]) -> Result<Self, PacketHeadError> {
         let (kind, rest) = match packet {
-            [] | [b'4'] => return Err(HeadError::Incomplete),
+            [] | [b'4'] => return Err(PacketHeadError::Incomplete),
             [b'4', kind, rest @ ..] => (*kind, rest),
-            _ => return Err(HeadError::NotSocketIo),
+            _ => return Err(PacketHeadError::NotSocketIo),
         };
         let (kind, has_attachments) = match kind {
             b'0' => (PacketKind::Connect, false),
@@ -60,7 +60,7 @@ impl<'a> PacketHead<'a> {
             b'4' => (PacketKind::ConnectError, false),
             b'5' => (PacketKind::Event, true),
             b'6' => (PacketKind::Ack, true),
-            _ => return Err(HeadError::NotSocketIo),
+            _ => return Err(PacketHeadError::NotSocketIo),
         };
         let (attachments, rest) = if has_attachments { parse_attachment_count(rest)? } else { (0, rest) };
         let (ns, rest) = match rest {
@@ -75,12 +75,12 @@ impl<'a> PacketHead<'a> {
 }
 
 /// Parses the number of attachments and the dash after it.
-fn parse_attachment_count(rest: &[u8]) -> Result<(usize, &[u8]), HeadError> {
-    let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(HeadError::Incomplete)?;
+fn parse_attachment_count(rest: &[u8]) -> Result<(usize, &[u8]), PacketHeadError> {
+    let digits = rest.iter().position(|byte| !byte.is_ascii_digit()).ok_or(PacketHeadError::Incomplete)?;
     let number = std::str::from_utf8(&rest[..digits]).ok().and_then(|digits| digits.parse().ok());
     match (number, rest[digits]) {
         (Some(number), b'-') => Ok((number, &rest[digits + 1..])),
-        _ => Err(HeadError::NotSocketIo),
+        _ => Err(PacketHeadError::NotSocketIo),
     }
 }
 
@@ -124,10 +124,10 @@ mod tests {
     #[test]
     fn incomplete_head_is_distinguished_from_invalid_head() {
         for short in ["", "4", "45", "4512"] {
-            assert_eq!(PacketHead::read(short.as_bytes()), Err(HeadError::Incomplete), "{short}");
+            assert_eq!(PacketHead::read(short.as_bytes()), Err(PacketHeadError::Incomplete), "{short}");
         }
         for other in ["2", "b4A", "47", "45-[]", "451[]", "4599999999999999999999-[]"] {
-            assert_eq!(PacketHead::read(other.as_bytes()), Err(HeadError::NotSocketIo), "{other}");
+            assert_eq!(PacketHead::read(other.as_bytes()), Err(PacketHeadError::NotSocketIo), "{other}");
         }
     }
 }

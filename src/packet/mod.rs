@@ -6,9 +6,9 @@
 //! | `frame` | packets in WebSocket frames |
 //! | `body` | packets in bodies of long-polling |
 
-pub mod body;
+pub mod polling_body;
 pub mod frame;
 pub(crate) mod head;
 
 /// Path of the Socket.IO protocol that stock clients use.
-pub const PATH: &str = "/socket.io";
+pub const SOCKET_IO_PATH: &str = "/socket.io";

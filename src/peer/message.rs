@@ -1,7 +1,7 @@
 //! Notices, requests and responses that nodes send each other above the store.
 //!
 //! Enums grow only at their end, and structs do not change, because bincode is not self-describing. A value that has to grow travels
-//! as [`Json`]. The types belong to this module, so that a new release of a library cannot change the format.
+//! as [`JsonText`]. The types belong to this module, so that a new release of a library cannot change the format.
 
 use std::net::IpAddr;
 
@@ -17,13 +17,13 @@ use socketioxide_core::{
     packet::{Packet, PacketData},
 };
 
-use super::{Json, PeerSendError};
+use super::{JsonText, PeerSendError};
 
 /// A message on the bus, without a response. A node ignores one that it does not know.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PeerNotice {
     /// An event for sockets in socketioxide's rooms.
-    Broadcast { ns: String, to: Selection, volatile: bool, event: PeerEvent },
+    Broadcast { ns: String, to: SocketSelection, volatile: bool, event: PeerEvent },
     /// An event for the receivers in a room of the chat.
     Volatile(RoomEvent),
     /// A node's settings that decide which clients are admitted, by name.
@@ -36,30 +36,30 @@ pub enum PeerNotice {
 pub enum PeerRequest {
     Join {
         ns: String,
-        to: Selection,
+        to: SocketSelection,
         rooms: Vec<String>,
     },
     Leave {
         ns: String,
-        to: Selection,
+        to: SocketSelection,
         rooms: Vec<String>,
     },
     Disconnect {
         ns: String,
-        to: Selection,
+        to: SocketSelection,
     },
     Rooms {
         ns: String,
-        to: Selection,
+        to: SocketSelection,
     },
     Sockets {
         ns: String,
-        to: Selection,
+        to: SocketSelection,
     },
     /// Emit this event, and collect the acks until the timeout.
     Gather {
         ns: String,
-        to: Selection,
+        to: SocketSelection,
         event: PeerEvent,
         timeout_ms: u64,
     },
@@ -96,7 +96,7 @@ pub enum PeerRequest {
         to: Option<NodeId>,
     },
     /// Send an operator's event to the sockets of this node.
-    Emit(Json),
+    Emit(JsonText),
     /// Upgrade this node in place.
     Upgrade,
     /// Check the settings with which this node would restart.
@@ -125,7 +125,7 @@ pub enum PeerResponse {
     /// The handler's result, in JSON. `None` if the handler did not accept the event.
     ServerSide(Option<String>),
     Described(Vec<SocketDescription>),
-    About(Json),
+    About(JsonText),
     Transport(Option<String>),
     /// The request is refused because it would not be safe, with the reason.
     Refused(String),
@@ -151,7 +151,7 @@ pub struct SocketDescription {
 
 /// Selection of sockets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Selection {
+pub struct SocketSelection {
     pub rooms: Vec<String>,
     pub except: Vec<String>,
     /// True for all sockets of the namespace, if no rooms are named.
@@ -239,12 +239,12 @@ mod tests {
     use super::*;
     use crate::peer::encode;
 
-    fn hex(message: &impl Serialize) -> String {
+    fn encode_as_hex(message: &impl Serialize) -> String {
         encode(message).unwrap().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    fn sample_selection() -> Selection {
-        Selection { rooms: vec!["r".into()], except: vec!["e".into()], all: true, one: None }
+    fn sample_selection() -> SocketSelection {
+        SocketSelection { rooms: vec!["r".into()], except: vec!["e".into()], all: true, one: None }
     }
 
     /// Nodes of version 1 send these bytes, so they may not change.
@@ -253,30 +253,30 @@ mod tests {
         let event = PeerEvent { json: r#"["a",1]"#.into(), attachments: vec![Bytes::from_static(&[7])] };
         let broadcast =
             PeerNotice::Broadcast { ns: "/".into(), to: sample_selection(), volatile: true, event: event.clone() };
-        assert_eq!(hex(&broadcast), "0100012f010172010165010001075b2261222c315d010107");
+        assert_eq!(encode_as_hex(&broadcast), "0100012f010172010165010001075b2261222c315d010107");
         let gather = PeerRequest::Gather { ns: "/".into(), to: sample_selection(), event, timeout_ms: 5000 };
-        assert_eq!(hex(&gather), "0105012f01017201016501 00075b2261222c315d010107fb1388".replace(' ', ""));
-        assert_eq!(hex(&PeerRequest::Acks { id: 9 }), "010609");
-        assert_eq!(hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");
-        assert_eq!(hex(&PeerRequest::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
-        assert_eq!(hex(&PeerRequest::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
+        assert_eq!(encode_as_hex(&gather), "0105012f01017201016501 00075b2261222c315d010107fb1388".replace(' ', ""));
+        assert_eq!(encode_as_hex(&PeerRequest::Acks { id: 9 }), "010609");
+        assert_eq!(encode_as_hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");
+        assert_eq!(encode_as_hex(&PeerRequest::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
+        assert_eq!(encode_as_hex(&PeerRequest::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
         let (sid, user, data) = ("s".into(), "u".into(), "{}".into());
         let socket = SocketDescription { sid, user, address: [127, 0, 0, 1].into(), rooms: vec!["r".into()], data };
-        assert_eq!(hex(&PeerResponse::Described(vec![socket])), "01080101730175007f000001010172027b7d");
-        assert_eq!(hex(&PeerResponse::Serves(true)), "010601");
-        assert_eq!(hex(&PeerResponse::ServerSide(Some("1".into()))), "0107010131");
-        assert_eq!(hex(&PeerResponse::Gathering { id: 9, sids: vec!["s".into()] }), "010409010173");
+        assert_eq!(encode_as_hex(&PeerResponse::Described(vec![socket])), "01080101730175007f000001010172027b7d");
+        assert_eq!(encode_as_hex(&PeerResponse::Serves(true)), "010601");
+        assert_eq!(encode_as_hex(&PeerResponse::ServerSide(Some("1".into()))), "0107010131");
+        assert_eq!(encode_as_hex(&PeerResponse::Gathering { id: 9, sids: vec!["s".into()] }), "010409010173");
         let acks = vec![("s".to_owned(), AckOutcome::TimedOut)];
-        assert_eq!(hex(&PeerResponse::Acks { acks, more: true }), "0105010173".to_owned() + "0101");
+        assert_eq!(encode_as_hex(&PeerResponse::Acks { acks, more: true }), "0105010173".to_owned() + "0101");
     }
 
     #[test]
     fn admin_messages_keep_their_bytes() {
-        assert_eq!(hex(&PeerRequest::About), "010b");
-        assert_eq!(hex(&PeerRequest::Drain { force: true }), "010d01");
-        assert_eq!(hex(&PeerRequest::Emit(Json::of(&[1]))), "0110035b315d");
-        assert_eq!(hex(&PeerRequest::Check), "0112");
-        assert_eq!(hex(&PeerResponse::About(Json::of(&1))), "01090131");
-        assert_eq!(hex(&PeerResponse::NeedsRestart("x".into())), "010e0178");
+        assert_eq!(encode_as_hex(&PeerRequest::About), "010b");
+        assert_eq!(encode_as_hex(&PeerRequest::Drain { force: true }), "010d01");
+        assert_eq!(encode_as_hex(&PeerRequest::Emit(JsonText::of(&[1]))), "0110035b315d");
+        assert_eq!(encode_as_hex(&PeerRequest::Check), "0112");
+        assert_eq!(encode_as_hex(&PeerResponse::About(JsonText::of(&1))), "01090131");
+        assert_eq!(encode_as_hex(&PeerResponse::NeedsRestart("x".into())), "010e0178");
     }
 }

@@ -3,7 +3,7 @@
 //! Every message is a version byte, then bincode. Released versions know the admin's requests only as JSON, which `legacy`
 //! reads and writes for them.
 
-mod legacy;
+mod legacy_json;
 mod message;
 
 use std::{fmt, time::Duration};
@@ -13,12 +13,12 @@ use moim_raft::{NodeId, Store, codec};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
-    legacy::Json,
-    message::{AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, RoomEvent, Selection, SocketDescription},
+    legacy_json::JsonText,
+    message::{AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, RoomEvent, SocketSelection, SocketDescription},
 };
 
 /// First byte of every message. No JSON text begins with it.
-const VERSION: u8 = 1;
+const MESSAGE_VERSION: u8 = 1;
 /// Timeout of a request that a node responds to at once, from its own memory.
 pub const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -49,8 +49,8 @@ where
 {
     let response = decode(&send(encode(request).ok()?).await?)?;
     // The node has not executed a request that it does not know, so a retry is safe.
-    match response == PeerResponse::Unknown && legacy::has_json_form(request) {
-        true => legacy::decode(&send(legacy::encode(request)).await?),
+    match response == PeerResponse::Unknown && legacy_json::has_json_form(request) {
+        true => legacy_json::decode(&send(legacy_json::encode(request)).await?),
         false => Some(response),
     }
 }
@@ -60,25 +60,25 @@ pub async fn respond<F>(request: &[u8], handle: impl FnOnce(PeerRequest) -> F) -
 where
     F: Future<Output = PeerResponse>,
 {
-    let is_legacy = legacy::is_json(request);
-    let response = match if is_legacy { legacy::decode(request) } else { decode(request) } {
+    let is_legacy = legacy_json::is_json(request);
+    let response = match if is_legacy { legacy_json::decode(request) } else { decode(request) } {
         Some(request) => handle(request).await,
         None => PeerResponse::Unknown,
     };
     // A response that is too large for a frame is sent empty, which counts as no response.
-    if is_legacy { legacy::encode(&response) } else { encode(&response).unwrap_or_default() }
+    if is_legacy { legacy_json::encode(&response) } else { encode(&response).unwrap_or_default() }
 }
 
 /// # Errors
 /// If the message is larger than any frame.
 pub fn encode(message: &impl Serialize) -> Result<Bytes, PeerSendError> {
     let body = codec::body(message).map_err(|e| PeerSendError(e.to_string()))?;
-    Ok([&[VERSION], &body[..]].concat().into())
+    Ok([&[MESSAGE_VERSION], &body[..]].concat().into())
 }
 
 /// Decodes a message. `None` if this version does not know it, or if it is damaged.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::from_body(bytes.strip_prefix(&[VERSION])?).ok()
+    codec::from_body(bytes.strip_prefix(&[MESSAGE_VERSION])?).ok()
 }
 
 #[cfg(test)]
@@ -100,38 +100,38 @@ mod tests {
         (send_with_fallback(&request, send).await, sent.into_inner())
     }
 
-    async fn current_node(request: &[u8]) -> Bytes {
+    async fn mock_current_node(request: &[u8]) -> Bytes {
         respond(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
     }
 
     /// A released node: it knows no admin request in bincode, and one in JSON.
-    async fn released_node(request: &[u8]) -> Bytes {
+    async fn mock_released_node(request: &[u8]) -> Bytes {
         Bytes::from_static(match request {
             br#"{"drain":{"force":true}}"# => br#"{"refused":"no quorum"}"#,
-            [VERSION, ..] => &[VERSION, 0],
+            [MESSAGE_VERSION, ..] => &[MESSAGE_VERSION, 0],
             _ => br#""unknown""#,
         })
     }
 
     #[tokio::test]
     async fn a_current_node_gets_each_request_once_in_bincode() {
-        let (response, sent) = record_exchange(PeerRequest::Undrain, current_node).await;
+        let (response, sent) = record_exchange(PeerRequest::Undrain, mock_current_node).await;
         assert_eq!((response, sent), (Some(PeerResponse::Refused("Undrain".into())), vec![vec![1, 14].into()]));
     }
 
     #[tokio::test]
     async fn only_admin_requests_are_retried_in_json_for_a_released_node() {
-        let (response, sent) = record_exchange(PeerRequest::Drain { force: true }, released_node).await;
+        let (response, sent) = record_exchange(PeerRequest::Drain { force: true }, mock_released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Refused("no quorum".into())), 2));
-        assert_eq!(record_exchange(PeerRequest::Upgrade, released_node).await.0, Some(PeerResponse::Unknown));
-        let (response, sent) = record_exchange(PeerRequest::Serves { ns: "/".into() }, released_node).await;
+        assert_eq!(record_exchange(PeerRequest::Upgrade, mock_released_node).await.0, Some(PeerResponse::Unknown));
+        let (response, sent) = record_exchange(PeerRequest::Serves { ns: "/".into() }, mock_released_node).await;
         assert_eq!((response, sent.len()), (Some(PeerResponse::Unknown), 1));
     }
 
     #[tokio::test]
     async fn a_request_in_json_gets_its_response_in_json() {
-        assert_eq!(current_node(br#""undrain""#).await, r#"{"refused":"Undrain"}"#);
-        assert_eq!(current_node(br#" "later""#).await, r#""unknown""#);
+        assert_eq!(mock_current_node(br#""undrain""#).await, r#"{"refused":"Undrain"}"#);
+        assert_eq!(mock_current_node(br#" "later""#).await, r#""unknown""#);
     }
 
     #[tokio::test]
@@ -139,7 +139,7 @@ mod tests {
         for (request, why) in
             [(&[1, 99][..], "a later request"), (&[2, 6, 9], "a later format"), (&[1, 6, 9, 9], "too long")]
         {
-            assert_eq!(decode(&current_node(request).await), Some(PeerResponse::Unknown), "{why}");
+            assert_eq!(decode(&mock_current_node(request).await), Some(PeerResponse::Unknown), "{why}");
         }
         assert_eq!(decode::<PeerRequest>(&[]), None);
     }

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 
 use moim_raft::level::{self, Level};
 
-/// Makes [`EventKind`] from the rows of the table, so that there is no kind without a row.
+/// Makes [`ClusterEventKind`] from the rows of the table, so that there is no kind without a row.
 macro_rules! client_events {
     ($($(#[$doc:meta])* $kind:ident => $spec:expr,)*) => {
         /// Kind of a client's event.
@@ -28,31 +28,31 @@ macro_rules! client_events {
 }
 
 client_events! {
-    Join => original("join", Right::Read, r#""lobby""#),
-    Leave => original("leave", Right::Read, r#""lobby""#),
-    Message => original("message", Right::Write, r#"{ room: "lobby", text: "hello" }"#),
-    Typing => original("typing", Right::Write, r#"{ room: "lobby" }"#),
-    Rooms => original("rooms", Right::None, ""),
-    Users => original("users", Right::Read, r#""lobby""#),
-    History => original("history", Right::Read, r#"{ room: "lobby", limit: 50 }"#),
-    Token => original("moim:token", Right::None, r#"{ token: "…" }"#),
+    Join => original_event("join", RequiredRight::Read, r#""lobby""#),
+    Leave => original_event("leave", RequiredRight::Read, r#""lobby""#),
+    Message => original_event("message", RequiredRight::Write, r#"{ room: "lobby", text: "hello" }"#),
+    Typing => original_event("typing", RequiredRight::Write, r#"{ room: "lobby" }"#),
+    Rooms => original_event("rooms", RequiredRight::None, ""),
+    Users => original_event("users", RequiredRight::Read, r#""lobby""#),
+    History => original_event("history", RequiredRight::Read, r#"{ room: "lobby", limit: 50 }"#),
+    Token => original_event("moim:token", RequiredRight::None, r#"{ token: "…" }"#),
 
-    Edit => optional("edit", Right::Write, Ability::Edit, level::EDITS,
+    Edit => optional_event("edit", RequiredRight::Write, Ability::Edit, level::EDITS,
         r#"{ room: "lobby", id: "000000000mk", text: "hello" }"#),
-    Delete => optional("delete", Right::Write, Ability::Delete, level::DELETIONS,
+    Delete => optional_event("delete", RequiredRight::Write, Ability::Delete, level::DELETIONS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    React => optional("react", Right::Write, Ability::React, level::REACTIONS,
+    React => optional_event("react", RequiredRight::Write, Ability::React, level::REACTIONS,
         r#"{ room: "lobby", id: "000000000mk", emoji: "👍" }"#),
-    Read => optional("read", Right::Read, Ability::Read, level::READ_MARKS,
+    Read => optional_event("read", RequiredRight::Read, Ability::Read, level::READ_MARKS,
         r#"{ room: "lobby", id: "000000000mk" }"#),
-    Block => optional("block", Right::None, Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
-    Blocks => optional("blocks", Right::None, Ability::Direct, level::DIRECT_MESSAGES, ""),
+    Block => optional_event("block", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, r#"{ user: "mallory" }"#),
+    Blocks => optional_event("blocks", RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, ""),
 
-    DirectMessage => direct("message", r#"{ to: "bob", text: "hello" }"#),
-    DirectHistory => direct("history", r#"{ to: "bob", limit: 50 }"#),
+    DirectMessage => direct_event("message", r#"{ to: "bob", text: "hello" }"#),
+    DirectHistory => direct_event("history", r#"{ to: "bob", limit: 50 }"#),
 
     /// Any event that the setting `relay` lists. The operator chooses the names, so the row has none.
-    Relayed => original("", Right::Write, r#"{ room: "lobby" }"#),
+    Relayed => original_event("", RequiredRight::Write, r#"{ room: "lobby" }"#),
 }
 
 /// One row of the table.
@@ -62,7 +62,7 @@ pub struct EventSpec {
     /// True if the row applies to a payload with `to` and without `room`.
     pub is_direct: bool,
     /// Right that the session needs in the payload's room.
-    pub right: Right,
+    pub right: RequiredRight,
     /// Ability that the operator has to switch on.
     pub ability: Option<Ability>,
     /// Level that the cluster needs.
@@ -76,7 +76,7 @@ pub struct EventSpec {
 
 /// The right that an event needs in its room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum RequiredRight {
     /// The event concerns no room, whatever its payload contains.
     None,
     Read,
@@ -84,14 +84,14 @@ pub enum Right {
 }
 
 /// An event of the first release. A new event is never one, because some cluster may relay its name.
-const fn original(name: &'static str, right: Right, example: &'static str) -> EventSpec {
+const fn original_event(name: &'static str, right: RequiredRight, example: &'static str) -> EventSpec {
     EventSpec { name, is_direct: false, right, ability: None, level: level::BASE, yields_to_relay: false, example }
 }
 
 /// An event that an operator switches on.
-const fn optional(
+const fn optional_event(
     name: &'static str,
-    right: Right,
+    right: RequiredRight,
     ability: Ability,
     level: Level,
     example: &'static str,
@@ -100,25 +100,25 @@ const fn optional(
 }
 
 /// The form of an original event that names a user instead of a room.
-const fn direct(name: &'static str, example: &'static str) -> EventSpec {
-    let row = optional(name, Right::None, Ability::Direct, level::DIRECT_MESSAGES, example);
+const fn direct_event(name: &'static str, example: &'static str) -> EventSpec {
+    let row = optional_event(name, RequiredRight::None, Ability::Direct, level::DIRECT_MESSAGES, example);
     EventSpec { is_direct: true, yields_to_relay: false, ..row }
 }
 
 impl EventKind {
     /// The kind with this name that has no `to`. `None` if the chat has no such event.
     pub fn named(name: &str) -> Option<Self> {
-        Self::row(name, false)
+        Self::lookup(name, false)
     }
 
     /// The kind of a client's event. `is_direct` says that its payload has `to` and no `room`, and `relay` is that setting.
     pub fn classify(name: &str, is_direct: bool, relay: &[String]) -> Option<Self> {
-        let kind = Self::row(name, is_direct).or_else(|| Self::named(name));
+        let kind = Self::lookup(name, is_direct).or_else(|| Self::named(name));
         let is_relayed = kind.is_none_or(|kind| kind.spec().yields_to_relay) && relay.iter().any(|it| it == name);
         if is_relayed { Some(Self::Relayed) } else { kind }
     }
 
-    fn row(name: &str, is_direct: bool) -> Option<Self> {
+    fn lookup(name: &str, is_direct: bool) -> Option<Self> {
         let matches = |spec: EventSpec| spec.name == name && spec.is_direct == is_direct;
         Self::ALL.iter().copied().find(|kind| *kind != Self::Relayed && matches(kind.spec()))
     }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn only_later_events_yield_to_the_setting_relay() {
+    fn relay_setting_overrides_only_optional_events() {
         let relay = ["cursor", "edit", "block", "moim:token"].map(str::to_owned);
         let kinds = relay.each_ref().map(|name| EventKind::classify(name, false, &relay).unwrap());
         assert_eq!(kinds, [EventKind::Relayed, EventKind::Relayed, EventKind::Relayed, EventKind::Token]);

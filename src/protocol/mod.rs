@@ -3,6 +3,6 @@
 //! They stand below `config` and `auth`, which check settings and rights against them.
 
 mod client_events;
-pub(crate) mod reserved;
+pub(crate) mod reserved_names;
 
-pub use self::client_events::{Ability, EventKind, EventSpec, Right};
+pub use self::client_events::{Ability, EventKind, EventSpec, RequiredRight};

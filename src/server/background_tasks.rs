@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin, chat,
     chat::delivery::player,
-    node::{Node, settings_check::LimitsCheck},
+    node::{Node, settings_check::LimitsComparison},
     observe::status_log::StatusLog,
     peer,
     peer::PeerNotice,
@@ -24,15 +24,15 @@ use crate::{
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a new cluster to agree on its [level](moim_raft::level). Its leader cannot set one while a node is
 /// missing that has never started.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Node {
     /// Waits until this node proposes commands of the cluster's level. A new cluster agrees on its level shortly after its
     /// nodes have started. The log would refuse requests of the first clients before that, if they need newer commands.
     async fn wait_for_level(&self) {
         while self.store.read(|state| state.level()) != Some(self.store.proposal_level()) {
-            sleep(POLL_INTERVAL).await;
+            sleep(LEVEL_POLL_INTERVAL).await;
         }
     }
 
@@ -55,7 +55,7 @@ impl Node {
             _ = started.wait_for(|started| *started) => {}
             () = never => {}
         }
-        _ = timeout(LEVEL_TIMEOUT, self.wait_for_level()).await;
+        _ = timeout(CLUSTER_LEVEL_TIMEOUT, self.wait_for_level()).await;
         if let Some(cluster) = self.store.cluster() {
             self.chat.encoder.set_cluster_id(&cluster);
         }
@@ -63,11 +63,11 @@ impl Node {
         let io = Arc::new(io);
         self.chat.hub.belongs_to(&io);
         for ns in self.chat.team.served_namespaces(&self.config.namespaces) {
-            if let Err(e) = chat::connect::register(&self.chat, &io, ns, &inherited) {
+            if let Err(e) = chat::connect::register_namespace(&self.chat, &io, ns, &inherited) {
                 return Error::refused(format!("the namespace {ns} cannot be served: {e}"));
             }
         }
-        chat::connect::register_unserved(&self.chat, &io);
+        chat::connect::register_unserved_fallback(&self.chat, &io);
         self.health.set_serving();
         self.handlers.attach_node(&self.chat);
         let leader = |term| {
@@ -76,7 +76,7 @@ impl Node {
         };
         let play = async {
             let last = self.upgrade.stop_position();
-            let played = player::play(plays, self.chat.seats.clone(), &self.records, leader, last).await;
+            let played = player::play(plays, self.chat.seats.clone(), &self.observers, leader, last).await;
             self.upgrade.set_played(played);
         };
         let volatile = async {
@@ -112,7 +112,7 @@ impl Node {
         let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut was_isolated, mut limits_check, mut status_log) =
-            (false, LimitsCheck::default(), StatusLog::default());
+            (false, LimitsComparison::default(), StatusLog::default());
         let mut level = 0;
         loop {
             tick.tick().await;
@@ -163,7 +163,7 @@ impl Node {
         let held = self.store.read(|state| state.drain_token()).filter(|held| held.node == me);
         let Some(held) = held.filter(|held| held.incarnation < self.store.incarnation()) else { return };
         // The next node must not be replaced while tunnels to it are parked.
-        if self.health.reasons().is_empty() && !self.upgrade.is_resuming() {
+        if self.health.not_ready_reasons().is_empty() && !self.upgrade.is_resuming() {
             // Fencing: the command names the token that was read, because an operator may have requested another drain
             // meanwhile.
             self.store.propose(self.store.undrain_command(held.incarnation), moim_raft::Ticket::detached());

@@ -27,7 +27,7 @@ use tokio_util::{
 use super::{
     exit::{Ended, ExitReason, map_store_error},
     store_runtime::StoreRuntime,
-    systemd::{self, notify},
+    systemd::{self, notify_systemd},
 };
 use crate::{
     admin,
@@ -36,19 +36,19 @@ use crate::{
     client::ConnectionSources,
     config::Config,
     handlers::Handlers,
-    limits::descriptors,
+    limits::file_descriptors,
     node::{
         Node,
         loaded_settings::LoadedSettings,
         ports,
         ports::Ports,
         upgrade,
-        upgrade::{Inheritance, UpgradeContext, UpgradeResponder, UpgradeState, program::Program},
+        upgrade::{InheritedState, UpgradeContext, UpgradeResponder, UpgradeState, program::Program},
         wiring::store_config,
     },
     observe::metrics::PortCertificate,
     socketio::service,
-    tls::{Tls, peer::PeerTls},
+    tls::{PortTls, peer::PeerTls},
     web,
 };
 
@@ -66,7 +66,7 @@ pub struct NodeLauncher {
     /// The program that may replace this process.
     pub program: Option<Program>,
     /// Connections inherited from the predecessor.
-    pub from_predecessor: Option<Inheritance>,
+    pub from_predecessor: Option<InheritedState>,
 }
 
 /// Runs a node with the chat and these handlers until `shutdown`, then drains and stops it within `drain.deadline`.
@@ -113,9 +113,9 @@ struct RunningNode {
     /// Receives the upgrade requests of operators.
     upgrade_requests: mpsc::Receiver<UpgradeResponder>,
     listener: Weak<TcpListener>,
-    service: service::Service,
+    service: service::ClientPortService,
     /// Connections inherited from the predecessor, which gets them back in a rollback.
-    inheritance: Option<Inheritance>,
+    inheritance: Option<InheritedState>,
 }
 
 impl NodeLauncher {
@@ -145,9 +145,9 @@ impl NodeLauncher {
         let Self { config, handlers, loaded, ports, app, program, from_predecessor } = self;
         let LoadedSettings { auth, origins, proxies, operators, tls, admin_tls, peer_tls, secret, namespaces } = loaded;
         // The store alone opens about a hundred files.
-        descriptors::raise_limit_quietly();
-        let listener = Arc::new(ports::into_tokio(ports.client)?);
-        let admin_port = ports::into_tokio(ports.admin)?;
+        file_descriptors::raise_file_limit_quietly();
+        let listener = Arc::new(ports::into_tokio_listener(ports.client)?);
+        let admin_port = ports::into_tokio_listener(ports.admin)?;
         let certificates = peer_tls.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, secret, certificates);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
@@ -163,8 +163,8 @@ impl NodeLauncher {
         // New clients wait after an upgrade in place, until this node can serve them.
         let (upgrade, upgrade_requests) = UpgradeState::new(from_predecessor.is_none(), program);
         let expiry = [
-            ("client", tls.as_ref().map(Tls::expiry)),
-            ("admin", admin_tls.as_ref().map(Tls::expiry)),
+            ("client", tls.as_ref().map(PortTls::expiry)),
+            ("admin", admin_tls.as_ref().map(PortTls::expiry)),
             ("peer", peer_tls.as_ref().map(PeerTls::expiry)),
         ];
         let certificates =
@@ -193,8 +193,8 @@ impl NodeLauncher {
         let (transports, hub) = (node.chat.transports.clone(), node.chat.hub.clone());
         // A planned stop does not wait for requests to moim's own pages.
         let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
-        let pages = app.map_or_else(web::routes, web::routes_with_app);
-        let (service, io) = service::service(&socketio, transports, node.proxy.clone(), pages, hub);
+        let pages = app.map_or_else(web::client_port_routes, web::routes_with_app);
+        let (service, io) = service::build_service(&socketio, transports, node.proxy.clone(), pages, hub);
         let gate = node.admission_gate();
         let limits = client::PortLimits {
             origins,
@@ -206,7 +206,7 @@ impl NodeLauncher {
             ..Default::default()
         };
         // The store is open by now, so a node that was refused has logged only the reason.
-        descriptors::raise_limit(node.config.limits.connections);
+        file_descriptors::raise_file_limit(node.config.limits.connections);
         for tls in [tls, admin_tls].into_iter().flatten() {
             let stop = stop.clone();
             tasks.spawn(async move { _ = stop.run_until_cancelled(tls.watch()).await });
@@ -217,12 +217,12 @@ impl NodeLauncher {
         }
         let (waiting, inherited) = mpsc::channel(INHERITED_QUEUE_MAX);
         let inheritance = from_predecessor.clone();
-        let accepted = inheritance.as_ref().map(Inheritance::take_accepted).unwrap_or_default();
-        let inherited_namespaces = inheritance.as_ref().map(Inheritance::namespaces).unwrap_or_default();
+        let accepted = inheritance.as_ref().map(InheritedState::take_accepted).unwrap_or_default();
+        let inherited_namespaces = inheritance.as_ref().map(InheritedState::namespaces).unwrap_or_default();
         if let Some(inheritance) = from_predecessor {
             let (node, service, stop) = (node.clone(), service.clone(), stop.clone());
             tasks.spawn(async move {
-                _ = stop.run_until_cancelled(upgrade::take_over(&node, inheritance, service, waiting)).await;
+                _ = stop.run_until_cancelled(upgrade::take_over_clients(&node, inheritance, service, waiting)).await;
             });
         }
         let open = Arc::downgrade(&listener);
@@ -248,7 +248,7 @@ impl NodeLauncher {
             inherited_namespaces,
             stop.clone(),
         )));
-        notify(NotifyState::Ready);
+        notify_systemd(NotifyState::Ready);
         Ok(RunningNode {
             node,
             store_runtime,
@@ -273,7 +273,7 @@ impl RunningNode {
             why = node.upgrade.wait_for_failure() => Err(Error::fatal(why)),
             error = &mut serving => Err(error.unwrap_or_else(Error::fatal)),
             () = &mut shutdown => tokio::select! {
-                () = drain(&node) => Ok(Ended::Exit(ExitReason::Shutdown)),
+                () = drain_with_deadline(&node) => Ok(Ended::Exit(ExitReason::Shutdown)),
                 () = hurry => {
                     tracing::warn!("a second signal stops this node at once. The remaining clients are disconnected");
                     Ok(Ended::Exit(ExitReason::Shutdown))
@@ -291,7 +291,7 @@ impl RunningNode {
             _ => !inheritance.is_some_and(|inheritance| inheritance.can_roll_back()),
         };
         if is_last {
-            notify(NotifyState::Stopping);
+            notify_systemd(NotifyState::Stopping);
         }
         node.chat.told_to_stop.cancel();
         node.chat.stopping.cancel();
@@ -321,7 +321,7 @@ impl RunningNode {
 }
 
 /// Moves all clients to other nodes, for at most `drain.deadline`.
-async fn drain(node: &Node) {
+async fn drain_with_deadline(node: &Node) {
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
         match node.drain.has_work() {
             true => tracing::warn!(

@@ -130,7 +130,7 @@ impl Server {
     ) -> Result<(), Error> {
         let (handlers, upgrade) = (self.handlers.clone(), self.upgrade.clone());
         let ran = async {
-            log::init_unless_set(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
+            log::init_default_subscriber(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
             self.run_node(client?, app).await
         };
         ran.await.inspect_err(|error| {
@@ -163,7 +163,7 @@ impl Server {
         };
         match start.run(shutdown, hurry).await {
             Ok(Ended::Upgrade(pending)) => {
-                Err(Error::Failed(format!("the new program could not be started: {}", pending.replace())))
+                Err(Error::Failed(format!("the new program could not be started: {}", pending.exec_successor())))
             }
             Ok(Ended::Exit(ExitReason::Shutdown)) => Ok(()),
             Ok(Ended::Exit(ExitReason::Removed)) => Err(Error::Removed),

@@ -6,7 +6,7 @@
 
 use std::net::TcpListener;
 
-use moim_raft::{Config, Error, Feeds, Result, Store};
+use moim_raft::{StoreConfig, Error, Feeds, Result, Store};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -24,14 +24,14 @@ impl StoreRuntime {
     ///
     /// # Errors
     /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
-    pub async fn open(config: Config, listener: TcpListener) -> Result<(Self, Store, Feeds)> {
+    pub async fn open(config: StoreConfig, listener: TcpListener) -> Result<(Self, Store, Feeds)> {
         let built =
             Builder::new_multi_thread().worker_threads(WORKER_THREADS).thread_name("store").enable_all().build();
         let runtime = built.map_err(|error| Error::unavailable(format!("no threads for the store: {error}")))?;
         let (handle, runtime) = (runtime.handle().clone(), Self(Some(runtime)));
         let listener = {
             let _entered = handle.enter();
-            ports::into_tokio(listener)?
+            ports::into_tokio_listener(listener)?
         };
         let opened = AbortOnDropHandle::new(handle.spawn(Store::open(config, listener))).await;
         let (store, feeds) = opened.map_err(Error::fatal)??;

@@ -8,13 +8,13 @@ use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between two requests to extend the start timeout.
-const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
+const TIMEOUT_EXTEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Extension that each request asks for, in microseconds.
-const EXTENSION_USEC: u32 = 60_000_000;
+const TIMEOUT_EXTENSION_USEC: u32 = 60_000_000;
 
 /// Reports a state, if the unit has `Type=notify`. The node counts as up when its ports are open. Balancers find out by
 /// themselves whether it is in its cluster.
-pub fn notify(state: NotifyState<'_>) {
+pub fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!("systemd could not be notified of this node's state: {error}");
     }
@@ -27,9 +27,9 @@ pub async fn with_extended_timeout<T: Send + 'static>(
 ) -> Result<T> {
     let mut opening = AbortOnDropHandle::new(tokio::spawn(opening));
     loop {
-        match timeout(EXTEND_INTERVAL, &mut opening).await {
+        match timeout(TIMEOUT_EXTEND_INTERVAL, &mut opening).await {
             Ok(opened) => return opened.map_err(Error::fatal)?,
-            Err(_) => notify(NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)),
+            Err(_) => notify_systemd(NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_USEC)),
         }
     }
 }
@@ -40,6 +40,6 @@ pub async fn feed_watchdog() {
     let mut due = interval(within / 3);
     loop {
         due.tick().await;
-        notify(NotifyState::Watchdog);
+        notify_systemd(NotifyState::Watchdog);
     }
 }

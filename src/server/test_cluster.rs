@@ -60,7 +60,7 @@ impl TestCluster {
         count: usize,
         mut register: impl FnMut(Builder) -> Builder,
     ) -> Result<Self, Error> {
-        log::init_unless_set(&config.log, TestWriter::new()).map_err(Error::Settings)?;
+        log::init_default_subscriber(&config.log, TestWriter::new()).map_err(Error::Settings)?;
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         (config.client, config.admin, config.peer) = (any, any, any);
         (config.drain.delay, config.drain.window) = (Duration::ZERO, Duration::ZERO);

@@ -19,7 +19,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let (folder, any) = (tempfile::tempdir().expect("a folder"), ([127, 0, 0, 1], 0).into());
     let data = folder.path().join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
-    let port = ports::open("peer", config.peer).and_then(ports::into_tokio).expect("a port");
+    let port = ports::open("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
     let config_of_store = wiring::store_config(&config, Secret::default(), Default::default());
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
     let auth = Authenticator::open(&config).expect("it needs no file");
@@ -42,7 +42,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
     };
     tokio::select! {
         () = scenario => {}
-        _ = player::play(feeds.plays, node.chat.seats.clone(), &node.records, |_| None, std::future::pending()) => panic!("the store has closed"),
+        _ = player::play(feeds.plays, node.chat.seats.clone(), &node.observers, |_| None, std::future::pending()) => panic!("the store has closed"),
         () = node.run_maintenance() => {}
     }
     node.store.close().await.expect("nothing is wrong");

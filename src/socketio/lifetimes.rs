@@ -58,7 +58,7 @@ impl SocketLifetimes {
     pub(super) async fn wait_for_earlier(&self, epoch: &SessionEpoch, wait_timeout: Duration) {
         let first = SessionEpoch { generation: 0, ..epoch.clone() };
         let earlier = self.0.lock().range(&first..epoch).map(|(_, (_, ended))| ended.clone()).collect();
-        if timeout(wait_timeout, wait_for_all(earlier)).await.is_err() {
+        if timeout(wait_timeout, wait_for_socket_ends(earlier)).await.is_err() {
             tracing::warn!(sid = %epoch.sid, "a client is back, and a connect or disconnect handler of its former socket still runs. The new socket does not wait any longer");
         }
     }
@@ -72,11 +72,11 @@ impl SocketLifetimes {
             .filter(|(transport, _)| transport.is_closed())
             .map(|(_, ended)| ended.clone())
             .collect();
-        wait_for_all(closed).await;
+        wait_for_socket_ends(closed).await;
     }
 }
 
-async fn wait_for_all(ends: Vec<CancellationToken>) {
+async fn wait_for_socket_ends(ends: Vec<CancellationToken>) {
     for ended in ends {
         ended.cancelled().await;
     }

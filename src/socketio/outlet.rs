@@ -133,7 +133,7 @@ impl fmt::Display for OutletError {
 impl std::error::Error for OutletError {}
 
 /// Writer of one socket. It writes every packet that must keep its order, and must be neither lost nor duplicated.
-pub struct Outlet {
+pub struct SocketOutlet {
     socket: SocketRef,
     /// Adapter of the socket's namespace. It accepts packets that are text already.
     adapter: Arc<PeerAdapter>,
@@ -143,7 +143,7 @@ pub struct Outlet {
     error: Mutex<Option<OutletError>>,
 }
 
-impl Outlet {
+impl SocketOutlet {
     /// Makes an outlet with a limit of [`DEFAULT_QUEUE_BYTES`]. The socket must be connected, so call it in the connect
     /// handler. `None` if this hub does not know the socket's namespace.
     pub fn new(hub: &Hub, socket: SocketRef, transport: Transport) -> Option<Self> {
@@ -175,7 +175,7 @@ impl Outlet {
     /// Queues events in their order, as one [burst](crate::workarounds::burst) if that is possible.
     ///
     /// # Errors
-    /// The same as for [`Outlet::send_event`].
+    /// The same as for [`SocketOutlet::send_event`].
     pub fn send_events(&self, events: &[EncodedEvent], last: &mut BurstCache) -> Result<(), OutletError> {
         if events.len() > 1
             && let Some(bursts) = self.transport.bursts()
@@ -192,13 +192,13 @@ impl Outlet {
     /// Queues the ack of an event, with `data`. Does nothing if the client did not request one.
     ///
     /// # Errors
-    /// The same as for [`Outlet::send_event`].
+    /// The same as for [`SocketOutlet::send_event`].
     pub fn send_ack(&self, ack: Ack, data: &RawValue) -> Result<(), OutletError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };
         self.enqueue(bytes, 0, || write_ack(ack, data))
     }
 
-    /// The same as [`Outlet::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
+    /// The same as [`SocketOutlet::send_ack`], for an ack of any size. The ack gets extra capacity until the queue is empty.
     /// So a client is not cut for the size of a response that it requested.
     pub fn send_large_ack(&self, ack: Ack, data: &RawValue) -> Result<(), OutletError> {
         let Some(bytes) = self.ack_bytes(&ack, data) else { return Ok(()) };

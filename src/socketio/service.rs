@@ -8,7 +8,7 @@ use socketioxide::{ParserConfig, TransportType, service::SocketIoService};
 use super::{Hub, PeerAdapter, SocketIo, SocketRef};
 use crate::{
     client::{Proxy, Transport, Transports, engineio::EngineIoRouter, transport::TransportGuard},
-    packet::PATH,
+    packet::SOCKET_IO_PATH,
     workarounds::{event_name, inbound::FRAME_BYTES_MAX},
 };
 
@@ -59,26 +59,26 @@ impl Default for SocketIoSettings {
 }
 
 /// The request layer with socketioxide beneath it.
-pub type Service = EngineIoRouter<SocketIoService<Router, PeerAdapter>>;
+pub type ClientPortService = EngineIoRouter<SocketIoService<Router, PeerAdapter>>;
 
 /// The client port's service: Engine.IO requests go to socketioxide, all others to `pages`.
-pub fn service(
+pub fn build_service(
     settings: &SocketIoSettings,
     transports: Transports,
     proxy: Proxy,
     pages: Router,
     hub: Hub,
-) -> (Service, SocketIo) {
+) -> (ClientPortService, SocketIo) {
     let parser = ParserConfig::common()
         .max_incoming_binary_buf_size(settings.max_payload)
         .max_incoming_binaries(ATTACHMENTS_MAX)
         .packet_completion_timeout(ATTACHMENTS_TIMEOUT);
     let (service, io) = socketioxide::SocketIo::builder()
-        .req_path(PATH)
+        .req_path(SOCKET_IO_PATH)
         .transports([TransportType::Polling, TransportType::Websocket])
         .max_buffer_size(QUEUE_PACKETS_MAX)
         .max_payload(POLL_BYTES_MAX)
-        .ws_max_message_size(settings.max_payload + event_name::GROWTH_BYTES_MAX)
+        .ws_max_message_size(settings.max_payload + event_name::REWRITE_GROWTH_BYTES_MAX)
         .ws_max_frame_size(FRAME_BYTES_MAX)
         .ws_read_buffer_size(READ_BUFFER_BYTES)
         .ping_interval(settings.ping_interval)
@@ -92,6 +92,6 @@ pub fn service(
 }
 
 /// The transport of a socket; `None` if it did not come through the listener.
-pub fn transport(socket: &SocketRef) -> Option<Transport> {
+pub fn transport_of(socket: &SocketRef) -> Option<Transport> {
     socket.req_parts().extensions.get::<TransportGuard>().map(|opened| opened.transport().clone())
 }

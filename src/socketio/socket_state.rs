@@ -24,7 +24,7 @@ use socketioxide_core::adapter::Room;
 use crate::{client::Transport, limits::log_throttle::LogThrottle};
 
 /// Largest size of the rooms of one socket, and of its data. Clients often choose the names, and every node stores them.
-const SAVED_BYTES_MAX: usize = 256 << 10;
+const SOCKET_STATE_BYTES_MAX: usize = 256 << 10;
 
 /// Values that handlers keep with a socket, by name.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -65,11 +65,11 @@ pub struct SavedSocket {
     /// True if the socket gets broadcasts from the log, and so only those of the rooms that are saved.
     keeps_events: bool,
     /// Locked from a change to its proposal, so that the log gets the changes in their order.
-    state: Mutex<SavedState>,
+    state: Mutex<SavedSocketState>,
 }
 
 #[derive(Default)]
-struct SavedState {
+struct SavedSocketState {
     /// Rooms that the log has, or is about to have, and their size.
     rooms: HashSet<String>,
     rooms_bytes: usize,
@@ -90,7 +90,7 @@ impl SavedSocket {
         transport: Transport,
         keeps_events: bool,
     ) -> Arc<Self> {
-        let mut state = SavedState::default();
+        let mut state = SavedSocketState::default();
         if epoch.generation > 1 {
             let (rooms, data) = store.read(|state| (state.socket_rooms(&epoch.sid), state.socket_data(&epoch.sid)));
             let rooms: Vec<String> = rooms.into_keys().collect();
@@ -166,11 +166,11 @@ impl SavedSocket {
         self.state.lock().is_disconnected
     }
 
-    fn can_save(&self, state: &SavedState) -> bool {
+    fn can_save(&self, state: &SavedSocketState) -> bool {
         !state.is_frozen && self.store.supports(level::SOCKET_STATE)
     }
 
-    fn save_rooms<'a>(&self, state: &mut SavedState, rooms: impl Iterator<Item = &'a str>, has_joined: bool) {
+    fn save_rooms<'a>(&self, state: &mut SavedSocketState, rooms: impl Iterator<Item = &'a str>, has_joined: bool) {
         if !self.can_save(state) {
             return;
         }
@@ -193,19 +193,19 @@ impl SavedSocket {
         self.propose(state, change);
     }
 
-    fn save_data(&self, state: &mut SavedState) {
+    fn save_data(&self, state: &mut SavedSocketState) {
         if self.can_save(state) && std::mem::take(&mut state.has_new_data) {
             self.propose(state, SocketChange::Data(state.data.json()));
         }
     }
 
-    fn propose(&self, state: &mut SavedState, mut change: SocketChange) {
-        static OVERFLOW_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-        let overflows = state.rooms_bytes.max(change.bytes()) > SAVED_BYTES_MAX;
+    fn propose(&self, state: &mut SavedSocketState, mut change: SocketChange) {
+        static OVERFLOW_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+        let overflows = state.rooms_bytes.max(change.bytes()) > SOCKET_STATE_BYTES_MAX;
         if overflows {
             (change, state.is_frozen) = (SocketChange::Overflow, true);
-            if OVERFLOW_LOG.is_due(self.user.as_str()) {
-                tracing::warn!(user = %self.user, max = SAVED_BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
+            if OVERFLOW_LOG_THROTTLE.is_due(self.user.as_str()) {
+                tracing::warn!(user = %self.user, max = SOCKET_STATE_BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
             }
         }
         let (transport, job) = (self.transport.clone(), self.transport.app_work().commits.begin());

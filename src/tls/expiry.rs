@@ -13,20 +13,20 @@ use super::certificate::Certificate;
 
 /// Start and end of a certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Validity {
+struct ValidityPeriod {
     begin: SystemTime,
     end: SystemTime,
 }
 
 /// The validity of the certificate that a port uses now. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Expiry {
+pub struct CertificateExpiry {
     /// The programs that verify the certificate, as warnings name them.
     verifiers: &'static str,
-    current: Arc<Mutex<Option<Validity>>>,
+    current: Arc<Mutex<Option<ValidityPeriod>>>,
 }
 
-impl Expiry {
+impl CertificateExpiry {
     pub(super) fn new(verifiers: &'static str) -> Self {
         Self { verifiers, current: Arc::default() }
     }
@@ -54,8 +54,8 @@ impl Expiry {
         now: SystemTime,
     ) -> Result<(), String> {
         let next = Certificate::read(certificate).and_then(|certificate| certificate.validity());
-        let next = next.map(|(begin, end)| Validity { begin, end });
-        let is_valid = |each: &Option<Validity>| each.is_some_and(|each| now < each.end);
+        let next = next.map(|(begin, end)| ValidityPeriod { begin, end });
+        let is_valid = |each: &Option<ValidityPeriod>| each.is_some_and(|each| now < each.end);
         let mut current = self.current.lock();
         if is_valid(&current) && next.is_some() && !is_valid(&next) {
             return Err(format!("the new certificate in {} has expired already", file.display()));
@@ -84,7 +84,7 @@ impl Expiry {
     }
 
     fn warning_at(&self, now: SystemTime) -> Option<String> {
-        let (Validity { begin, end }, verifiers) = ((*self.current.lock())?, self.verifiers);
+        let (ValidityPeriod { begin, end }, verifiers) = ((*self.current.lock())?, self.verifiers);
         match end.duration_since(now) {
             Ok(left) if left * 10 < end.duration_since(begin).unwrap_or_default() => Some(format!(
                 "the certificate expires in {}: renew it, or {verifiers} will refuse it",
@@ -112,11 +112,11 @@ mod tests {
 
     use super::*;
 
-    const FILE: &str = "cert.pem";
+    const CERT_FILE_NAME: &str = "cert.pem";
     const DAY: Duration = Duration::from_secs(86_400);
 
     /// A certificate that is valid from the first day of one year to that of another.
-    fn certificate(begin: i32, end: i32) -> Vec<u8> {
+    fn test_certificate(begin: i32, end: i32) -> Vec<u8> {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
         (params.not_before, params.not_after) = (date_time_ymd(begin, 1, 1), date_time_ymd(end, 1, 1));
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
@@ -124,12 +124,12 @@ mod tests {
 
     #[test]
     fn expired_or_expiring_certificate_causes_a_warning() {
-        let expiry = Expiry::new("browsers");
+        let expiry = CertificateExpiry::new("browsers");
         assert_eq!((expiry.end(), expiry.warning()), (None, None));
         // The first date is written as UTCTime, the second as GeneralizedTime.
-        expiry.renew_at(FILE.as_ref(), &certificate(2049, 2050), || Ok(()), SystemTime::now()).unwrap();
+        expiry.renew_at(CERT_FILE_NAME.as_ref(), &test_certificate(2049, 2050), || Ok(()), SystemTime::now()).unwrap();
         let end = expiry.end().unwrap();
-        let Validity { begin, .. } = expiry.current.lock().unwrap();
+        let ValidityPeriod { begin, .. } = expiry.current.lock().unwrap();
         assert_eq!(end.duration_since(begin).unwrap(), DAY * 365);
         let warning = |now| expiry.warning_at(now);
         assert_eq!(warning(end - DAY * 40), None);
@@ -145,13 +145,13 @@ mod tests {
 
     #[test]
     fn an_expired_certificate_replaces_only_an_expired_one() {
-        let [old, short, long] = [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| certificate(from, to));
-        let expiry = Expiry::new("browsers");
-        let renew = |next: &[u8], now| expiry.renew_at(FILE.as_ref(), next, || Ok(()), now);
+        let [old, short, long] = [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| test_certificate(from, to));
+        let expiry = CertificateExpiry::new("browsers");
+        let renew = |next: &[u8], now| expiry.renew_at(CERT_FILE_NAME.as_ref(), next, || Ok(()), now);
         renew(&short, SystemTime::now()).unwrap();
         let end = expiry.end().unwrap();
         assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has expired already");
-        assert!(expiry.renew_at(FILE.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY).is_err());
+        assert!(expiry.renew_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY).is_err());
         assert_eq!(expiry.end(), Some(end));
         renew(&old, end + DAY).expect("neither is valid");
         renew(&long, end + DAY).unwrap();

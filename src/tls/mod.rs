@@ -16,8 +16,8 @@ use std::{
     time::Duration,
 };
 
-use expiry::Expiry;
-use moim_raft::user_file::{self, Content, FileWatcher, redacted_path};
+use expiry::CertificateExpiry;
+use moim_raft::user_file::{self, FileContent, FileWatcher, redacted_path};
 use parking_lot::RwLock;
 use rustls::{
     ServerConfig,
@@ -28,20 +28,20 @@ use rustls::{
 };
 
 /// Interval at which the files are polled.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const CERT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two warnings about a certificate that has expired or is about to.
-const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The verifiers of a port's certificate, as warnings name them.
-const BROWSERS: &str = "browsers";
+const PORT_CERT_VERIFIERS: &str = "browsers";
 
 /// A port's certificate and key. Cheap to clone.
 #[derive(Clone)]
-pub struct Tls {
+pub struct PortTls {
     cert: PathBuf,
     key: PathBuf,
     watcher: Arc<FileWatcher>,
     current: Arc<CertResolver>,
-    expiry: Expiry,
+    expiry: CertificateExpiry,
     /// Configuration for new connections.
     pub config: Arc<ServerConfig>,
 }
@@ -55,18 +55,18 @@ impl ResolvesServerCert for CertResolver {
     }
 }
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for PortTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Tls({})", self.cert.display())
     }
 }
 
-impl Tls {
+impl PortTls {
     /// # Errors
     /// A text that says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path) -> Result<Self, String> {
-        let expiry = Expiry::new(BROWSERS);
-        let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], POLL_INTERVAL));
+        let expiry = CertificateExpiry::new(PORT_CERT_VERIFIERS);
+        let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], CERT_POLL_INTERVAL));
         let first = parse_certified_key(cert, key, &pem_texts(&watcher, watcher.contents())?)?;
         expiry.renew(cert, &first, || Ok(()))?;
         let current = Arc::new(CertResolver(RwLock::new(first)));
@@ -85,7 +85,7 @@ impl Tls {
     }
 
     /// The validity of the certificate that is presented to new connections.
-    pub fn expiry(&self) -> Expiry {
+    pub fn expiry(&self) -> CertificateExpiry {
         self.expiry.clone()
     }
 
@@ -107,14 +107,14 @@ impl Tls {
 
 /// Calls `reload` with the texts of the files whenever they change, and warns daily of a certificate that expires soon. The first
 /// file holds that certificate. Never returns.
-async fn watch_certificate(watcher: &FileWatcher, expiry: &Expiry, reload: impl Fn(&[String]) -> Result<(), String>) {
+async fn watch_certificate(watcher: &FileWatcher, expiry: &CertificateExpiry, reload: impl Fn(&[String]) -> Result<(), String>) {
     let reloading = watcher.clone().run(|contents| {
         let reloaded = pem_texts(watcher, contents).and_then(|texts| reload(&texts));
         reloaded.map_err(|why| format!("{why}; the old certificate stays in use"))
     });
     let reminding = async {
         loop {
-            tokio::time::sleep(WARNING_INTERVAL).await;
+            tokio::time::sleep(EXPIRY_WARNING_INTERVAL).await;
             expiry.log_warning(&watcher.files()[0]);
         }
     };
@@ -128,8 +128,8 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
 }
 
 /// The certificates and keys in the watcher's files, as PEM.
-fn pem_texts(watcher: &FileWatcher, contents: &[Content]) -> Result<Vec<String>, String> {
-    let pem = |content: &Content| user_file::pem(content.as_ref()?);
+fn pem_texts(watcher: &FileWatcher, contents: &[FileContent]) -> Result<Vec<String>, String> {
+    let pem = |content: &FileContent| user_file::pem(content.as_ref()?);
     let files = watcher.files().iter().zip(contents);
     files.map(|(file, content)| pem(content).map_err(|why| format!("{}: {why}", redacted_path(file)))).collect()
 }
@@ -180,7 +180,7 @@ mod tests {
         let (old, new) = (made(), made());
         std::fs::write(&cert, old.cert.pem()).unwrap();
         std::fs::write(&key, old.signing_key.serialize_pem()).unwrap();
-        let tls = Tls::open(&cert, &key).unwrap();
+        let tls = PortTls::open(&cert, &key).unwrap();
         let [old_key, new_key] = [&old, &new].map(|made| made.signing_key.serialize_pem());
         for broken in ["-----BEGIN CERTIFICATE-----\nhalf".to_owned(), String::new(), new.cert.pem()] {
             assert!(tls.reload(&[broken, old_key.clone()]).is_err());

@@ -9,10 +9,10 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 
-use super::{POLL_INTERVAL, expiry::Expiry, parse_certified_key, pem_texts, watch_certificate};
+use super::{CERT_POLL_INTERVAL, expiry::CertificateExpiry, parse_certified_key, pem_texts, watch_certificate};
 
 /// The verifiers of this certificate, as warnings name them.
-const OTHER_NODES: &str = "the other nodes";
+const PEER_CERT_VERIFIERS: &str = "the other nodes";
 
 /// This node's certificate and key, and the certificate authorities that must have signed those of other nodes.
 pub struct PeerTls {
@@ -22,7 +22,7 @@ pub struct PeerTls {
     ca: Option<PathBuf>,
     watcher: FileWatcher,
     certificates: Certificates,
-    expiry: Expiry,
+    expiry: CertificateExpiry,
 }
 
 impl PeerTls {
@@ -30,9 +30,9 @@ impl PeerTls {
     /// A text that says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path, ca: Option<&Path>, names: &[String]) -> Result<Self, String> {
         let (cert, key, ca) = (cert.to_owned(), key.to_owned(), ca.map(Path::to_owned));
-        let watcher = FileWatcher::open([&cert, &key].into_iter().chain(&ca).cloned().collect(), POLL_INTERVAL);
+        let watcher = FileWatcher::open([&cert, &key].into_iter().chain(&ca).cloned().collect(), CERT_POLL_INTERVAL);
         let opened =
-            Self { cert, key, ca, watcher, certificates: Certificates::default(), expiry: Expiry::new(OTHER_NODES) };
+            Self { cert, key, ca, watcher, certificates: Certificates::default(), expiry: CertificateExpiry::new(PEER_CERT_VERIFIERS) };
         opened.certificates.set_names(names.iter().map(parse_server_name).collect::<Result<_, _>>()?);
         opened.reload(&pem_texts(&opened.watcher, opened.watcher.contents())?)?;
         Ok(opened)
@@ -44,7 +44,7 @@ impl PeerTls {
     }
 
     /// The validity of this node's certificate.
-    pub fn expiry(&self) -> Expiry {
+    pub fn expiry(&self) -> CertificateExpiry {
         self.expiry.clone()
     }
 

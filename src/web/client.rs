@@ -16,19 +16,19 @@ use axum::{
 use flate2::read::GzDecoder;
 
 /// The `ETag`s of a file's plain form and of its compressed form. Both name the client's version.
-const ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
+const ASSET_ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
 
 /// The bytes of a file, and whether they are compressed.
 type Asset = (&'static [u8], bool);
 
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
 /// first.
-pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new().route("/socket.io/{file}", get(serve_asset)).route("/socket.io/moim.d.ts", get(serve_types))
+pub fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    Router::new().route("/socket.io/{file}", get(serve_asset)).route("/socket.io/moim.d.ts", get(serve_typescript_types))
 }
 
 /// Serves the TypeScript types of the chat's events. They change with moim's version, and not with the client's.
-async fn serve_types() -> Response {
+async fn serve_typescript_types() -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
         (header::CACHE_CONTROL, "no-cache"),
@@ -59,7 +59,7 @@ async fn serve_asset(Path(name): Path<String>, request: Request) -> Response {
     let headers = [
         (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
         (header::CACHE_CONTROL, "public, max-age=0".to_owned()),
-        (header::ETAG, ETAGS[usize::from(sends_gzip)].to_owned()),
+        (header::ETAG, ASSET_ETAGS[usize::from(sends_gzip)].to_owned()),
         (header::VARY, "Accept-Encoding".to_owned()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
     ];
@@ -86,7 +86,7 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
 fn etag_matches(headers: &HeaderMap) -> bool {
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
     let mut tags = known.flat_map(|tags| tags.split(',')).map(str::trim);
-    tags.any(|tag| tag == "*" || ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
+    tags.any(|tag| tag == "*" || ASSET_ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -118,7 +118,7 @@ mod tests {
         ("socket.io.msgpack.min.js.map", "77165466ad50ee0f502d4a123d2d6fdabf82ec21529533abef5a1a64326b98d5"),
     ];
 
-    async fn fetch(
+    async fn request_asset(
         method: Method,
         name: &str,
         headers: &[(header::HeaderName, &str)],
@@ -127,7 +127,7 @@ mod tests {
         for (name, value) in headers {
             request = request.header(name, *value);
         }
-        let response = routes::<()>().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let response = asset_routes::<()>().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         let (parts, body) = response.into_parts();
         (parts.status, parts.headers, body.collect().await.unwrap().to_bytes().to_vec())
     }
@@ -135,7 +135,7 @@ mod tests {
     #[tokio::test]
     async fn each_file_is_served_as_it_was_published() {
         for (name, digest) in PUBLISHED_DIGESTS {
-            let (status, headers, plain) = fetch(Method::GET, name, &[]).await;
+            let (status, headers, plain) = request_asset(Method::GET, name, &[]).await;
             assert_eq!(status, StatusCode::OK);
             let kind = if name.ends_with("map") { "application/json" } else { "application/javascript" };
             assert_eq!(headers[header::CONTENT_TYPE], format!("{kind}; charset=utf-8"));
@@ -144,21 +144,21 @@ mod tests {
                 digest,
                 "{name}"
             );
-            let (_, headers, body) = fetch(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
+            let (_, headers, body) = request_asset(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
             match headers.get(header::CONTENT_ENCODING) {
                 Some(encoding) => {
                     assert!(encoding == "gzip" && inflate(&body) == plain && body.len() < plain.len() / 2);
-                    assert_eq!(headers[header::ETAG], ETAGS[1]);
+                    assert_eq!(headers[header::ETAG], ASSET_ETAGS[1]);
                 }
                 None => assert!(name == "socket.io.min.js" && body == plain),
             }
-            let (status, headers, body) = fetch(Method::HEAD, name, &[]).await;
+            let (status, headers, body) = request_asset(Method::HEAD, name, &[]).await;
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());
         }
-        assert_eq!(fetch(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(request_asset(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
         let refused = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
-        assert!(!fetch(Method::GET, "socket.io.js", &refused).await.1.contains_key(header::CONTENT_ENCODING));
+        assert!(!request_asset(Method::GET, "socket.io.js", &refused).await.1.contains_key(header::CONTENT_ENCODING));
     }
 
     #[tokio::test]
@@ -172,10 +172,10 @@ mod tests {
             ("\"4.8.3\"", 200),
             ("4.8.4", 200),
         ] {
-            let (actual, headers, body) = fetch(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
+            let (actual, headers, body) = request_asset(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
             assert_eq!(actual, status, "{known}");
             assert_eq!(body.is_empty(), status == 304);
-            assert_eq!(headers[header::ETAG], ETAGS[0]);
+            assert_eq!(headers[header::ETAG], ASSET_ETAGS[0]);
         }
     }
 }

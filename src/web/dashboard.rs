@@ -2,10 +2,10 @@
 
 use std::sync::LazyLock;
 
-use super::page::Page;
+use super::page::InlinedPage;
 
 /// Styles and scripts, in the order in which `dashboard/index.html` names them.
-const PARTS: [(&str, &str); 13] = [
+const DASHBOARD_ASSETS: [(&str, &str); 13] = [
     ("base.css", include_str!("base.css")),
     ("dashboard.css", include_str!("dashboard/dashboard.css")),
     ("dom.js", include_str!("dom.js")),
@@ -21,12 +21,12 @@ const PARTS: [(&str, &str); 13] = [
     ("dashboard.js", include_str!("dashboard/dashboard.js")),
 ];
 
-pub static PAGE: LazyLock<Page> = LazyLock::new(|| Page::new(include_str!("dashboard/index.html"), &PARTS));
+pub static DASHBOARD_PAGE: LazyLock<InlinedPage> = LazyLock::new(|| InlinedPage::new(include_str!("dashboard/index.html"), &DASHBOARD_ASSETS));
 
 #[cfg(test)]
 mod tests {
     #[tokio::test]
     async fn page_is_self_contained() {
-        crate::web::page::assert_self_contained(&super::PAGE, &super::PARTS).await;
+        crate::web::page::assert_self_contained(&super::DASHBOARD_PAGE, &super::DASHBOARD_ASSETS).await;
     }
 }

@@ -2,7 +2,7 @@
 //! the admin port serves.
 
 mod blocked_ports;
-mod chat;
+mod chat_page;
 mod client;
 pub mod dashboard;
 mod page;
@@ -13,10 +13,10 @@ pub use blocked_ports::is_refused_by_browsers;
 
 /// Routes of the client port if the application has its own routes: the Socket.IO client, then `app`.
 pub fn routes_with_app(app: Router) -> Router {
-    client::routes().fallback_service(app)
+    client::asset_routes().fallback_service(app)
 }
 
 /// Routes of the client port.
-pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    client::routes().route("/", get(chat::page))
+pub fn client_port_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    client::asset_routes().route("/", get(chat_page::serve_chat_page))
 }

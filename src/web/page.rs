@@ -12,9 +12,9 @@ use moim_raft::command::url_safe_text;
 /// Placeholder for the nonce in a page. Each response has its own nonce.
 const NONCE_PLACEHOLDER: &str = "{nonce}";
 
-pub struct Page(String);
+pub struct InlinedPage(String);
 
-impl Page {
+impl InlinedPage {
     /// Inlines the parts into the HTML, replacing the tags that name them. A part is a file's name and its text.
     pub fn new(html: &str, parts: &[(&str, &str)]) -> Self {
         Self(parts.iter().fold(html.to_owned(), |html, (name, text)| {
@@ -57,7 +57,7 @@ impl Page {
 
 /// Asserts that a page contains all of its parts and loads nothing, and that each response has a new nonce.
 #[cfg(test)]
-pub async fn assert_self_contained(page: &Page, parts: &[(&str, &str)]) {
+pub async fn assert_self_contained(page: &InlinedPage, parts: &[(&str, &str)]) {
     use http_body_util::BodyExt;
 
     let response = page.response("");

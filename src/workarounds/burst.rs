@@ -134,7 +134,7 @@ mod tests {
     use super::*;
     use crate::workarounds::outbound::OutboundEditor;
 
-    fn frames(packets: &[&str]) -> Vec<u8> {
+    fn text_frames(packets: &[&str]) -> Vec<u8> {
         packets.iter().flat_map(|packet| frame::text_frame(packet.as_bytes())).collect()
     }
 
@@ -157,7 +157,7 @@ mod tests {
         let long = format!(r#"["message","{}","m2" ]"#, "x".repeat(300));
         let first = queue_burst(&editor, &[r#"["message",{},"m1" ]"#, &long, r#"["online",{}]"#]);
         let second = queue_burst(&editor, &[r#"["left",{}]"#]);
-        let written = editor.edit_frames(&frames(&["2", &first, r#"42/g,["hi","you"]"#, &second]), || {});
+        let written = editor.edit_frames(&text_frames(&["2", &first, r#"42/g,["hi","you"]"#, &second]), || {});
         let wanted = [
             "2",
             r#"42/g,["message",{},"m1" ]"#,
@@ -167,8 +167,8 @@ mod tests {
             r#"42/g,["moim:offset","m2" ]"#,
             r#"42/g,["left",{}]"#,
         ];
-        assert_eq!(written, Some(frames(&wanted)));
-        assert_eq!(editor.edit_frames(&frames(&[&first, "2"]), || {}), Some(frames(&["2"])), "a burst is written once");
+        assert_eq!(written, Some(text_frames(&wanted)));
+        assert_eq!(editor.edit_frames(&text_frames(&[&first, "2"]), || {}), Some(text_frames(&["2"])), "a burst is written once");
     }
 
     #[test]

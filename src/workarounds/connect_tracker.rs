@@ -22,11 +22,11 @@ use crate::packet::head::{PacketHead, PacketKind};
 const NAMESPACES_MAX: usize = 1024;
 /// Number of bytes at the start of a client's packet that are examined. A CONNECT that is as long or longer never
 /// counts as equal to another one.
-pub const HEAD_BYTES: usize = 2048;
+pub const CONNECT_HEAD_BYTES: usize = 2048;
 
 /// Start of a CONNECT packet: Engine.IO's type for a message, then Socket.IO's packet type.
-const CONNECT: &[u8] = b"40";
-const DISCONNECT: &[u8] = b"41";
+const CONNECT_PREFIX: &[u8] = b"40";
+const DISCONNECT_PREFIX: &[u8] = b"41";
 
 /// The namespaces to which a client has sent a CONNECT; see the module.
 #[derive(Default)]
@@ -40,17 +40,17 @@ struct TrackedNamespace {
 
 /// True if this packet of a client must be [recorded](ConnectTracker::record_inbound). Its first two bytes are enough
 /// to decide.
-pub fn is_tracked(head: &[u8]) -> bool {
-    head.starts_with(CONNECT) || head.starts_with(DISCONNECT)
+pub fn is_connect_or_disconnect(head: &[u8]) -> bool {
+    head.starts_with(CONNECT_PREFIX) || head.starts_with(DISCONNECT_PREFIX)
 }
 
 /// The start of a packet that `record_inbound` needs.
 pub fn packet_head(packet: &[u8]) -> &[u8] {
-    &packet[..packet.len().min(HEAD_BYTES)]
+    &packet[..packet.len().min(CONNECT_HEAD_BYTES)]
 }
 
 impl ConnectTracker {
-    /// Records a packet from the client. `head` is the whole packet, or the first [`HEAD_BYTES`] of a longer one. Must
+    /// Records a packet from the client. `head` is the whole packet, or the first [`CONNECT_HEAD_BYTES`] of a longer one. Must
     /// be called before socketioxide gets the packet. Returns false if the transport has to end.
     pub fn record_inbound(&self, head: &[u8]) -> bool {
         let Ok(PacketHead { kind: kind @ (PacketKind::Connect | PacketKind::Disconnect), ns, .. }) =
@@ -61,7 +61,7 @@ impl ConnectTracker {
         let mut all = self.lock();
         let known = all.iter().position(|each| *each.name == *ns);
         match (kind == PacketKind::Connect, known) {
-            (true, Some(nth)) => head.len() < HEAD_BYTES && all[nth].pending_connect.as_deref() == Some(head),
+            (true, Some(nth)) => head.len() < CONNECT_HEAD_BYTES && all[nth].pending_connect.as_deref() == Some(head),
             (true, None) => {
                 all.push(TrackedNamespace { name: ns.into(), pending_connect: Some(head.into()) });
                 all.len() <= NAMESPACES_MAX
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn truncated_connects_never_count_as_equal() {
         let tracker = ConnectTracker::default();
-        let long = vec![b'4'; HEAD_BYTES - 2];
-        let connect = [CONNECT, &long].concat();
+        let long = vec![b'4'; CONNECT_HEAD_BYTES - 2];
+        let connect = [CONNECT_PREFIX, &long].concat();
         assert!(tracker.record_inbound(&connect));
         assert!(!tracker.record_inbound(&connect));
     }

@@ -21,7 +21,7 @@ const NAMESPACES_MAX: usize = 1000;
 const CONNECT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Throttles the log line about a pattern that has reached its limit.
-static LIMIT_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+static LIMIT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 /// A pattern, and those of its namespaces that count against its limit.
 pub struct DynamicNamespaces<A: Adapter> {
@@ -59,7 +59,7 @@ impl<A: Adapter> DynamicNamespaces<A> {
             return false;
         }
         if names.len() >= NAMESPACES_MAX && !self.evict_unused(&mut names) {
-            if LIMIT_LOG.is_due(&self.pattern) {
+            if LIMIT_LOG_THROTTLE.is_due(&self.pattern) {
                 tracing::warn!(
                     "{ns} is turned away: {} has clients in {NAMESPACES_MAX} namespaces on this node, which is the limit. The \
                      client will retry",

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `["\ubc18\uc751",1]` | `["반응",1]` | the handler of `반응` |
 //! | `[7,1]` | `["7",1]` | the handler of `7` |
-//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`strip_mark`] restores the text |
+//! | `["a\"b",1]`, `[null,1]` | `["DEL","a\"b",1]` | the fallback handler, for which [`strip_name_mark`] restores the text |
 //!
 //! DEL stands for the character U+007F. A client cannot forge this mark, because a name that begins with it is marked
 //! as well.
@@ -18,19 +18,19 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::packet::{
-    body,
-    head::{HeadError, PacketHead, PacketKind},
+    polling_body,
+    head::{PacketHeadError, PacketHead, PacketKind},
 };
 
 /// Mark that replaces the name of an event if that name cannot be written without an escape.
-const DEL: char = '\u{7f}';
+const NAME_MARK: char = '\u{7f}';
 /// Start of the text of a marked event.
-const MARKED_PREFIX: &str = "[\"\u{7f}\"";
+const MARKED_EVENT_PREFIX: &str = "[\"\u{7f}\"";
 /// Largest number of bytes by which a packet may grow.
-pub const GROWTH_BYTES_MAX: usize = MARKED_PREFIX.len();
+pub const REWRITE_GROWTH_BYTES_MAX: usize = MARKED_EVENT_PREFIX.len();
 /// Number of bytes at the start of a packet within which the event's name must end. An event with a longer name is
 /// marked, whatever the name is.
-pub const HEAD_BYTES: usize = 2048;
+pub const NAME_SCAN_BYTES: usize = 2048;
 
 /// The rewrite that a client's packet needs before socketioxide gets it.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,8 +44,8 @@ pub enum NameRewrite {
 }
 
 /// Decides how an Engine.IO packet is rewritten, from the whole packet or from a prefix of it.
-pub fn plan_rewrite(packet: &[u8]) -> NameRewrite {
-    let is_enough = packet.len() >= HEAD_BYTES;
+pub fn plan_name_rewrite(packet: &[u8]) -> NameRewrite {
+    let is_enough = packet.len() >= NAME_SCAN_BYTES;
     let (open, name) = match find_arguments(packet) {
         Ok(found) => found,
         Err(NameRewrite::Incomplete) if is_enough => return NameRewrite::Unchanged,
@@ -61,7 +61,7 @@ pub fn plan_rewrite(packet: &[u8]) -> NameRewrite {
         EventName::Incomplete | EventName::Unreadable => {
             let comma: &[u8] = if packet[name] == b']' { b"" } else { b"," };
             let list = packet[..open].len() - 1;
-            let replacement = [&packet[..list], MARKED_PREFIX.as_bytes(), comma].concat();
+            let replacement = [&packet[..list], MARKED_EVENT_PREFIX.as_bytes(), comma].concat();
             NameRewrite::Replace { bytes: name, replacement }
         }
     }
@@ -69,16 +69,16 @@ pub fn plan_rewrite(packet: &[u8]) -> NameRewrite {
 
 /// Rewrites the names of events in a post so that socketioxide can read them.
 pub fn rewrite_body(body: Bytes) -> Bytes {
-    let rewritten = |packet: &[u8]| match plan_rewrite(packet) {
+    let rewritten = |packet: &[u8]| match plan_name_rewrite(packet) {
         NameRewrite::Replace { bytes, replacement } => Some([&replacement, &packet[bytes..]].concat()),
         NameRewrite::Unchanged | NameRewrite::Incomplete => None,
     };
-    body::replace(&body, rewritten).map_or(body, Bytes::from)
+    polling_body::replace(&body, rewritten).map_or(body, Bytes::from)
 }
 
 /// Restores the text of an event's arguments as the client sent it, by removing the mark if there is one.
-pub fn strip_mark(arguments: &str) -> Cow<'_, str> {
-    match arguments.strip_prefix(MARKED_PREFIX) {
+pub fn strip_name_mark(arguments: &str) -> Cow<'_, str> {
+    match arguments.strip_prefix(MARKED_EVENT_PREFIX) {
         Some(rest) => Cow::Owned(format!("[{}", rest.strip_prefix(',').unwrap_or(rest))),
         None => Cow::Borrowed(arguments),
     }
@@ -89,8 +89,8 @@ pub fn strip_mark(arguments: &str) -> Cow<'_, str> {
 fn find_arguments(packet: &[u8]) -> Result<(usize, usize), NameRewrite> {
     let rest = match PacketHead::read(packet) {
         Ok(PacketHead { kind: PacketKind::Event, rest, .. }) => rest.ok_or(NameRewrite::Incomplete)?,
-        Err(HeadError::Incomplete) => return Err(NameRewrite::Incomplete),
-        Ok(_) | Err(HeadError::NotSocketIo) => return Err(NameRewrite::Unchanged),
+        Err(PacketHeadError::Incomplete) => return Err(NameRewrite::Incomplete),
+        Ok(_) | Err(PacketHeadError::NotSocketIo) => return Err(NameRewrite::Unchanged),
     };
     let list = skip_while(skip_while(rest, u8::is_ascii_digit)?, u8::is_ascii_whitespace)?;
     let list = list.strip_prefix(b"[").ok_or(NameRewrite::Unchanged)?;
@@ -142,13 +142,13 @@ impl EventName {
         if end >= json.len() {
             return Self::Incomplete;
         }
-        if json[1] == DEL as u8 {
+        if json[1] == NAME_MARK as u8 {
             return Self::Unreadable;
         }
         if !is_escaped {
             return Self::Readable;
         }
-        let needs_escape = |c: char| matches!(c, '"' | '\\' | DEL | '\0'..' ');
+        let needs_escape = |c: char| matches!(c, '"' | '\\' | NAME_MARK | '\0'..' ');
         match serde_json::from_slice::<String>(&json[..=end]) {
             Ok(text) if !text.contains(needs_escape) => Self::Rewritable { bytes: end + 1, text },
             // An example is a lone surrogate, which is half of an emoji.
@@ -163,7 +163,7 @@ mod tests {
 
     /// The packet as socketioxide gets it.
     fn rewrite_packet(packet: &str) -> String {
-        match plan_rewrite(packet.as_bytes()) {
+        match plan_name_rewrite(packet.as_bytes()) {
             NameRewrite::Unchanged | NameRewrite::Incomplete => packet.to_owned(),
             NameRewrite::Replace { bytes, replacement } => String::from_utf8(replacement).unwrap() + &packet[bytes..],
         }
@@ -203,12 +203,12 @@ mod tests {
                 let got = rewrite_packet(&format!("42/g,1{sent}"));
                 let arguments = got.strip_prefix("42/g,1").unwrap();
                 assert!(arguments.starts_with("[\"\u{7f}\","), "{arguments}");
-                assert_eq!(strip_mark(arguments), sent);
+                assert_eq!(strip_name_mark(arguments), sent);
                 serde_json::from_str::<serde::de::IgnoredAny>(arguments).unwrap();
             }
         }
         assert_eq!(rewrite_packet("42[]"), "42[\"\u{7f}\"]");
-        assert_eq!(strip_mark("[\"\u{7f}\"]"), "[]");
+        assert_eq!(strip_name_mark("[\"\u{7f}\"]"), "[]");
     }
 
     #[test]
@@ -233,7 +233,7 @@ mod tests {
             &long,
         ] {
             assert_eq!(rewrite_packet(packet), packet);
-            assert!(matches!(strip_mark(packet), Cow::Borrowed(_)));
+            assert!(matches!(strip_name_mark(packet), Cow::Borrowed(_)));
         }
     }
 
@@ -250,18 +250,18 @@ mod tests {
         let packet = r#"4510-/group-chat,17["\ubc18",1]"#;
         let end = packet.find(",1]").unwrap();
         for length in 0..packet.len() {
-            let is_short = plan_rewrite(&packet.as_bytes()[..length]) == NameRewrite::Incomplete;
+            let is_short = plan_name_rewrite(&packet.as_bytes()[..length]) == NameRewrite::Incomplete;
             assert_eq!(is_short, length < end, "{}", &packet[..length]);
         }
-        assert_eq!(plan_rewrite(b"40"), NameRewrite::Unchanged);
+        assert_eq!(plan_name_rewrite(b"40"), NameRewrite::Unchanged);
     }
 
     #[test]
     fn rewrite_is_decided_within_the_head_limit() {
-        let name = format!("42[\"{}", "\\u0061".repeat(HEAD_BYTES));
-        let namespace = format!("42/{}", "x".repeat(HEAD_BYTES));
-        assert_eq!(plan_rewrite(&name.as_bytes()[..HEAD_BYTES - 1]), NameRewrite::Incomplete);
-        assert!(matches!(plan_rewrite(&name.as_bytes()[..HEAD_BYTES]), NameRewrite::Replace { bytes: 3, .. }));
-        assert_eq!(plan_rewrite(&namespace.as_bytes()[..HEAD_BYTES]), NameRewrite::Unchanged);
+        let name = format!("42[\"{}", "\\u0061".repeat(NAME_SCAN_BYTES));
+        let namespace = format!("42/{}", "x".repeat(NAME_SCAN_BYTES));
+        assert_eq!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES - 1]), NameRewrite::Incomplete);
+        assert!(matches!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES]), NameRewrite::Replace { bytes: 3, .. }));
+        assert_eq!(plan_name_rewrite(&namespace.as_bytes()[..NAME_SCAN_BYTES]), NameRewrite::Unchanged);
     }
 }

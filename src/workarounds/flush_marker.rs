@@ -7,12 +7,12 @@ use super::outbound::Substitution;
 use crate::packet::head::NamespacePrefix;
 
 /// Name of the event. It has no arguments.
-pub const EVENT_NAME: &str = "moim:last";
+pub const FLUSH_MARKER_EVENT: &str = "moim:last";
 
 /// The substitution that removes the event. It is pending until socketioxide has written the event.
-pub fn removal(ns: &str) -> Substitution {
+pub fn removal_substitution(ns: &str) -> Substitution {
     Substitution::Exact {
-        from: format!("42{}{}", NamespacePrefix(ns), json!([EVENT_NAME])).into_bytes(),
+        from: format!("42{}{}", NamespacePrefix(ns), json!([FLUSH_MARKER_EVENT])).into_bytes(),
         to: Vec::new(),
     }
 }

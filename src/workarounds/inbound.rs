@@ -22,9 +22,9 @@ use tungstenite::protocol::frame::{
 
 use self::frame::{ClientFrame, write_header};
 use super::{
-    connect_tracker::is_tracked,
+    connect_tracker::is_connect_or_disconnect,
     event_name,
-    event_name::{HEAD_BYTES, NameRewrite},
+    event_name::{NAME_SCAN_BYTES, NameRewrite},
 };
 use crate::packet::head::{PacketHead, is_ack};
 
@@ -32,11 +32,11 @@ use crate::packet::head::{PacketHead, is_ack};
 pub const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Largest number of bytes that are held for the head of one message. Only a client that puts nearly nothing into each
 /// frame sends more, and its stream counts as malformed.
-const HELD_BYTES_MAX: usize = 4 * HEAD_BYTES;
+const HELD_BYTES_MAX: usize = 4 * NAME_SCAN_BYTES;
 
 /// The bytes that tungstenite gets for those that were read.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Forwarding {
+pub enum ForwardedBytes {
     /// The bytes are forwarded unchanged.
     Unchanged,
     /// These bytes are forwarded instead. They may be empty for now.
@@ -73,7 +73,7 @@ pub struct InboundFrames {
 }
 
 /// Reason for not reading a client's frames any further.
-enum StopReason {
+enum ReadStopReason {
     /// More bytes are needed.
     Incomplete,
     /// The next packet arrived too early, and has to wait until `is_early` is false for it.
@@ -82,7 +82,7 @@ enum StopReason {
     Malformed,
 }
 
-impl StopReason {
+impl ReadStopReason {
     fn is_early(&self) -> bool {
         matches!(self, Self::Early)
     }
@@ -100,7 +100,7 @@ impl InboundFrames {
     }
 
     /// Reads the next bytes and decides how to forward them. A packet with its attachments may have `packet_max` bytes.
-    /// `on_tracked` gets the head of each packet for which [`is_tracked`] is true, before the packet is forwarded. A
+    /// `on_tracked` gets the head of each packet for which [`is_connect_or_disconnect`] is true, before the packet is forwarded. A
     /// packet for which `is_early` is true is held, with everything after it. The caller must then call `read` again
     /// when that may have changed, even if no new bytes have arrived.
     pub fn read(
@@ -109,7 +109,7 @@ impl InboundFrames {
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
         mut on_tracked: impl FnMut(&[u8]),
-    ) -> Forwarding {
+    ) -> ForwardedBytes {
         self.is_early = false;
         let held = std::mem::take(&mut self.held);
         let joined = if held.is_empty() { Vec::new() } else { [&held, new].concat() };
@@ -133,7 +133,7 @@ impl InboundFrames {
                     }
                     at += length;
                 }
-                Err(stop @ (StopReason::Incomplete | StopReason::Early))
+                Err(stop @ (ReadStopReason::Incomplete | ReadStopReason::Early))
                     if stop.is_early() || bytes.len() - at < HELD_BYTES_MAX =>
                 {
                     self.is_early = stop.is_early();
@@ -141,11 +141,11 @@ impl InboundFrames {
                     edited.replace(at..bytes.len(), &[]);
                     at = bytes.len();
                 }
-                Err(StopReason::TooLong) => return Forwarding::TooLong(self.packet_bytes),
-                Err(StopReason::Incomplete | StopReason::Early | StopReason::Malformed) => self.is_malformed = true,
+                Err(ReadStopReason::TooLong) => return ForwardedBytes::TooLong(self.packet_bytes),
+                Err(ReadStopReason::Incomplete | ReadStopReason::Early | ReadStopReason::Malformed) => self.is_malformed = true,
             }
         }
-        edited.finish().map_or(Forwarding::Unchanged, Forwarding::Replace)
+        edited.finish().map_or(ForwardedBytes::Unchanged, ForwardedBytes::Replace)
     }
 
     /// Number of packets that have begun since the last call.
@@ -184,12 +184,12 @@ impl InboundFrames {
         packet_max: u64,
         is_early: impl Fn(&[u8]) -> bool,
         on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStart, StopReason> {
+    ) -> Result<FrameStart, ReadStopReason> {
         let (mut frame, header) = ClientFrame::parse(bytes)?;
         let is_text = frame.header.opcode == OpCode::Data(Data::Text);
         let (peeked, length) = frame.peek(&bytes[header..]);
         if is_text && is_early(&peeked[..length]) {
-            return Err(StopReason::Early);
+            return Err(ReadStopReason::Early);
         }
         if is_text && !frame.can_pass_unchanged(&peeked[..length]) {
             return self.begin_with_head(bytes, packet_max, on_tracked);
@@ -221,14 +221,14 @@ impl InboundFrames {
         bytes: &[u8],
         packet_max: u64,
         on_tracked: &mut impl FnMut(&[u8]),
-    ) -> Result<FrameStart, StopReason> {
+    ) -> Result<FrameStart, ReadStopReason> {
         let (mut at, mut length, mut head, mut out) = (0_usize, 0_u64, Vec::new(), Vec::new());
         let (mut frame, is_whole) = loop {
             let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {
                 // A control frame between the frames of this message is forwarded before them.
                 let end = usize::try_from(frame.remaining).ok().and_then(|left| left.checked_add(at + header));
-                out.extend(bytes.get(at..end.ok_or(StopReason::Malformed)?).ok_or(StopReason::Incomplete)?);
+                out.extend(bytes.get(at..end.ok_or(ReadStopReason::Malformed)?).ok_or(ReadStopReason::Incomplete)?);
                 at = end.unwrap_or(at);
                 continue;
             }
@@ -237,21 +237,21 @@ impl InboundFrames {
             at += header;
             at += frame.unmask_into(&bytes[at..], &mut head);
             let is_whole = frame.remaining == 0 && frame.header.is_final;
-            if is_whole || head.len() == HEAD_BYTES || is_decidable(&head) {
+            if is_whole || head.len() == NAME_SCAN_BYTES || can_decide_forwarding(&head) {
                 break (frame, is_whole);
             }
             if frame.remaining > 0 {
-                return Err(StopReason::Incomplete);
+                return Err(ReadStopReason::Incomplete);
             }
         };
         self.packets += 1;
         self.acks += usize::from(is_ack(&head));
         self.is_unfinished = !frame.header.is_final;
         self.attachments = attachment_count(&head);
-        if is_tracked(&head) {
+        if is_connect_or_disconnect(&head) {
             on_tracked(&head);
         }
-        if let NameRewrite::Replace { bytes, replacement } = event_name::plan_rewrite(&head) {
+        if let NameRewrite::Replace { bytes, replacement } = event_name::plan_name_rewrite(&head) {
             head.splice(..bytes, replacement);
         }
         let header = FrameHeader {
@@ -270,9 +270,9 @@ impl InboundFrames {
         Ok((at, Some(out)))
     }
 
-    fn check_packet_size(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), StopReason> {
+    fn check_packet_size(&mut self, packet_bytes: u64, packet_max: u64) -> Result<(), ReadStopReason> {
         self.packet_bytes = packet_bytes;
-        if packet_bytes > packet_max { Err(StopReason::TooLong) } else { Ok(()) }
+        if packet_bytes > packet_max { Err(ReadStopReason::TooLong) } else { Ok(()) }
     }
 }
 
@@ -282,8 +282,8 @@ fn attachment_count(head: &[u8]) -> usize {
 }
 
 /// True if the start of a packet is enough to decide how the packet is forwarded.
-fn is_decidable(head: &[u8]) -> bool {
-    !is_tracked(head) && event_name::plan_rewrite(head) != NameRewrite::Incomplete
+fn can_decide_forwarding(head: &[u8]) -> bool {
+    !is_connect_or_disconnect(head) && event_name::plan_name_rewrite(head) != NameRewrite::Incomplete
 }
 
 /// A copy-on-write buffer: the bytes are copied only if a range of them is replaced.

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     /// Writes packets to a client that has the offset `m1.a.1` in `/` and `/g`, and returns what follows each.
-    fn follow_ups(packets: &[&str]) -> Vec<Option<String>> {
+    fn appended_packets(packets: &[&str]) -> Vec<Option<String>> {
         let offsets = OffsetTracker::default();
         offsets.set_initial("/", "m1.a.0");
         offsets.set_initial("/", "m1.a.1");
@@ -129,15 +129,15 @@ mod tests {
     fn an_event_that_ends_in_a_string_is_followed_by_the_offset() {
         let main = Some(r#"42["moim:offset","m1.a.1" ]"#.to_owned());
         let game = Some(r#"42/g,["moim:offset","m1.a.1" ]"#.to_owned());
-        assert_eq!(follow_ups(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]), vec![main; 3]);
-        assert_eq!(follow_ups(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
-        assert_eq!(follow_ups(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]), [None, None, game, None]);
+        assert_eq!(appended_packets(&[r#"42["hi","you"]"#, r#"42["hi"]"#, r#"42["hi","m1.a.7"]"#]), vec![main; 3]);
+        assert_eq!(appended_packets(&[r#"42/g,["hi","\" ]"]"#]), std::slice::from_ref(&game));
+        assert_eq!(appended_packets(&[r#"452-/g,["hi",{},{},"you"]"#, "b1", "b2", "b3"]), [None, None, game, None]);
     }
 
     #[test]
     fn the_offset_is_that_of_the_last_event_of_the_log() {
         let log = [r#"42["message",{"a":"b"},"m1.a.2" ]"#, r#"42["message",{},"m1.abc.3" ]"#];
-        let followed = follow_ups(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
+        let followed = appended_packets(&[log[0], r#"42["hi"]"#, log[1], r#"42["hi"]"#]);
         let offset = |text| Some(format!(r#"42["moim:offset","{text}" ]"#));
         assert_eq!(followed, [None, offset("m1.a.2"), None, offset("m1.abc.3")]);
     }
@@ -157,7 +157,7 @@ mod tests {
         let no_string = [r#"42["hi",1]"#, r#"42["hi",["you"]]"#, r#"42["hi",{"to":"you"}]"#, "2", "40", ""];
         let no_recovery = [r#"42/other,["hi"]"#, r#"451-/other,["hi","you"]"#, "b1"];
         for packet in [&ack[..], &no_string, &no_recovery].concat() {
-            assert_eq!(follow_ups(&[packet]), [None], "{packet}");
+            assert_eq!(appended_packets(&[packet]), [None], "{packet}");
         }
     }
 }

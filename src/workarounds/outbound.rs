@@ -18,8 +18,8 @@ use super::{
     offsets::OffsetTracker,
 };
 use crate::packet::{
-    body::{self, CLOSE},
-    frame::{self, Packet, PacketEdit},
+    polling_body::{self, CLOSE_PACKET},
+    frame::{self, FramedPacket, PacketEdit},
 };
 
 /// Number of pending substitutions at which the transport is cut. Each CONNECT in progress needs one, and no ordinary client has
@@ -40,7 +40,7 @@ impl Substitution {
     fn apply(&self, packet: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Exact { from, to } => (from == packet).then(|| to.clone()),
-            Self::MaxPayload(max_payload) => Some(rewrite_open(packet, *max_payload, |sid| sid.to_string())?.1),
+            Self::MaxPayload(max_payload) => Some(rewrite_open_packet(packet, *max_payload, |sid| sid.to_string())?.1),
             Self::DropOpen => packet.starts_with(b"0").then(Vec::new),
         }
     }
@@ -75,8 +75,8 @@ impl OutboundEditor {
     pub fn edit_frames(&self, frames: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         let wake = self.is_pending().then_some(&wake);
         frame::edit(frames, |packet| match packet {
-            Packet::Text(CLOSE) => Some(PacketEdit::Replace(Vec::new())),
-            Packet::Text(text) if let Some(number) = burst::parse_placeholder(text) => Some(self.expand_burst(number)),
+            FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
+            FramedPacket::Text(text) if let Some(number) = burst::parse_placeholder(text) => Some(self.expand_burst(number)),
             packet => self.edit(packet, wake),
         })
     }
@@ -84,12 +84,12 @@ impl OutboundEditor {
     /// The same as [`edit_frames`](Self::edit_frames), for the body of a poll's response.
     pub fn edit_body(&self, body: &[u8], wake: impl Fn()) -> Option<Vec<u8>> {
         let wake = self.is_pending().then_some(&wake);
-        body::edit(body, |packet| self.edit(packet, wake))
+        polling_body::edit(body, |packet| self.edit(packet, wake))
     }
 
     /// Edits one packet. `wake` is `None` if nothing is pending.
-    fn edit(&self, packet: Packet<'_>, wake: Option<&impl Fn()>) -> Option<PacketEdit> {
-        let Packet::Text(packet) = packet else { return self.offsets.record_attachment().map(PacketEdit::Append) };
+    fn edit(&self, packet: FramedPacket<'_>, wake: Option<&impl Fn()>) -> Option<PacketEdit> {
+        let FramedPacket::Text(packet) = packet else { return self.offsets.record_attachment().map(PacketEdit::Append) };
         match wake.and_then(|wake| self.take_substitute(packet, wake)) {
             Some(replacement) => Some(PacketEdit::Replace(replacement)),
             None => self.offsets.record_packet(packet).map(PacketEdit::Append),
@@ -117,16 +117,16 @@ impl OutboundEditor {
 
 /// Removes the close packet that socketioxide puts into the response to a poll. `None` if the body has no other packet.
 pub fn strip_close_packet(body: Bytes) -> Option<Bytes> {
-    if body::packets(&body).all(|packet| packet != CLOSE) {
+    if polling_body::packets(&body).all(|packet| packet != CLOSE_PACKET) {
         return Some(body);
     }
-    let others = body::join(body::packets(&body).filter(|packet| *packet != CLOSE));
+    let others = polling_body::join(polling_body::packets(&body).filter(|packet| *packet != CLOSE_PACKET));
     Some(others.into()).filter(|body: &Bytes| !body.is_empty())
 }
 
 /// Reads an OPEN packet of socketioxide. Returns its id, and the same packet with the id `name(id)` and our
 /// `max_payload`. All other fields stay as they were. `None` when this is not an OPEN packet.
-pub fn rewrite_open(body: &[u8], max_payload: usize, name: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
+pub fn rewrite_open_packet(body: &[u8], max_payload: usize, name: impl Fn(Sid) -> String) -> Option<(Sid, Vec<u8>)> {
     let mut packet: Value = serde_json::from_slice(body.strip_prefix(b"0")?).ok()?;
     let sid: Sid = packet.get("sid")?.as_str()?.parse().ok()?;
     let fields = packet.as_object_mut()?;

@@ -10,15 +10,15 @@ use socketioxide::{
 };
 
 /// Both directions of the mapping, and a value `T` for each socket.
-pub struct PublicIds<T>(Mutex<IdMaps<T>>);
+pub struct PublicIds<T>(Mutex<PublicIdMaps<T>>);
 
-struct IdMaps<T> {
+struct PublicIdMaps<T> {
     by_socket: HashMap<Sid, (Sid, T)>,
     by_public: HashMap<Sid, Sid>,
 }
 
 /// A socket's entry in the maps. The socket keeps it in its extensions, so the entry is removed when the socket is dropped.
-struct Registration<T> {
+struct PublicIdGuard<T> {
     socket: Sid,
     public: Sid,
     ids: Arc<PublicIds<T>>,
@@ -26,7 +26,7 @@ struct Registration<T> {
 
 impl<T> Default for PublicIds<T> {
     fn default() -> Self {
-        Self(Mutex::new(IdMaps { by_socket: HashMap::new(), by_public: HashMap::new() }))
+        Self(Mutex::new(PublicIdMaps { by_socket: HashMap::new(), by_public: HashMap::new() }))
     }
 }
 
@@ -38,13 +38,13 @@ impl<T: Send + 'static> PublicIds<T> {
         maps.by_socket.insert(socket.id, (public, value));
         maps.by_public.insert(public, socket.id);
         drop(maps);
-        socket.extensions.insert(Arc::new(Registration { socket: socket.id, public, ids: self.clone() }));
+        socket.extensions.insert(Arc::new(PublicIdGuard { socket: socket.id, public, ids: self.clone() }));
         socket.join(public);
     }
 
     /// The public sid of a registered socket.
     pub fn public_sid<A: Adapter>(socket: &Socket<A>) -> Option<Sid> {
-        socket.extensions.get::<Arc<Registration<T>>>().map(|registration| registration.public)
+        socket.extensions.get::<Arc<PublicIdGuard<T>>>().map(|registration| registration.public)
     }
 
     /// socketioxide's id of the socket with this public sid.
@@ -70,7 +70,7 @@ impl<T: Send + 'static> PublicIds<T> {
     }
 }
 
-impl<T> Drop for Registration<T> {
+impl<T> Drop for PublicIdGuard<T> {
     fn drop(&mut self) {
         let mut maps = self.ids.0.lock();
         // A client that leaves a namespace and returns on the same transport has the same socket id there, but another public sid.

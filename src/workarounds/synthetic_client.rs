@@ -12,11 +12,11 @@ use http_body_util::{BodyExt, Full};
 use socketioxide::socket::Sid;
 use tower::Service;
 
-use crate::packet::{PATH, body::CLOSE, head::NamespacePrefix};
+use crate::packet::{SOCKET_IO_PATH, polling_body::CLOSE_PACKET, head::NamespacePrefix};
 
 /// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
 pub fn session_uri(transport: &str, sid: Sid) -> Uri {
-    let uri = format!("{PATH}/?EIO=4&transport={transport}&sid={sid}");
+    let uri = format!("{SOCKET_IO_PATH}/?EIO=4&transport={transport}&sid={sid}");
     uri.try_into().expect("letters, digits and what is allowed between them")
 }
 
@@ -37,7 +37,7 @@ pub fn close_session<S, B>(mut service: S, sid: Sid)
 where
     S: Service<Request<Full<Bytes>>, Response = Response<B>, Error = Infallible>,
 {
-    if service.call(polling_request(Method::POST, sid, Bytes::from_static(CLOSE))).now_or_never().is_none() {
+    if service.call(polling_request(Method::POST, sid, Bytes::from_static(CLOSE_PACKET))).now_or_never().is_none() {
         tracing::error!("a closed session could not be removed at once. It ends when its next ping times out");
     }
 }

@@ -12,13 +12,13 @@ const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 const CLIENT_ADDRESS: &str = "203.0.113.9:50123";
 
 /// Starts a node that trusts balancers on this machine.
-async fn start_node(speaks_proxy: bool) -> Node {
+async fn start_node(speaks_proxy: bool) -> ClientPortNode {
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
-    Node::start(PortLimits { proxies, ..PortLimits::default() }).await
+    ClientPortNode::start(PortLimits { proxies, ..PortLimits::default() }).await
 }
 
 /// Sends a GET on a new connection that begins with `before`, and returns status and body.
-async fn get_with_prefix(node: &Node, before: &[u8], path: &str, headers: &str) -> (u16, String) {
+async fn get_with_prefix(node: &ClientPortNode, before: &[u8], path: &str, headers: &str) -> (u16, String) {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\n");
     tcp.write_all(&[before, request.as_bytes()].concat()).await.unwrap();
@@ -26,7 +26,7 @@ async fn get_with_prefix(node: &Node, before: &[u8], path: &str, headers: &str) 
 }
 
 /// Returns the addresses of all clients, as the node has recorded them.
-fn client_addresses(node: &Node) -> Vec<String> {
+fn client_addresses(node: &ClientPortNode) -> Vec<String> {
     node.transports.all().iter().map(|transport| transport.peer().to_string()).collect()
 }
 
@@ -36,7 +36,7 @@ async fn the_address_that_a_trusted_balancer_adds_is_the_clients() {
     let trusting = start_node(false).await;
     assert_eq!(get_with_prefix(&trusting, b"", HANDSHAKE_PATH, header).await.0, 200);
     assert_eq!(client_addresses(&trusting), [CLIENT_ADDRESS]);
-    let plain = Node::start_default().await;
+    let plain = ClientPortNode::start_default().await;
     assert_eq!(get_with_prefix(&plain, b"", HANDSHAKE_PATH, header).await.0, 200);
     assert!(client_addresses(&plain)[0].starts_with("127.0.0.1:"), "nobody is trusted unless named");
 }
@@ -82,7 +82,7 @@ async fn without_a_proxy_header_only_health_probes_are_served() {
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_header_from_an_untrusted_peer_is_rejected() {
     let proxies = TrustedProxies::new(&["192.0.2.0/24".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = Node::start(PortLimits { proxies, ..PortLimits::default() }).await;
+    let node = ClientPortNode::start(PortLimits { proxies, ..PortLimits::default() }).await;
     assert_eq!(
         get_with_prefix(&node, b"PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n", HANDSHAKE_PATH, "").await.0,
         400

@@ -14,8 +14,8 @@ type WebSocket = WebSocketStream<TcpStream>;
 
 /// Starts a node with three namespaces: `/` accepts a CONNECT at once, `/slow` when the semaphore has a permit, and
 /// `/never` refuses the auth `{"n":1}`.
-async fn start_node() -> (Node, Arc<Semaphore>) {
-    let node = Node::start_default().await;
+async fn start_node() -> (ClientPortNode, Arc<Semaphore>) {
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     let gate = Arc::new(Semaphore::new(0));
     let opens = gate.clone();
@@ -43,7 +43,7 @@ async fn expect_packets(ws: &mut WebSocket, starts: &[&str]) {
 
 async fn send_all(ws: &mut WebSocket, packets: &[&str]) {
     for packet in packets {
-        send(ws, packet).await;
+        send_packet(ws, packet).await;
     }
 }
 
@@ -56,14 +56,14 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
         ("40/never,{\"n\":2}", "40/never,{\"n\":2}"),
         ("40/never,{\"n\":2}", "40/never,{\"n\":3}"),
     ] {
-        let mut ws = node.websocket().await;
+        let mut ws = node.open_websocket().await;
         send_all(&mut ws, &[first]).await;
         expect_packets(&mut ws, &["40", "42"]).await;
         send_all(&mut ws, &[second]).await;
         assert_eq!(next_text(&mut ws).await, None, "{first} {second}");
     }
     // The first CONNECT has no reply yet, and the second has other credentials.
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     send_all(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
     assert_eq!(next_text(&mut ws).await, None);
     wait_until("no transport is left", || node.transports.is_empty()).await;
@@ -73,7 +73,7 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_right_behind_a_connect_wait_for_its_reply() {
     let (node, gate) = start_node().await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     send_all(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]", "42/slow,[\"hey\",2]"]).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     gate.add_permits(1);
@@ -85,7 +85,7 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
     // socketioxide runs the handlers concurrently.
     assert!((1..=2).all(|n| seen.contains(&format!("42/slow,[\"heard\",{n}]"))), "{seen:?}");
     // The transport can end while events are pending. That must not hang anything.
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     send_all(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
     wait_until("it is there", || node.transports.len() == 2).await;
     node.transports.all().iter().for_each(|transport| transport.cut());
@@ -95,7 +95,7 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_connect_gets_one_reply() {
     let (node, gate) = start_node().await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     send_all(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":1}", "40/never,{\"n\":2}"]).await;
     expect_packets(&mut ws, &["40/never,{", "42/never,"]).await;
     gate.add_permits(2);
@@ -109,7 +109,7 @@ async fn duplicate_connect_gets_one_reply() {
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_may_be_repeated_after_a_leave_or_refusal() {
     let (node, _gate) = start_node().await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     for _ in 0..3 {
         send_all(&mut ws, &["40"]).await;
         expect_packets(&mut ws, &["40{", "42["]).await;
@@ -129,9 +129,9 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
     let unknown = (400, UNKNOWN_SID_BODY.to_owned());
     let path = node.open_polling().await;
     node.post(&path, "40\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":1}\x1e40/nowhere,").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41\x1e40\x1e40/nowhere,").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     node.post(&path, "41").await;
     for body in ["40\x1e40/,", "42[1]\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":2}"] {
         let path = node.open_polling().await;
@@ -140,7 +140,7 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
     }
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let mut poll = node.send_request("GET", &path, "").await;
     assert_eq!(node.request("POST", &path, "40").await, unknown);
     assert_eq!(read_response(&mut poll).await, unknown, "and so is the poll that waits");
@@ -151,8 +151,8 @@ async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     let (node, _gate) = start_node().await;
     let path = node.open_polling().await;
     node.post(&path, "40\x1e40/never,{\"n\":2}").await;
-    poll_until(&node, &path, "42").await;
-    let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    poll_for_packet(&node, &path, "42").await;
+    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
     send_all(&mut ws, &["2probe"]).await;
     while next_text(&mut ws).await.unwrap() != "3probe" {}
     // All packets arrive at once. Those after the upgrade packet are handled from their first byte.

@@ -8,7 +8,7 @@ use std::{
 use moim::{
     client::{PortLimits, polling_id},
     limits::capacity::ConnectionCapacity,
-    socketio::{Ack, EncodedEvent, Outlet, OutletError, SocketRef, service},
+    socketio::{Ack, EncodedEvent, SocketOutlet, OutletError, SocketRef, service},
     workarounds::outbound::{SUBSTITUTIONS_MAX, Substitution},
 };
 use moim_raft::command::Sid;
@@ -26,39 +26,39 @@ use crate::harness::client_port::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_reply_is_replaced_in_each_namespace() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
-    send(&mut ws, "40/group-chat,").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
+    send_packet(&mut ws, "40/group-chat,").await;
     let mut seen = Vec::new();
     for _ in 0..4 {
         seen.push(next_text(&mut ws).await.unwrap());
     }
-    assert_connected_to_both(seen);
+    assert_both_namespaces_connected(seen);
     assert_eq!(node.transports.len(), 1, "one transport, however many namespaces");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_in_middleware_closes_the_transport_without_connect_error() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let middleware = async |socket: SocketRef| {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        service::transport(&socket).unwrap().cut();
+        service::transport_of(&socket).unwrap().cut();
         Err::<(), _>("no quorum")
     };
     node.io.ns("/", (async || ()).with(middleware));
     for _ in 0..20 {
-        let mut ws = node.websocket().await;
-        send(&mut ws, "40").await;
+        let mut ws = node.open_websocket().await;
+        send_packet(&mut ws, "40").await;
         assert_eq!(next_text(&mut ws).await, None);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn header_timeout_closes_slow_and_silent_connections() {
-    let node = Node::start(PortLimits { header_timeout: Duration::from_millis(300), ..PortLimits::default() }).await;
+    let node = ClientPortNode::start(PortLimits { header_timeout: Duration::from_millis(300), ..PortLimits::default() }).await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
     read_response(&mut silent).await;
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
@@ -79,7 +79,7 @@ async fn header_timeout_closes_slow_and_silent_connections() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_headers_are_refused() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let many: String = (0..100).map(|n| format!("h{n}: 1\r\n")).collect();
     tcp.write_all(format!("GET /livez HTTP/1.1\r\n{many}\r\n").as_bytes()).await.unwrap();
@@ -88,32 +88,32 @@ async fn too_many_headers_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_rejects_new_handshakes_and_keeps_sessions() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
-    let mut ws = node.websocket().await;
-    connect(&mut ws, "").await;
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "").await;
     node.admit.store(false, SeqCst);
     let path = "/socket.io/?EIO=4&transport=websocket";
     assert_eq!(node.get(path).await, (503, "draining".to_owned()));
     // The WebSocket is opened for a moment. A stock client with `tryAllTransports` would stay on long-polling after any
     // other refusal.
-    let mut rejected = node.websocket().await;
-    send(&mut rejected, "40").await;
+    let mut rejected = node.open_websocket().await;
+    send_packet(&mut rejected, "40").await;
     match next_message(&mut rejected).await {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
     assert_eq!(node.transports.len(), 1);
     // An existing session is still served.
-    connect(&mut ws, "/group-chat,").await;
+    connect_until_ready(&mut ws, "/group-chat,").await;
     node.admit.store(true, SeqCst);
-    node.websocket().await;
+    node.open_websocket().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn first_offered_subprotocol_is_selected() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let path = node.open_polling().await;
     for query in ["", &path.replace("/socket.io/?EIO=4&transport=polling", "")] {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", node.address);
@@ -127,7 +127,7 @@ async fn first_offered_subprotocol_is_selected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_probes_respond_with_one_word() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     assert_eq!(node.get("/livez").await, (200, "live".to_owned()));
     assert_eq!(node.get("/readyz").await, (200, "ready".to_owned()));
     node.ready.store(false, SeqCst);
@@ -137,7 +137,7 @@ async fn health_probes_respond_with_one_word() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_transports_and_sids_get_socket_io_errors() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let unknown = (400, r#"{"code":0,"message":"Transport unknown"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=4&transport=webtransport").await, unknown);
     assert_eq!(node.get("/socket.io/").await, unknown);
@@ -158,15 +158,15 @@ async fn unknown_transports_and_sids_get_socket_io_errors() {
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
     let node =
-        Node::start(PortLimits { capacity: ConnectionCapacity::new(2, Default::default()), ..PortLimits::default() })
+        ClientPortNode::start(PortLimits { capacity: ConnectionCapacity::new(2, Default::default()), ..PortLimits::default() })
             .await;
-    let ws = node.websocket().await;
-    let _second = node.websocket().await;
+    let ws = node.open_websocket().await;
+    let _second = node.open_websocket().await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "full".to_owned()));
     assert_eq!(node.get("/livez").await, (200, "live".to_owned()), "a supervisor would restart it");
     drop(ws);
     let again = async {
-        while node.upgrade("").await.is_err() {
+        while node.try_upgrade("").await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -175,10 +175,10 @@ async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_returns_when_all_connections_are_closed() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
     let _idle = TcpStream::connect(&node.address).await.unwrap();
     wait_until("adopted", || node.transports.len() == 1).await;
     node.shutdown.cancel();
@@ -189,13 +189,13 @@ async fn serve_returns_when_all_connections_are_closed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_connects_leak_no_transport() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     for _ in 0..20 {
         let mut batch = Vec::new();
         for n in 0..50 {
-            let mut ws = node.websocket().await;
-            send(&mut ws, "40").await;
+            let mut ws = node.open_websocket().await;
+            send_packet(&mut ws, "40").await;
             if n % 2 == 0 {
                 next_text(&mut ws).await.unwrap();
             }
@@ -212,13 +212,13 @@ async fn a_thousand_connects_leak_no_transport() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_websocket_is_detected_from_its_stream() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (transports, mut seen) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
-        transports.send((socket.id, service::transport(&socket).unwrap())).ok();
+        transports.send((socket.id, service::transport_of(&socket).unwrap())).ok();
     });
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
     let (sid, transport) = timeout(WAIT_TIMEOUT, seen.recv()).await.unwrap().unwrap();
     assert!(transport.is_websocket());
     assert_eq!(transport.peer(), ws.get_ref().local_addr().unwrap());
@@ -234,10 +234,10 @@ async fn lost_websocket_is_detected_from_its_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_close_sends_queued_packets_then_code_1012() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.drain_on_connect();
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
     assert!(next_text(&mut ws).await.unwrap().starts_with("40{"));
     assert_eq!(next_text(&mut ws).await.unwrap(), r#"42["moim:drain",{"within":1}]"#);
     match next_message(&mut ws).await {
@@ -248,7 +248,7 @@ async fn graceful_close_sends_queued_packets_then_code_1012() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_counted() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let message = || {
         let args =
             [r#"{"text":[1,"é\u0000"]}"#, r#""m1.abcd.0""#].map(|arg| RawValue::from_string(arg.to_owned()).unwrap());
@@ -256,20 +256,20 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     };
     let hub = node.hub.clone();
     node.io.ns("/group-chat", async move |socket: SocketRef| {
-        let transport = service::transport(&socket).unwrap();
-        let outlet = Arc::new(Outlet::new(&hub, socket.clone(), transport).unwrap());
+        let transport = service::transport_of(&socket).unwrap();
+        let outlet = Arc::new(SocketOutlet::new(&hub, socket.clone(), transport).unwrap());
         socket.on("ask", async move |ack: Ack| {
             outlet.send_event(&message()).unwrap();
             outlet.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
             // This would wait for ever if more bytes were counted than are written.
-            outlet.transport().drained(0).await;
+            outlet.transport().wait_until_drained(0).await;
             outlet.send_volatile(&EncodedEvent::from_json("typing", "{}".to_owned()).unwrap());
         });
         socket.emit("ready", &1).ok();
     });
-    let mut ws = node.websocket().await;
-    connect(&mut ws, "/group-chat,").await;
-    send(&mut ws, r#"42/group-chat,1234["ask"]"#).await;
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "/group-chat,").await;
+    send_packet(&mut ws, r#"42/group-chat,1234["ask"]"#).await;
     let (event, ack, volatile) =
         (next_text(&mut ws).await.unwrap(), next_text(&mut ws).await.unwrap(), next_text(&mut ws).await.unwrap());
     assert_eq!(event, r#"42/group-chat,["mess\"age",{"text":[1,"é\u0000"]},"m1.abcd.0"]"#);
@@ -280,7 +280,7 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_delivered_after_a_queue_overflow() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (done, mut result) = mpsc::unbounded_channel();
     let (gone, mut ended) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
@@ -289,8 +289,8 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         socket.on_disconnect(async move || {
             gone.send(()).ok();
         });
-        let transport = service::transport(&socket).unwrap();
-        let outlet = Arc::new(Outlet::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
+        let transport = service::transport_of(&socket).unwrap();
+        let outlet = Arc::new(SocketOutlet::new(&hub, socket.clone(), transport).unwrap().with_limit(200_000));
         let done = done.clone();
         socket.on("go", async move |ack: Ack| {
             let filler = "x".repeat(10_000);
@@ -302,7 +302,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
                     Err(why) => break why,
                 }
                 if !stuck {
-                    stuck = timeout(Duration::from_millis(200), outlet.transport().drained(100_000)).await.is_err();
+                    stuck = timeout(Duration::from_millis(200), outlet.transport().wait_until_drained(100_000)).await.is_err();
                 }
             };
             let small = EncodedEvent::from_json("message", r#"{"n":"after the gap"}"#.to_owned()).unwrap();
@@ -313,9 +313,9 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         });
         socket.emit("ready", &1).ok();
     });
-    let mut ws = node.websocket().await;
-    connect(&mut ws, "").await;
-    send(&mut ws, r#"421["go"]"#).await;
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "").await;
+    send_packet(&mut ws, r#"421["go"]"#).await;
     // The client reads nothing until the server has stopped sending because the queue is full.
     let (sent, why, lost) = timeout(WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
     assert_eq!((why, lost), (OutletError::Full, Some(OutletError::Full)));
@@ -335,7 +335,7 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
 /// that was created last.
 #[tokio::test(flavor = "multi_thread")]
 async fn recreating_a_namespace_disconnects_its_clients() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (requests, mut pending) = mpsc::unbounded_channel();
     let make = || {
         let (hub, requests) = (node.hub.clone(), requests.clone());
@@ -343,7 +343,7 @@ async fn recreating_a_namespace_disconnects_its_clients() {
             let (admit, admitted) = oneshot::channel();
             requests.send(admit).ok();
             admitted.await.ok();
-            let transport = service::transport(&socket).unwrap();
+            let transport = service::transport_of(&socket).unwrap();
             match hub.name(&socket, &Sid::parse(socket.id.as_str()).unwrap(), &transport) {
                 true => Ok(()),
                 false => Err("nobody would hear it"),
@@ -355,26 +355,26 @@ async fn recreating_a_namespace_disconnects_its_clients() {
         node.io.ns("/t/1", connected.with(middleware));
     };
     make();
-    let (mut inside, mut coming) = (node.websocket().await, node.websocket().await);
-    send(&mut inside, "40/t/1,").await;
+    let (mut inside, mut coming) = (node.open_websocket().await, node.open_websocket().await);
+    send_packet(&mut inside, "40/t/1,").await;
     timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
     assert!(next_text(&mut inside).await.unwrap().starts_with("40/t/1,{"));
     assert_eq!(next_text(&mut inside).await.unwrap(), r#"42/t/1,["ready",1]"#);
-    send(&mut coming, "40/t/1,").await;
+    send_packet(&mut coming, "40/t/1,").await;
     let still_pending = timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap();
     make();
     assert_eq!(next_text(&mut inside).await, None, "cut, so that it comes back");
     still_pending.send(()).unwrap();
     assert_eq!(next_text(&mut coming).await.unwrap(), r#"44/t/1,{"message":"nobody would hear it"}"#);
-    let mut again = node.websocket().await;
-    send(&mut again, "40/t/1,").await;
+    let mut again = node.open_websocket().await;
+    send_packet(&mut again, "40/t/1,").await;
     timeout(WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
     assert!(next_text(&mut again).await.unwrap().starts_with("40/t/1,{"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_one_namespace_ends_its_outlet_and_not_the_connection() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (outlets, mut made) = mpsc::unbounded_channel();
     let (left, mut gone) = mpsc::unbounded_channel();
     for path in ["/", "/group-chat"] {
@@ -385,16 +385,16 @@ async fn leaving_one_namespace_ends_its_outlet_and_not_the_connection() {
             socket.on_disconnect(async move || {
                 left.send(()).ok();
             });
-            let transport = service::transport(&socket).unwrap();
-            outlets.send(Outlet::new(&hub, socket, transport).unwrap()).ok();
+            let transport = service::transport_of(&socket).unwrap();
+            outlets.send(SocketOutlet::new(&hub, socket, transport).unwrap()).ok();
         });
     }
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
     let stays = timeout(WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
-    send(&mut ws, "40/group-chat,").await;
+    send_packet(&mut ws, "40/group-chat,").await;
     let leaves = timeout(WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
-    send(&mut ws, "41/group-chat,").await;
+    send_packet(&mut ws, "41/group-chat,").await;
     timeout(WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
     let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();
     assert_eq!(leaves.send_event(&event), Err(OutletError::Closed));
@@ -408,16 +408,16 @@ async fn leaving_one_namespace_ends_its_outlet_and_not_the_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_pending_substitutions_cut_the_connection() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
-        let transport = service::transport(&socket).unwrap();
+        let transport = service::transport_of(&socket).unwrap();
         for n in 0..SUBSTITUTIONS_MAX {
             assert!(!transport.is_closed());
             transport.substitute(Substitution::Exact { from: format!("never {n}").into_bytes(), to: Vec::new() });
         }
         assert!(transport.is_closed());
     });
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
     while next_text(&mut ws).await.is_some() {}
 }

@@ -21,27 +21,27 @@ use crate::harness::{binary::rerun_in_subprocess, client_port::*};
 const MEMORY_GROWTH_MAX: usize = 24 << 20;
 
 /// A server, and a client on it that takes no part in the hostile input.
-struct WitnessedServer {
-    node: Node,
+struct ServerWithWitness {
+    node: ClientPortNode,
     witness: WebSocketStream<TcpStream>,
     last_ack_id: u64,
 }
 
-impl WitnessedServer {
+impl ServerWithWitness {
     async fn start(limits: PortLimits, settings: service::SocketIoSettings) -> Self {
-        let node = Node::with_settings(limits, settings).await;
+        let node = ClientPortNode::with_settings(limits, settings).await;
         node.io.ns("/", async |socket: SocketRef| {
             socket.on("echo", async |ack: AckSender| _ = ack.send("still here"));
             socket.emit("ready", &1).ok();
         });
-        let mut witness = node.websocket().await;
-        connect(&mut witness, "").await;
+        let mut witness = node.open_websocket().await;
+        connect_until_ready(&mut witness, "").await;
         Self { node, witness, last_ack_id: 0 }
     }
 
     /// Runs a group twice, and checks the other client and the memory. Only growth during the second run counts,
     /// because the process keeps memory that was freed after the first.
-    async fn assert_survives(&mut self, group: &str, attempts: impl AsyncFn(&Node)) {
+    async fn assert_survives(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortNode)) {
         self.run_and_check_witness(group, &attempts).await;
         let before = resident_bytes();
         self.run_and_check_witness(group, &attempts).await;
@@ -49,10 +49,10 @@ impl WitnessedServer {
         assert!(grown < MEMORY_GROWTH_MAX, "{group}: {} MiB more", grown >> 20);
     }
 
-    async fn run_and_check_witness(&mut self, group: &str, attempts: impl AsyncFn(&Node)) {
+    async fn run_and_check_witness(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortNode)) {
         attempts(&self.node).await;
         self.last_ack_id += 1;
-        send(&mut self.witness, &format!("42{}[\"echo\"]", self.last_ack_id)).await;
+        send_packet(&mut self.witness, &format!("42{}[\"echo\"]", self.last_ack_id)).await;
         // The first packet must be this ack. Any other one would mean that the hostile input reached this client.
         let response = next_text(&mut self.witness).await;
         let expected = format!("43{}[\"still here\"]", self.last_ack_id);
@@ -70,9 +70,9 @@ fn resident_bytes() -> usize {
 
 /// Sends packets on a new connection. Returns true if the connection still works afterwards: a bad packet is ignored,
 /// or ends its own connection and no other.
-async fn connection_survives(node: &Node, packets: impl IntoIterator<Item = Message>) -> bool {
-    let mut ws = node.websocket().await;
-    connect(&mut ws, "").await;
+async fn connection_survives(node: &ClientPortNode, packets: impl IntoIterator<Item = Message>) -> bool {
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "").await;
     for packet in packets {
         if ws.send(packet).await.is_err() {
             return false;
@@ -92,10 +92,10 @@ async fn connection_survives(node: &Node, packets: impl IntoIterator<Item = Mess
 
 /// Sends a packet on a new connection. Returns true if the server closes the connection. The client sends nothing after
 /// the packet, because the server may respond to later packets before the close takes effect.
-async fn packet_closes_connection(node: &Node, packet: &str) -> bool {
-    let mut ws = node.websocket().await;
-    connect(&mut ws, "").await;
-    send(&mut ws, packet).await;
+async fn packet_closes_connection(node: &ClientPortNode, packet: &str) -> bool {
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "").await;
+    send_packet(&mut ws, packet).await;
     timeout(WAIT_TIMEOUT, async { while next_text(&mut ws).await.is_some() {} }).await.is_ok()
 }
 
@@ -106,7 +106,7 @@ fn client_frame(head: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Sends bytes on a new connection. Reads until the server closes it, or has responded and waits for more.
-async fn send_raw(node: &Node, bytes: &[u8]) -> String {
+async fn send_raw(node: &ClientPortNode, bytes: &[u8]) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     // The server may close the connection before it has read everything.
     tcp.write_all(bytes).await.ok();
@@ -120,7 +120,7 @@ async fn nobody_else_notices_what_one_client_sends() {
     if rerun_in_subprocess("hostile::nobody_else_notices_what_one_client_sends") {
         return;
     }
-    let mut server = WitnessedServer::start(PortLimits::default(), long_ping_timeout()).await;
+    let mut server = ServerWithWitness::start(PortLimits::default(), long_ping_timeout()).await;
     server.assert_survives("a first client", async |node| assert!(connection_survives(node, []).await)).await;
 
     server
@@ -219,14 +219,14 @@ async fn nobody_else_notices_what_one_client_sends() {
                 vec![0x81, 0x01, b'2'],
                 endless,
             ] {
-                let mut ws = node.websocket().await;
-                connect(&mut ws, "").await;
+                let mut ws = node.open_websocket().await;
+                connect_until_ready(&mut ws, "").await;
                 ws.get_mut().write_all(&bytes).await.unwrap();
                 while next_text(&mut ws).await.is_some() {}
             }
             // This is one message in a hundred thousand frames.
-            let mut ws = node.websocket().await;
-            connect(&mut ws, "").await;
+            let mut ws = node.open_websocket().await;
+            connect_until_ready(&mut ws, "").await;
             let parts = client_frame(0x00, b"x").repeat(100_000);
             for bytes in [client_frame(0x01, b"42[\"a\",\""), parts, client_frame(0x80, b"\"]")] {
                 ws.get_mut().write_all(&bytes).await.ok();
@@ -264,7 +264,7 @@ async fn nobody_else_notices_what_one_client_sends() {
             for body in ["", "\x1e", "\x1e\x1e\x1e", "b", "b!!!!", "bAAA", "x", "4", "42[", "45999999-[\"a\"]", &many] {
                 let path = node.open_polling().await;
                 node.post(&path, "40").await;
-                poll_until(node, &path, "42").await;
+                poll_for_packet(node, &path, "42").await;
                 let (status, _) = node.request("POST", &path, body).await;
                 assert!([200, 400, 413].contains(&status), "{status}");
                 node.request("POST", &path, "1").await;
@@ -275,7 +275,7 @@ async fn nobody_else_notices_what_one_client_sends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compression_is_never_negotiated() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let response = send_raw(
         &node,
         b"GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
@@ -294,7 +294,7 @@ async fn clients_that_open_and_leave_or_say_little_keep_nothing_and_nobody_out()
     }
     let settings = service::SocketIoSettings { connect_timeout: Duration::from_secs(1), ..long_ping_timeout() };
     let limits = PortLimits { header_timeout: Duration::from_secs(1), ..Default::default() };
-    let mut server = WitnessedServer::start(limits, settings).await;
+    let mut server = ServerWithWitness::start(limits, settings).await;
     server
         .assert_survives("sessions that are opened and left", async |node| {
             let mut ids = HashSet::new();

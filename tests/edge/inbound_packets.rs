@@ -7,7 +7,7 @@ use futures_util::{SinkExt, StreamExt};
 use moim::{
     client::PortLimits,
     socketio::{AckSender, SocketRef, service},
-    workarounds::event_name::strip_mark,
+    workarounds::event_name::strip_name_mark,
 };
 use serde_json::Value;
 use socketioxide::{extract::Data, handler::Value as Arguments};
@@ -17,18 +17,18 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 use crate::harness::client_port::*;
 
 /// A connected client, over one of the two transports.
-enum Client<'a> {
+enum TransportClient<'a> {
     WebSocket(Box<WebSocketStream<TcpStream>>),
-    Polling(&'a Node, String),
+    Polling(&'a ClientPortNode, String),
 }
 
-impl<'a> Client<'a> {
-    async fn connect_both(node: &'a Node) -> [Self; 2] {
-        let mut ws = node.websocket().await;
-        connect(&mut ws, "").await;
+impl<'a> TransportClient<'a> {
+    async fn connect_both(node: &'a ClientPortNode) -> [Self; 2] {
+        let mut ws = node.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
         let path = node.open_polling().await;
         node.post(&path, "40").await;
-        poll_until(node, &path, "42").await;
+        poll_for_packet(node, &path, "42").await;
         [Self::WebSocket(Box::new(ws)), Self::Polling(node, path)]
     }
 
@@ -53,22 +53,22 @@ impl<'a> Client<'a> {
                     _ => "bAAAA".to_owned(),
                 });
                 node.post(path, &body.collect::<Vec<_>>().join("\x1e")).await;
-                poll_until(node, path, start).await
+                poll_for_packet(node, path, start).await
             }
         }
     }
 }
 
 /// Starts a node that acks each event with the name of the handler that got it and the arguments that it read.
-async fn start_acking_node() -> Node {
-    let node = Node::start_default().await;
+async fn start_acking_node() -> ClientPortNode {
+    let node = ClientPortNode::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         for name in ["반응", "7"] {
             socket.on(name, async move |ack: AckSender, Data::<Value>(data)| _ = ack.send(&(name, data)));
         }
         socket.on("파일", async |ack: AckSender| _ = ack.send("a file"));
         socket.on_fallback(async |ack: AckSender, arguments: RawArguments| {
-            _ = ack.send(&("fallback", strip_mark(&arguments.0)))
+            _ = ack.send(&("fallback", strip_name_mark(&arguments.0)))
         });
         socket.emit("ready", &1).ok();
     });
@@ -94,7 +94,7 @@ impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for Ra
 async fn an_event_gets_to_its_handler_whatever_its_name() {
     let node = start_acking_node().await;
     let fallback = |arguments: &str| format!(r#"["fallback",{}]"#, Value::from(arguments));
-    for mut client in Client::connect_both(&node).await {
+    for mut client in TransportClient::connect_both(&node).await {
         for (event, expected) in [
             (r#"["반응",1]"#, r#"["반응",1]"#.to_owned()),
             (r#"["\ubc18\uc751",{"a":"\u00e9"}]"#, r#"["반응",{"a":"é"}]"#.to_owned()),
@@ -123,13 +123,13 @@ async fn oversized_packet_closes_the_websocket_with_code_1009() {
     let node = start_acking_node().await;
     let max_payload = service::SocketIoSettings::default().max_payload;
     assert_eq!(max_payload, 1_000_000);
-    let [mut client, _] = Client::connect_both(&node).await;
+    let [mut client, _] = TransportClient::connect_both(&node).await;
     assert!(client.send_and_await(&[Message::text(event_of_length(max_payload))], "431").await.len() > max_payload);
     let head = Message::text(r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#);
     let half = Message::binary(vec![0; max_payload / 2]);
     for packets in [vec![Message::text(event_of_length(max_payload + 1))], vec![head, half.clone(), half]] {
-        let mut ws = node.websocket().await;
-        connect(&mut ws, "").await;
+        let mut ws = node.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
         for packet in packets {
             ws.send(packet).await.ok();
         }
@@ -154,7 +154,7 @@ async fn oversized_or_malformed_post_is_rejected_and_ends_the_session() {
     ] {
         let path = node.open_polling().await;
         node.post(&path, "40").await;
-        poll_until(&node, &path, "42").await;
+        poll_for_packet(&node, &path, "42").await;
         assert_eq!(node.request("POST", &path, &post).await, (expected.0, expected.1.to_owned()));
         let is_open = node.request("POST", &path, "3").await.0 == 200;
         assert_eq!(is_open, expected.0 == 200, "{expected:?}");
@@ -168,7 +168,7 @@ async fn poll_gets_the_same_response_as_an_oversized_post() {
     for poll_is_first in [true, false] {
         let path = node.open_polling().await;
         node.post(&path, "40").await;
-        poll_until(&node, &path, "42").await;
+        poll_for_packet(&node, &path, "42").await;
         let (mut poll, mut post);
         if poll_is_first {
             poll = node.send_request("GET", &path, "").await;
@@ -188,8 +188,8 @@ async fn poll_gets_the_same_response_as_an_oversized_post() {
 async fn too_many_attachments_end_the_connection() {
     let node = start_acking_node().await;
     for count in [service::ATTACHMENTS_MAX, service::ATTACHMENTS_MAX + 1, 1_000_000] {
-        let mut ws = node.websocket().await;
-        connect(&mut ws, "").await;
+        let mut ws = node.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
         let head = Message::text(format!(r#"45{count}-7["파일",{{"_placeholder":true,"num":0}}]"#));
         let attachments = vec![Message::binary(vec![0; 3]); count.min(service::ATTACHMENTS_MAX + 1)];
         for message in [head].into_iter().chain(attachments) {
@@ -209,15 +209,15 @@ async fn aborted_session_ends_without_a_close_packet() {
         connect_timeout: Duration::from_millis(700),
         ..Default::default()
     };
-    let node = Node::with_settings(PortLimits::default(), settings).await;
+    let node = ClientPortNode::with_settings(PortLimits::default(), settings).await;
     node.add_namespace("/");
     // The reasons: no pong, no CONNECT in time, an event of a namespace that the session is not in, and an invalid
     // packet.
     let silent: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
     for packets in silent {
-        let mut ws = node.websocket().await;
+        let mut ws = node.open_websocket().await;
         for packet in packets {
-            send(&mut ws, packet).await;
+            send_packet(&mut ws, packet).await;
         }
         let mut last = None;
         while let Some(Ok(message)) = timeout(WAIT_TIMEOUT, ws.next()).await.expect("it ends") {

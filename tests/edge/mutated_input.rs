@@ -8,8 +8,8 @@ use http::{HeaderMap, HeaderValue};
 use moim::{
     client::{PortLimits, TrustedProxies},
     packet::{
-        body, frame,
-        frame::{Packet, PacketEdit},
+        polling_body, frame,
+        frame::{FramedPacket, PacketEdit},
     },
     socketio::{AckSender, SocketRef},
     workarounds::event_name,
@@ -20,9 +20,9 @@ use tokio_tungstenite::tungstenite::Message;
 use crate::harness::client_port::*;
 
 /// Number of cases of each test that needs no server, unless `MOIM_TEST_SECONDS` sets a duration.
-const PARSER_CASES: u64 = 2000;
+const PARSER_CASE_COUNT: u64 = 2000;
 /// The same for each test that sends its input to a server.
-const SERVER_CASES: u64 = 50;
+const SERVER_CASE_COUNT: u64 = 50;
 
 /// Valid packets, as clients and servers write them.
 const VALID_PACKETS: [&str; 14] = [
@@ -46,9 +46,9 @@ const PACKET_FRAGMENTS: [&str; 16] =
     ["\"", "\\", "\\u", "[", "]", "{", "}", ",", "-", "/", "0", "9999999999", "4", "5", "\x1e", "\u{10ffff}"];
 
 /// Random number generator xorshift64*. The same seed gives the same numbers.
-struct Random(u64);
+struct FuzzRng(u64);
 
-impl Random {
+impl FuzzRng {
     fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -77,7 +77,7 @@ impl Random {
 }
 
 /// Returns the seeds of a test: `usual` many, or as many as fit into `MOIM_TEST_SECONDS`.
-fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
+fn fuzz_seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let (time, begun) = (seconds.map(Duration::from_secs), Instant::now());
     (1..).take_while(move |seed| time.map_or(*seed <= default_count, |time| begun.elapsed() < time))
@@ -85,14 +85,14 @@ fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
 
 #[test]
 fn rewriting_any_packet_preserves_the_framing() {
-    for seed in seeds(PARSER_CASES) {
-        let mut random = Random::new(seed);
+    for seed in fuzz_seeds(PARSER_CASE_COUNT) {
+        let mut random = FuzzRng::new(seed);
         let packet = random.mutated_packet();
-        event_name::strip_mark(&packet);
-        event_name::plan_rewrite(packet.as_bytes());
+        event_name::strip_name_mark(&packet);
+        event_name::plan_name_rewrite(packet.as_bytes());
         let (old, new) = (packet.as_bytes(), b"40{\"sid\":\"ours\"}");
-        let edit = |found: Packet<'_>| match found {
-            Packet::Text(found) if found == old => Some(PacketEdit::Replace(new.to_vec())),
+        let edit = |found: FramedPacket<'_>| match found {
+            FramedPacket::Text(found) if found == old => Some(PacketEdit::Replace(new.to_vec())),
             _ => None,
         };
         // The frames around the replaced one must stay as they are.
@@ -103,11 +103,11 @@ fn rewriting_any_packet_preserves_the_framing() {
         let cut = &written[random.below(written.len())..];
         frame::edit(cut, edit);
         let body = [VALID_PACKETS[2], &packet, VALID_PACKETS[6]].join("\x1e");
-        assert_eq!(body::packets(body.as_bytes()).count(), 3 + packet.matches('\x1e').count(), "seed {seed}");
-        body::edit(body.as_bytes(), edit);
+        assert_eq!(polling_body::packets(body.as_bytes()).count(), 3 + packet.matches('\x1e').count(), "seed {seed}");
+        polling_body::edit(body.as_bytes(), edit);
         event_name::rewrite_body(body.clone().into());
         moim::workarounds::outbound::strip_close_packet(body.clone().into());
-        let (first, rest) = body::split(body.clone().into(), 1 + random.below(4));
+        let (first, rest) = polling_body::split(body.clone().into(), 1 + random.below(4));
         let joined = if rest.is_empty() { first.to_vec() } else { [&first[..], b"\x1e", &rest[..]].concat() };
         assert_eq!(String::from_utf8_lossy(&joined), body, "seed {seed}");
     }
@@ -115,18 +115,18 @@ fn rewriting_any_packet_preserves_the_framing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_survives_mutated_packets() {
-    let node = Node::with_settings(PortLimits::default(), long_ping_timeout()).await;
+    let node = ClientPortNode::with_settings(PortLimits::default(), long_ping_timeout()).await;
     for ns in ["/", "/chat"] {
         node.io.ns(ns, async |socket: SocketRef| {
             socket.on("echo", async |ack: AckSender| _ = ack.send("here"));
             socket.emit("ready", &1).ok();
         });
     }
-    let mut other = node.websocket().await;
-    connect(&mut other, "").await;
-    for seed in seeds(SERVER_CASES) {
-        let mut random = Random::new(seed);
-        let mut ws = node.websocket().await;
+    let mut other = node.open_websocket().await;
+    connect_until_ready(&mut other, "").await;
+    for seed in fuzz_seeds(SERVER_CASE_COUNT) {
+        let mut random = FuzzRng::new(seed);
+        let mut ws = node.open_websocket().await;
         for _ in 0..random.below(20) {
             if ws.send(Message::text(random.mutated_packet())).await.is_err() {
                 break;
@@ -137,7 +137,7 @@ async fn server_survives_mutated_packets() {
         let (status, _) = node.request("POST", &path, &body).await;
         assert!([200, 400].contains(&status), "seed {seed}: {status} for {body:?}");
         drop(ws);
-        send(&mut other, "421[\"echo\"]").await;
+        send_packet(&mut other, "421[\"echo\"]").await;
         assert_eq!(next_text(&mut other).await.as_deref(), Some("431[\"here\"]"), "seed {seed}");
     }
 }
@@ -167,8 +167,8 @@ const HEADER_FRAGMENTS: [&str; 16] = [
 #[test]
 fn client_address_is_found_despite_forged_headers() {
     let trusted = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
-    for seed in seeds(PARSER_CASES) {
-        let mut random = Random::new(seed);
+    for seed in fuzz_seeds(PARSER_CASE_COUNT) {
+        let mut random = FuzzRng::new(seed);
         let name = ["x-forwarded-for", "forwarded"][random.below(2)];
         let proxies = TrustedProxies::new(&trusted, name, false).unwrap();
         let claimed: String =
@@ -198,7 +198,7 @@ fn client_address_is_found_despite_forged_headers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn server_survives_mutated_proxy_headers() {
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = Node::start(PortLimits { proxies, ..PortLimits::default() }).await;
+    let node = ClientPortNode::start(PortLimits { proxies, ..PortLimits::default() }).await;
     let headers = [
         b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(),
         b"PROXY TCP6 2001:db8::1 2001:db8::2 50123 3000\r\n".to_vec(),
@@ -219,8 +219,8 @@ async fn server_survives_mutated_proxy_headers() {
         }
         read_response(&mut tcp).await.0
     };
-    for seed in seeds(SERVER_CASES) {
-        let mut random = Random::new(seed);
+    for seed in fuzz_seeds(SERVER_CASE_COUNT) {
+        let mut random = FuzzRng::new(seed);
         let mut header = headers[random.below(headers.len())].clone();
         assert_eq!(probe_status(&header, true).await, 200, "seed {seed}");
         for _ in 0..=random.below(3) {

@@ -15,7 +15,7 @@ use moim::{
         proxy::{DialFn, ProxyCallbacks},
     },
     limits::capacity::ConnectionCapacity,
-    socketio::{EncodedEvent, Outlet, SocketRef, service},
+    socketio::{EncodedEvent, SocketOutlet, SocketRef, service},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -47,18 +47,18 @@ fn new_proxy(me: u64, peers: &PeerTunnels) -> Proxy {
     })
 }
 
-async fn start_node(tag: u64, peers: &PeerTunnels, limits: PortLimits) -> (Node, Proxy) {
+async fn start_node(tag: u64, peers: &PeerTunnels, limits: PortLimits) -> (ClientPortNode, Proxy) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     peers.lock().unwrap().insert(tag, (listener.local_addr().unwrap(), 0));
     let (feed, tunnels) = mpsc::channel(16);
     tokio::spawn(async move { while feed.send(listener.accept().await.unwrap().0).await.is_ok() {} });
     let proxy = new_proxy(tag, peers);
-    let node = Node::with_proxy(limits, service::SocketIoSettings::default(), proxy.clone(), tunnels).await;
+    let node = ClientPortNode::with_proxy(limits, service::SocketIoSettings::default(), proxy.clone(), tunnels).await;
     node.add_namespace("/");
     (node, proxy)
 }
 
-async fn start_pair() -> (Node, Proxy, Node, PeerTunnels) {
+async fn start_node_pair() -> (ClientPortNode, Proxy, ClientPortNode, PeerTunnels) {
     let peers = PeerTunnels::default();
     let (a, proxy) = start_node(1, &peers, PortLimits::default()).await;
     let (b, _) = start_node(2, &peers, PortLimits::default()).await;
@@ -66,10 +66,10 @@ async fn start_pair() -> (Node, Proxy, Node, PeerTunnels) {
 }
 
 /// Opens a session of `node`, waits for its `ready`, and returns the path of its requests.
-async fn open_session(node: &Node) -> String {
+async fn open_session(node: &ClientPortNode) -> String {
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(node, &path, "42").await;
+    poll_for_packet(node, &path, "42").await;
     path
 }
 
@@ -88,7 +88,7 @@ async fn get_through_tunnel(peers: &PeerTunnels, to: u64, path: &str) -> (u16, S
 
 #[tokio::test(flavor = "multi_thread")]
 async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
-    let (a, proxy, b, peers) = start_pair().await;
+    let (a, proxy, b, peers) = start_node_pair().await;
     let path = b.open_polling().await;
     a.post(&path, "40").await;
     // On a busy machine `ready` comes in a later poll than the reply.
@@ -102,12 +102,12 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
         a.post(&path, "3").await;
     }
     assert!(peers.lock().unwrap()[&2].1 < 10, "tunnels are used again");
-    let mut ws = a.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
-    send(&mut ws, "2probe").await;
+    let mut ws = a.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
-    send(&mut ws, "5").await;
-    send(&mut ws, "41").await;
-    connect(&mut ws, "").await;
+    send_packet(&mut ws, "5").await;
+    send_packet(&mut ws, "41").await;
+    connect_until_ready(&mut ws, "").await;
     let transport = b.transports.all().pop().unwrap();
     assert!(transport.is_proxied() && transport.is_websocket());
     assert_eq!(transport.peer(), ws.get_ref().local_addr().unwrap(), "the client's address came along");
@@ -130,9 +130,9 @@ async fn client_address_from_a_balancer_is_forwarded() {
     request.headers_mut().insert("x-forwarded-for", "203.0.113.9:50123".parse().unwrap());
     let tcp = TcpStream::connect(&a.address).await.unwrap();
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
-    send(&mut ws, "2probe").await;
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
-    send(&mut ws, "5").await;
+    send_packet(&mut ws, "5").await;
     let transport = b.transports.all().pop().unwrap();
     wait_until("upgraded", || transport.is_websocket()).await;
     assert_eq!(transport.peer().to_string(), "203.0.113.9:50123");
@@ -140,28 +140,28 @@ async fn client_address_from_a_balancer_is_forwarded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_connect_is_detected_on_the_sessions_node() {
-    let (a, _, b, _) = start_pair().await;
+    let (a, _, b, _) = start_node_pair().await;
     let path = open_session(&b).await;
     a.post(&path, "41\x1e40").await;
-    poll_until(&a, &path, "42").await;
+    poll_for_packet(&a, &path, "42").await;
     assert_eq!(a.request("POST", &path, "40").await, unknown_sid_response());
     wait_until("no transport is left", || b.transports.is_empty()).await;
     let path = open_session(&b).await;
-    let mut ws = a.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
-    send(&mut ws, "2probe").await;
+    let mut ws = a.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
     for packet in ["5", "41", "40"] {
-        send(&mut ws, packet).await;
+        send_packet(&mut ws, packet).await;
     }
     assert!(next_text(&mut ws).await.unwrap().starts_with("40{"));
-    send(&mut ws, "40").await;
+    send_packet(&mut ws, "40").await;
     while next_text(&mut ws).await.is_some() {}
     wait_until("no transport is left", || b.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxied_request_is_not_proxied_again() {
-    let (_a, _, b, peers) = start_pair().await;
+    let (_a, _, b, peers) = start_node_pair().await;
     let path = open_session(&b).await;
     assert_eq!(get_through_tunnel(&peers, 1, &path).await, unknown_sid_response(), "for a session of another node");
     assert_eq!(peers.lock().unwrap()[&2].1, 0, "no tunnel was opened");
@@ -172,10 +172,10 @@ async fn proxied_request_is_not_proxied_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_address_header_is_trusted_only_from_a_tunnel() {
-    let (a, ..) = start_pair().await;
+    let (a, ..) = start_node_pair().await;
     let (sent, mut seen) = mpsc::unbounded_channel();
     a.io.ns("/peer", async move |socket: SocketRef| {
-        sent.send(service::transport(&socket).unwrap().peer()).ok();
+        sent.send(service::transport_of(&socket).unwrap().peer()).ok();
     });
     let mut tcp = TcpStream::connect(&a.address).await.unwrap();
     let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\nmoim-client: 192.0.2.7:99\r\n";
@@ -189,7 +189,7 @@ async fn client_address_header_is_trusted_only_from_a_tunnel() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_disconnect_cancels_its_proxied_poll() {
-    let (a, proxy, b, _) = start_pair().await;
+    let (a, proxy, b, _) = start_node_pair().await;
     let path = open_session(&b).await;
     let waiting = a.send_request("GET", &path, "").await;
     wait_until("proxied", || proxy.len() == 1).await;
@@ -201,14 +201,14 @@ async fn client_disconnect_cancels_its_proxied_poll() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_node_releases_its_proxied_clients() {
-    let (a, proxy, b, _) = start_pair().await;
+    let (a, proxy, b, _) = start_node_pair().await;
     let path = open_session(&b).await;
     let mut waiting = a.send_request("GET", &path, "").await;
     let websocket = open_session(&b).await;
-    let mut ws = a.upgrade(&websocket.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
-    send(&mut ws, "2probe").await;
+    let mut ws = a.try_upgrade(&websocket.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    send_packet(&mut ws, "2probe").await;
     next_text(&mut ws).await.unwrap();
-    send(&mut ws, "5").await;
+    send_packet(&mut ws, "5").await;
     wait_until("both", || proxy.len() == 2 && b.transports.proxied_count() == 1).await;
     let release_all = async {
         while !proxy.is_empty() {
@@ -224,7 +224,7 @@ async fn leaving_node_releases_its_proxied_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
-    let (a, _, b, peers) = start_pair().await;
+    let (a, _, b, peers) = start_node_pair().await;
     let path = open_session(&b).await;
     // This node accepts tunnels and never responds.
     let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -262,20 +262,20 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
     let (b, _) = start_node(2, &peers, PortLimits::default()).await;
     let hub = b.hub.clone();
     b.io.ns("/flood", async move |socket: SocketRef| {
-        let transport = service::transport(&socket).unwrap();
-        let outlet = Outlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
+        let transport = service::transport_of(&socket).unwrap();
+        let outlet = SocketOutlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let mut stuck = false;
         while outlet.send_event(&filler).is_ok() {
-            stuck = stuck || timeout(Duration::from_millis(300), outlet.transport().drained(100_000)).await.is_err();
+            stuck = stuck || timeout(Duration::from_millis(300), outlet.transport().wait_until_drained(100_000)).await.is_err();
         }
     });
     let path = b.open_polling().await;
-    let mut ws = a.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
-    send(&mut ws, "2probe").await;
+    let mut ws = a.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
-    send(&mut ws, "5").await;
-    send(&mut ws, "40/flood,").await;
+    send_packet(&mut ws, "5").await;
+    send_packet(&mut ws, "40/flood,").await;
     wait_until("the session's node disconnects it", || b.transports.is_empty()).await;
     wait_until("the proxying node too", || proxy.is_empty()).await;
     drop(ws);
@@ -315,7 +315,7 @@ async fn tunnels_count_among_a_nodes_connections() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_post_is_rejected_before_proxying() {
-    let (a, _, b, peers) = start_pair().await;
+    let (a, _, b, peers) = start_node_pair().await;
     let path = open_session(&b).await;
     let large = "x".repeat(service::SocketIoSettings::default().max_payload + 1);
     assert_eq!(a.request("POST", &path, &large).await.0, 413);

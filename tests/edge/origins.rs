@@ -14,7 +14,7 @@ use crate::harness::client_port::*;
 const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
 /// Sends a request, and returns status line and headers of the response, in lower case.
-async fn response_head(node: &Node, method: &str, path: &str, headers: &str) -> String {
+async fn response_head(node: &ClientPortNode, method: &str, path: &str, headers: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", node.address);
     tcp.write_all(request.as_bytes()).await.unwrap();
@@ -28,7 +28,7 @@ async fn response_head(node: &Node, method: &str, path: &str, headers: &str) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cors_headers_are_sent_on_success_and_on_refusal() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let page = "origin: http://localhost:5173\r\n";
     for (path, status) in [(HANDSHAKE_PATH, "200"), ("/socket.io/?EIO=3&transport=polling", "400")] {
         let response = response_head(&node, "GET", path, page).await;
@@ -53,7 +53,7 @@ async fn cors_headers_are_sent_on_success_and_on_refusal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unlisted_origin_is_rejected_on_every_transport() {
     let origins = AllowedOrigins::new(&["https://app.example".to_owned()]).unwrap();
-    let node = Node::start(PortLimits { origins, ..PortLimits::default() }).await;
+    let node = ClientPortNode::start(PortLimits { origins, ..PortLimits::default() }).await;
     node.add_namespace("/");
     let upgrade = "upgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
     for (origin, allowed) in [("https://app.example", true), ("https://evil.example", false), ("null", false)] {
@@ -72,7 +72,7 @@ async fn unlisted_origin_is_rejected_on_every_transport() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_alive_connection_outlives_the_header_timeout() {
     let (header_timeout, idle_timeout) = (Duration::from_millis(200), Duration::from_millis(1500));
-    let node = Node::start(PortLimits { header_timeout, idle_timeout, ..PortLimits::default() }).await;
+    let node = ClientPortNode::start(PortLimits { header_timeout, idle_timeout, ..PortLimits::default() }).await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
     let mut kept = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("GET /readyz HTTP/1.1\r\nhost: {}\r\n\r\n", node.address);

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
     client::{PortLimits, polling_id},
-    socketio::{EncodedEvent, Outlet, OutletError, SocketRef, service},
+    socketio::{EncodedEvent, SocketOutlet, OutletError, SocketRef, service},
 };
 use tokio::{sync::mpsc, time::timeout};
 
@@ -12,7 +12,7 @@ use crate::harness::client_port::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_reply_is_replaced_over_long_polling() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
     let path = node.open_polling().await;
@@ -21,34 +21,34 @@ async fn connect_reply_is_replaced_over_long_polling() {
     while seen.len() < 4 {
         seen.extend(node.poll(&path).await);
     }
-    assert_connected_to_both(seen);
+    assert_both_namespaces_connected(seen);
     assert_eq!(node.transports.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let mut waiting = node.send_request("GET", &path, "").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
-    let mut ws = node.upgrade(&upgrade).await.expect("upgraded");
-    assert!(node.upgrade(&upgrade).await.is_err(), "one at a time");
-    send(&mut ws, "2probe").await;
+    let mut ws = node.try_upgrade(&upgrade).await.expect("upgraded");
+    assert!(node.try_upgrade(&upgrade).await.is_err(), "one at a time");
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
     assert_eq!(read_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
-    send(&mut ws, "5").await;
+    send_packet(&mut ws, "5").await;
     // The CONNECT reply takes another code path on a WebSocket. It is still moim's.
-    connect(&mut ws, "/group-chat,").await;
+    connect_until_ready(&mut ws, "/group-chat,").await;
     let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
     assert_eq!(node.get(&path).await, bad, "a poll of a WebSocket session");
     assert_eq!(node.request("POST", &path, "3").await, bad, "a post to one");
     let transport = node.transports.all().pop().expect("one");
     assert!(transport.is_websocket() && !transport.is_proxied());
-    transport.drained(0).await;
+    transport.wait_until_drained(0).await;
     drop(ws);
     timeout(WAIT_TIMEOUT, transport.closed()).await.expect("its end is the session's");
     assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
@@ -56,14 +56,14 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_upgrade_leaves_the_session_polling() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         socket.on("say", async |socket: SocketRef| socket.emit("said", &1).unwrap());
         socket.emit("ready", &1).ok();
     });
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let mut frames: Vec<&[&str]> = vec![&[], &["2"], &["2probe"], &["2probe", "3"], &["2probe", "50"]];
     frames.extend([&["5"][..], &["2probe", "2probe"]]);
@@ -71,35 +71,35 @@ async fn failed_upgrade_leaves_the_session_polling() {
         // Another upgrade may begin as soon as the last one is over.
         let offered = async {
             loop {
-                if let Ok(ws) = node.upgrade(&upgrade).await {
+                if let Ok(ws) = node.try_upgrade(&upgrade).await {
                     return ws;
                 }
             }
         };
         let mut ws = timeout(WAIT_TIMEOUT, offered).await.expect("in time");
         for frame in frames {
-            send(&mut ws, frame).await;
+            send_packet(&mut ws, frame).await;
         }
         // The session continues to poll until the client has chosen the WebSocket.
         node.post(&path, r#"42["say"]"#).await;
-        assert_eq!(poll_until(&node, &path, "42").await, r#"42["said",1]"#, "{frames:?}");
+        assert_eq!(poll_for_packet(&node, &path, "42").await, r#"42["said",1]"#, "{frames:?}");
     }
     assert!(!node.transports.all()[0].is_websocket());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
     let lost = async {
         // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
-            let Ok(mut ws) = node.upgrade(&upgrade).await else { continue };
-            send(&mut ws, "2probe").await;
+            let Ok(mut ws) = node.try_upgrade(&upgrade).await else { continue };
+            send_packet(&mut ws, "2probe").await;
             assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
             // Each poll is released with a noop, and the next one may wait longer.
             for _ in 0..6 {
@@ -127,26 +127,26 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_websocket_that_was_accepted_outlives_its_session_until_the_client_has_chosen_it() {
-    let node = Node::start_default().await;
+async fn accepted_websocket_outlives_its_session_until_the_upgrade_packet() {
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
-    let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("accepted");
-    send(&mut ws, "2probe").await;
+    poll_for_packet(&node, &path, "42").await;
+    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("accepted");
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
     node.transports.all()[0].cut();
     assert_eq!(node.get(&path).await, unknown_sid_response());
     let early = timeout(Duration::from_millis(100), next_text(&mut ws)).await;
     assert!(early.is_err(), "a stock client that loses it now neither polls nor sends any more: {early:?}");
-    send(&mut ws, "5").await;
+    send_packet(&mut ws, "5").await;
     assert_eq!(next_text(&mut ws).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_packets_survive_an_upgrade() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {
         for n in 0..100 {
             socket.emit("message", &(n, "x".repeat(10_000))).unwrap();
@@ -155,14 +155,14 @@ async fn queued_packets_survive_an_upgrade() {
     let path = node.open_polling().await;
     node.post(&path, "40").await;
     let mut seen: Vec<String> = node.poll(&path).await;
-    let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
-    send(&mut ws, "2probe").await;
+    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    send_packet(&mut ws, "2probe").await;
     // A client keeps polling until a noop releases its poll, which happens after the response to the probe.
     while !seen.iter().any(|packet| packet == "6") {
         seen.extend(node.poll(&path).await);
     }
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
-    send(&mut ws, "5").await;
+    send_packet(&mut ws, "5").await;
     while seen.iter().filter(|packet| packet.starts_with("42")).count() < 100 {
         seen.push(next_text(&mut ws).await.expect("more"));
     }
@@ -174,7 +174,7 @@ fn unknown_sid_response() -> (u16, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn socket_id_gives_no_access_to_the_polling_session() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (sockets, mut seen) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| sockets.send(socket.id).unwrap());
     let path = node.open_polling().await;
@@ -183,12 +183,12 @@ async fn socket_id_gives_no_access_to_the_polling_session() {
     for id in [id.to_string(), polling_id::encode(NODE_ID, id)] {
         assert_eq!(node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await, unknown_sid_response());
     }
-    poll_until(&node, &path, "40").await;
+    poll_for_packet(&node, &path, "40").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_can_cut_a_polling_transport() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (gone, mut ended) = mpsc::unbounded_channel();
     node.io.ns("/", async move |socket: SocketRef| {
         let gone = gone.clone();
@@ -197,7 +197,7 @@ async fn server_can_cut_a_polling_transport() {
     });
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let mut waiting = node.send_request("GET", &path, "").await;
     wait_for_poll(&node).await;
     node.transports.all()[0].cut();
@@ -214,11 +214,11 @@ async fn server_can_cut_a_polling_transport() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poll_that_waits_when_its_client_leaves_ends_with_a_noop() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let mut waiting = node.send_request("GET", &path, "").await;
     wait_for_poll(&node).await;
     node.post(&path, "1").await;
@@ -228,7 +228,7 @@ async fn a_poll_that_waits_when_its_client_leaves_ends_with_a_noop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_close_delivers_queued_packets_first() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.drain_on_connect();
     let path = node.open_polling().await;
     node.post(&path, "40").await;
@@ -247,7 +247,7 @@ async fn graceful_close_delivers_queued_packets_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_close_does_not_wait_after_a_refused_post() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let path = node.open_polling().await;
     let transport = node.transports.all().remove(0);
     let mut closing = std::pin::pin!(transport.close_gracefully());
@@ -265,24 +265,24 @@ async fn every_end_of_a_polling_session_is_detected() {
         connect_timeout: Duration::from_secs(1),
         ..Default::default()
     };
-    let node = Node::with_settings(PortLimits::default(), settings).await;
+    let node = ClientPortNode::with_settings(PortLimits::default(), settings).await;
     node.add_namespace("/");
     let none = || node.transports.is_empty();
     node.open_polling().await;
     wait_until("no CONNECT, no pong", none).await;
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     wait_until("no pong", none).await;
     let path = node.open_polling().await;
     node.post(&path, "40\x1e1").await;
     wait_until("its own close", none).await;
     // Pings are 25 s apart on this node.
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     let path = node.open_polling().await;
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     let waiting = node.send_request("GET", &path, "").await;
     wait_for_poll(&node).await;
     drop(waiting);
@@ -291,7 +291,7 @@ async fn every_end_of_a_polling_session_is_detected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_polls_at_once_end_the_session() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let path = node.open_polling().await;
     let mut first = node.send_request("GET", &path, "").await;
     wait_for_poll(&node).await;
@@ -302,12 +302,12 @@ async fn two_polls_at_once_end_the_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let (done, mut result) = mpsc::unbounded_channel();
     let hub = node.hub.clone();
     node.io.ns("/", async move |socket: SocketRef| {
-        let transport = service::transport(&socket).unwrap();
-        let outlet = Outlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
+        let transport = service::transport_of(&socket).unwrap();
+        let outlet = SocketOutlet::new(&hub, socket, transport).unwrap().with_limit(200_000);
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let sent = (0..1000).take_while(|_| outlet.send_event(&filler).is_ok()).count();
         done.send((sent, outlet.error())).ok();
@@ -322,24 +322,24 @@ async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_may_poll_and_upgrade_during_a_drain() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     node.add_namespace("/");
     let path = node.open_polling().await;
     node.admit.store(false, SeqCst);
     node.post(&path, "40").await;
-    poll_until(&node, &path, "42").await;
+    poll_for_packet(&node, &path, "42").await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "draining".to_owned()));
     node.post(&path, "3").await;
     // If upgrades were refused, a client whose upgrade failed would poll until it reconnects.
-    let mut ws = node.upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
-    send(&mut ws, "2probe").await;
+    let mut ws = node.try_upgrade(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    send_packet(&mut ws, "2probe").await;
     assert_eq!(next_text(&mut ws).await.unwrap(), "3probe");
 }
 
 /// python-engineio discards a longer response completely.
 #[tokio::test(flavor = "multi_thread")]
 async fn poll_response_has_at_most_16_packets() {
-    let node = Node::start_default().await;
+    let node = ClientPortNode::start_default().await;
     let burst = async |socket: SocketRef| (0..50).for_each(|n| _ = socket.emit("n", &n));
     node.io.ns("/", burst);
     let path = node.open_polling().await;

@@ -8,7 +8,7 @@ use moim::{
     config::TlsFiles,
     limits::capacity::ConnectionCapacity,
     socketio::SocketRef,
-    tls::{Tls, crypto_provider},
+    tls::{PortTls, crypto_provider},
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::{
@@ -46,8 +46,8 @@ impl CertFiles {
         std::fs::write(self.0.path().join(name), text).unwrap();
     }
 
-    fn open_tls(&self) -> Result<Tls, String> {
-        Tls::open(&self.0.path().join("cert.pem"), &self.0.path().join("key.pem"))
+    fn open_tls(&self) -> Result<PortTls, String> {
+        PortTls::open(&self.0.path().join("cert.pem"), &self.0.path().join("key.pem"))
     }
 
     fn certificate(&self) -> CertificateDer<'static> {
@@ -67,8 +67,8 @@ impl CertFiles {
     }
 }
 
-async fn start_tls_node(tls: Tls) -> Node {
-    let node = Node::start(PortLimits { tls: Some(tls), ..PortLimits::default() }).await;
+async fn start_tls_node(tls: PortTls) -> ClientPortNode {
+    let node = ClientPortNode::start(PortLimits { tls: Some(tls), ..PortLimits::default() }).await;
     node.io.ns("/", async |socket: SocketRef| {
         socket.on("echo", async |socket: SocketRef, data: socketioxide::extract::Data<String>| {
             socket.emit("echoed", &data.0).ok();
@@ -80,7 +80,7 @@ async fn start_tls_node(tls: Tls) -> Node {
 
 type TlsWebSocket = WebSocketStream<TlsStream<TcpStream>>;
 
-async fn websocket(node: &Node, files: &CertFiles) -> TlsWebSocket {
+async fn open_tls_websocket(node: &ClientPortNode, files: &CertFiles) -> TlsWebSocket {
     let tls = files.connect(TcpStream::connect(&node.address).await.unwrap()).await.expect("a certificate that fits");
     let url = "wss://localhost/socket.io/?EIO=4&transport=websocket";
     let (mut ws, _) = tokio_tungstenite::client_async(url, tls).await.expect("upgraded");
@@ -112,7 +112,7 @@ async fn assert_echo(ws: &mut TlsWebSocket, text: &str) {
 async fn websocket_works_and_closes_gracefully() {
     let files = CertFiles::new();
     let node = start_tls_node(files.open_tls().unwrap()).await;
-    let mut ws = websocket(&node, &files).await;
+    let mut ws = open_tls_websocket(&node, &files).await;
     for length in [1, 1000, 16 << 10, 900_000] {
         assert_echo(&mut ws, &"x".repeat(length)).await;
     }
@@ -125,7 +125,7 @@ async fn websocket_works_and_closes_gracefully() {
 }
 
 /// Sends a GET, and returns the whole response.
-async fn get(node: &Node, files: &CertFiles, before: &str, path: &str) -> String {
+async fn https_get(node: &ClientPortNode, files: &CertFiles, before: &str, path: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     tcp.write_all(before.as_bytes()).await.unwrap();
     let mut tls = files.connect(tcp).await.unwrap();
@@ -140,15 +140,15 @@ async fn polls_work_also_behind_a_proxy_header() {
     let files = CertFiles::new();
     let handshake = "/socket.io/?EIO=4&transport=polling";
     assert!(
-        get(&start_tls_node(files.open_tls().unwrap()).await, &files, "", handshake)
+        https_get(&start_tls_node(files.open_tls().unwrap()).await, &files, "", handshake)
             .await
             .contains("\"upgrades\":[\"websocket\"]")
     );
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = Node::start(PortLimits { tls: Some(files.open_tls().unwrap()), proxies, ..PortLimits::default() }).await;
-    assert!(get(&node, &files, "", "/livez").await.starts_with("HTTP/1.1 200"));
+    let node = ClientPortNode::start(PortLimits { tls: Some(files.open_tls().unwrap()), proxies, ..PortLimits::default() }).await;
+    assert!(https_get(&node, &files, "", "/livez").await.starts_with("HTTP/1.1 200"));
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
-    assert!(get(&node, &files, header, handshake).await.starts_with("HTTP/1.1 200"));
+    assert!(https_get(&node, &files, header, handshake).await.starts_with("HTTP/1.1 200"));
     assert_eq!(node.transports.all()[0].peer().to_string(), "203.0.113.9:50123");
 }
 
@@ -158,9 +158,9 @@ async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
     let node = async |header_timeout| {
         let tls = Some(files.open_tls().unwrap());
         let room = ConnectionCapacity::new(1, Default::default());
-        Node::start(PortLimits { tls, header_timeout, capacity: room, ..PortLimits::default() }).await
+        ClientPortNode::start(PortLimits { tls, header_timeout, capacity: room, ..PortLimits::default() }).await
     };
-    let begin = async |node: &Node| {
+    let begin = async |node: &ClientPortNode| {
         let mut silent = TcpStream::connect(&node.address).await.unwrap();
         // This is the start of a handshake that never continues.
         silent.write_all(&[0x16, 3, 1, 2, 0, 1]).await.unwrap();
@@ -173,7 +173,7 @@ async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
         loop {
             // The previous connection may still hold the only slot.
             let _silent = begin(&long_timeout).await;
-            if get(&long_timeout, &files, "", "/readyz").await.ends_with("full") {
+            if https_get(&long_timeout, &files, "", "/readyz").await.ends_with("full") {
                 return;
             }
         }
@@ -189,7 +189,7 @@ async fn certificate_reload_keeps_connections_open() {
     let tls = files.open_tls().unwrap();
     let node = start_tls_node(tls.clone()).await;
     let watching = tokio::spawn(async move { tls.watch().await });
-    let mut before = websocket(&node, &files).await;
+    let mut before = open_tls_websocket(&node, &files).await;
     files.renew();
     let reloaded = async {
         while files.connect(TcpStream::connect(&node.address).await.unwrap()).await.is_err() {
@@ -211,7 +211,7 @@ async fn run_moim(arguments: [&str; 5]) -> (Option<i32>, String) {
 async fn commands_reach_an_admin_port_over_tls() {
     let (files, data) = (CertFiles::new(), tempfile::tempdir().unwrap());
     let [client, admin, peer] = ports::reserve_addresses(3).try_into().unwrap();
-    let mut config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
+    let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
     let path = |name: &str| files.0.path().join(name);
     config.admin_tls = TlsFiles { cert: Some(path("cert.pem")), key: Some(path("key.pem")) };
     let _running = in_process::RunningNode::start(config);
@@ -256,7 +256,7 @@ fn certificate_chain_is_sorted_leaf_first() {
     files.write("key.pem", &key.serialize_pem());
     let order = |texts: &[&String]| {
         files.write("cert.pem", &texts.iter().map(|text| text.as_str()).collect::<String>());
-        let read = Tls::open(&files.0.path().join("cert.pem"), &files.0.path().join("key.pem"));
+        let read = PortTls::open(&files.0.path().join("cert.pem"), &files.0.path().join("key.pem"));
         read.map(|tls| tls.certificates().iter().map(|der| der.to_vec()).collect::<Vec<_>>())
     };
     let right = order(&[&leaf, &middle, &root]).unwrap();
@@ -286,7 +286,7 @@ fn common_key_and_certificate_formats_are_read() {
     make("rsa:2048");
     run_openssl(folder, "rsa -in pkcs8.pem -traditional -out pkcs1.pem");
     for key in ["pkcs8.pem", "pkcs1.pem"] {
-        Tls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
+        PortTls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
     }
     make("ec -pkeyopt ec_paramgen_curve:P-256");
     run_openssl(folder, "ec -in pkcs8.pem -out sec1.pem");
@@ -294,11 +294,11 @@ fn common_key_and_certificate_formats_are_read() {
     let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
     files.write("both.pem", &(read("parameters.pem") + &read("sec1.pem")));
     for key in ["pkcs8.pem", "sec1.pem", "both.pem"] {
-        Tls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
+        PortTls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
     }
     // HAProxy uses one file for key and certificates.
     files.write("all.pem", &(read("cert.pem") + &read("pkcs8.pem")));
-    Tls::open(&folder.join("all.pem"), &folder.join("all.pem")).expect("all.pem");
+    PortTls::open(&folder.join("all.pem"), &folder.join("all.pem")).expect("all.pem");
     run_openssl(folder, "pkcs8 -topk8 -in pkcs8.pem -out locked.pem -passout pass:secret");
     for (cert, key, why) in [
         ("cert.pem", "key.pem", "is not the key of the certificate"),
@@ -307,7 +307,7 @@ fn common_key_and_certificate_formats_are_read() {
         ("pkcs8.pem", "pkcs8.pem", "holds no certificate"),
         ("cert.pem", "missing.pem", "missing.pem: No such file"),
     ] {
-        let error = Tls::open(&folder.join(cert), &folder.join(key)).expect_err(key);
+        let error = PortTls::open(&folder.join(cert), &folder.join(key)).expect_err(key);
         assert!(error.contains(why), "{error}");
     }
 }

@@ -35,7 +35,7 @@ pub fn rerun_in_subprocess(test: &str) -> bool {
 }
 
 /// Polls `holds`, and returns true as soon as it holds. Returns false after a timeout of `seconds`.
-pub fn holds_within(seconds: u64, mut holds: impl FnMut() -> bool) -> bool {
+pub fn becomes_true_within(seconds: u64, mut holds: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {
         if holds() {

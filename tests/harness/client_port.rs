@@ -13,7 +13,7 @@ use axum::Router;
 use futures_util::{SinkExt, StreamExt};
 use moim::{
     client::{AdmissionGate, BalancerProbes, ConnectionSources, PortLimits, Proxy, Transports, serve},
-    socketio::{EncodedEvent, Hub, Outlet, SocketIo, SocketRef, service},
+    socketio::{EncodedEvent, Hub, SocketOutlet, SocketIo, SocketRef, service},
     workarounds::connect_reply,
 };
 use socketioxide::handler::ConnectHandler;
@@ -40,7 +40,7 @@ pub fn long_ping_timeout() -> service::SocketIoSettings {
     service::SocketIoSettings { ping_timeout: Duration::from_secs(86_400), ..Default::default() }
 }
 
-pub struct Node {
+pub struct ClientPortNode {
     pub address: String,
     pub transports: Transports,
     pub io: SocketIo,
@@ -51,7 +51,7 @@ pub struct Node {
     pub server_task: JoinHandle<()>,
 }
 
-impl Node {
+impl ClientPortNode {
     pub async fn start(limits: PortLimits) -> Self {
         Self::with_settings(limits, long_ping_timeout()).await
     }
@@ -68,14 +68,14 @@ impl Node {
         tunnels: mpsc::Receiver<TcpStream>,
     ) -> Self {
         let (transports, hub) = (Transports::default(), Hub::default());
-        let (service, io) = service::service(&settings, transports.clone(), proxy, Router::new(), hub.clone());
+        let (service, io) = service::build_service(&settings, transports.clone(), proxy, Router::new(), hub.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (admit, ready) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(true)));
         let check = |flag: &Arc<AtomicBool>, word| {
             let flag = flag.clone();
             Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) })
-                as moim::client::accept::admission::NodeCheck
+                as moim::client::accept::admission::HealthCheckFn
         };
         let gate = AdmissionGate {
             is_full: false,
@@ -98,11 +98,11 @@ impl Node {
     pub fn drain_on_connect(&self) {
         let hub = self.hub.clone();
         self.io.ns("/", async move |socket: SocketRef| {
-            let transport = service::transport(&socket).unwrap();
-            let outlet = Outlet::new(&hub, socket, transport.clone()).unwrap();
+            let transport = service::transport_of(&socket).unwrap();
+            let outlet = SocketOutlet::new(&hub, socket, transport.clone()).unwrap();
             outlet.send_event(&EncodedEvent::from_json("moim:drain", r#"{"within":1}"#.to_owned()).unwrap()).unwrap();
             // This would wait for ever if fewer bytes were counted as written than as queued.
-            transport.drained(0).await;
+            transport.wait_until_drained(0).await;
             transport.close_gracefully().await;
         });
     }
@@ -110,7 +110,7 @@ impl Node {
     /// Adds a namespace whose middleware replaces socketioxide's CONNECT reply with moim's.
     pub fn add_namespace(&self, path: &'static str) {
         let middleware = async move |socket: SocketRef| {
-            let transport = service::transport(&socket).expect("it came through the listener");
+            let transport = service::transport_of(&socket).expect("it came through the listener");
             transport.substitute(connect_reply::replace_reply(
                 socket.ns(),
                 socket.id,
@@ -124,13 +124,13 @@ impl Node {
         self.io.ns(path, connected.with(middleware));
     }
 
-    pub async fn websocket(&self) -> WebSocketStream<TcpStream> {
-        let mut ws = self.upgrade("").await.expect("upgraded");
+    pub async fn open_websocket(&self) -> WebSocketStream<TcpStream> {
+        let mut ws = self.try_upgrade("").await.expect("upgraded");
         assert!(next_text(&mut ws).await.unwrap().starts_with("0{"), "OPEN comes first");
         ws
     }
 
-    pub async fn upgrade(&self, query: &str) -> tungstenite::Result<WebSocketStream<TcpStream>> {
+    pub async fn try_upgrade(&self, query: &str) -> tungstenite::Result<WebSocketStream<TcpStream>> {
         let tcp = TcpStream::connect(&self.address).await.unwrap();
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket{query}", self.address);
         tokio_tungstenite::client_async(url, tcp).await.map(|(ws, _)| ws)
@@ -207,14 +207,14 @@ pub async fn next_text(ws: &mut WebSocketStream<TcpStream>) -> Option<String> {
     }
 }
 
-pub async fn send(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
+pub async fn send_packet(ws: &mut WebSocketStream<TcpStream>, packet: &str) {
     ws.send(Message::text(packet)).await.unwrap();
 }
 
 /// Sends a CONNECT and waits for `ready`. socketioxide sends the CONNECT reply before it runs the connect handler, and
 /// drops events until then.
-pub async fn connect(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
-    send(ws, &format!("40{namespace}")).await;
+pub async fn connect_until_ready(ws: &mut WebSocketStream<TcpStream>, namespace: &str) {
+    send_packet(ws, &format!("40{namespace}")).await;
     assert!(next_text(ws).await.unwrap().starts_with("40"));
     assert!(next_text(ws).await.unwrap().contains("ready"));
 }
@@ -229,12 +229,12 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Waits until a poll has arrived at its session.
-pub async fn wait_for_poll(node: &Node) {
+pub async fn wait_for_poll(node: &ClientPortNode) {
     wait_until("a poll waits", || node.transports.all().iter().any(|transport| transport.is_polled())).await;
 }
 
 /// Polls until a packet begins with `start`, and drops those before it.
-pub async fn poll_until(node: &Node, path: &str, start: &str) -> String {
+pub async fn poll_for_packet(node: &ClientPortNode, path: &str, start: &str) -> String {
     loop {
         if let Some(found) = node.poll(path).await.into_iter().find(|packet| packet.starts_with(start)) {
             return found;
@@ -243,7 +243,7 @@ pub async fn poll_until(node: &Node, path: &str, start: &str) -> String {
 }
 
 /// Checks the packets that a client receives when it connects to the namespaces `/` and `/group-chat`.
-pub fn assert_connected_to_both(mut packets: Vec<String>) {
+pub fn assert_both_namespaces_connected(mut packets: Vec<String>) {
     packets.sort();
     let wanted = [
         r#"40/group-chat,{"sid":"ours","pid":"secret"}"#,

@@ -12,7 +12,7 @@ use moim::{
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
 /// Settings of a cluster of one node that admits every client and drains at once.
-pub fn config(name: &str, data: PathBuf, [client, admin, peer]: [SocketAddr; 3]) -> Config {
+pub fn single_node_config(name: &str, data: PathBuf, [client, admin, peer]: [SocketAddr; 3]) -> Config {
     let auth = Some(Auth::Open);
     let mut config =
         Config { name: name.to_owned(), data, client, admin, peer, expect: Some(1), auth, ..Config::default() };

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::{
     harness::http,
-    processes::{ProcessCluster, client::Client},
+    processes::{ProcessCluster, client::SocketIoClient},
 };
 
-fn sids(clients: &[Client]) -> BTreeSet<String> {
+fn client_sids(clients: &[SocketIoClient]) -> BTreeSet<String> {
     clients.iter().map(|client| client.sid.clone()).collect()
 }
 
@@ -24,7 +24,7 @@ fn unique_texts(list: &Value) -> BTreeSet<String> {
 
 /// Returns the sids of the clients that got an event of this name. It first waits until all have received a later event
 /// that takes the same path.
-async fn recipients(by: &Client, clients: &[Client], name: &str) -> BTreeSet<String> {
+async fn event_recipients(by: &SocketIoClient, clients: &[SocketIoClient], name: &str) -> BTreeSet<String> {
     by.call("fence", json!(null)).await;
     let mut received = BTreeSet::new();
     for client in clients {
@@ -41,7 +41,7 @@ async fn recipients(by: &Client, clients: &[Client], name: &str) -> BTreeSet<Str
 #[tokio::test(flavor = "multi_thread")]
 async fn broadcasts_reach_all_nodes() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(10).await;
+    let clients = cluster.connect_clients(10).await;
     for client in &clients {
         for name in ["broadcast", "volatile_broadcast"] {
             client.call(name, json!(null)).await;
@@ -68,9 +68,9 @@ async fn broadcasts_reach_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn broadcasts_select_by_room_sender_and_node() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(10).await;
-    let all = sids(&clients);
-    let without = |left_out: &[&Client]| {
+    let clients = cluster.connect_clients(10).await;
+    let all = client_sids(&clients);
+    let without = |left_out: &[&SocketIoClient]| {
         let left_out: BTreeSet<String> = left_out.iter().map(|client| client.sid.clone()).collect();
         all.difference(&left_out).cloned().collect::<BTreeSet<_>>()
     };
@@ -80,28 +80,28 @@ async fn broadcasts_select_by_room_sender_and_node() {
     b.call("enter", json!("other")).await;
 
     a.call("to_all_but_me", json!(null)).await;
-    assert_eq!(recipients(a, &clients, "to_all_but_me").await, without(&[a]));
+    assert_eq!(event_recipients(a, &clients, "to_all_but_me").await, without(&[a]));
     c.call("to_room", json!(["few"])).await;
-    assert_eq!(recipients(c, &clients, "to_room").await, sids(&clients[..2]));
+    assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..2]));
     c.call("to_room", json!(["few", "other"])).await;
-    assert_eq!(recipients(c, &clients, "to_room").await, sids(&clients[..2]), "a client in both rooms gets it once");
+    assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..2]), "a client in both rooms gets it once");
     a.call("to_room", json!(["few"])).await;
     assert_eq!(
-        recipients(a, &clients, "to_room").await,
+        event_recipients(a, &clients, "to_room").await,
         without(&clients.iter().filter(|x| x.sid != b.sid).collect::<Vec<_>>())
     );
     c.call("to_room", json!([a.sid])).await;
-    assert_eq!(recipients(c, &clients, "to_room").await, sids(&clients[..1]), "a socket's own room");
+    assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..1]), "a socket's own room");
     a.call("within_room", json!(["few"])).await;
-    assert_eq!(recipients(a, &clients, "within_room").await, sids(&clients[..2]));
+    assert_eq!(event_recipients(a, &clients, "within_room").await, client_sids(&clients[..2]));
     c.call("except_rooms", json!(["other"])).await;
-    assert_eq!(recipients(c, &clients, "except_rooms").await, without(&[b]));
+    assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[b]));
     c.call("except_rooms", json!([a.sid, b.sid])).await;
-    assert_eq!(recipients(c, &clients, "except_rooms").await, without(&[a, b]));
+    assert_eq!(event_recipients(c, &clients, "except_rooms").await, without(&[a, b]));
     for client in &clients[..3] {
         client.call("local", json!(null)).await;
         let here = clients.iter().filter(|other| other.node == client.node).map(|other| other.sid.clone()).collect();
-        assert_eq!(recipients(client, &clients, "local").await, here);
+        assert_eq!(event_recipients(client, &clients, "local").await, here);
     }
     cluster.stop().await;
 }
@@ -109,14 +109,14 @@ async fn broadcasts_select_by_room_sender_and_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn acks_come_back_from_all_nodes() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(10).await;
+    let clients = cluster.connect_clients(10).await;
     let expected: BTreeSet<String> = clients.iter().map(|client| format!("ack from {}", client.sid)).collect();
     for client in &clients {
         let acks = client.call("broadcast_with_ack", json!(null)).await;
         assert_eq!(unique_texts(&acks[0]), expected);
     }
     // Acks carry the sids that clients know.
-    let all: BTreeSet<String> = sids(&clients);
+    let all: BTreeSet<String> = client_sids(&clients);
     assert_eq!(unique_texts(&clients[0].call("who_acks", json!(null)).await[0]), all);
     // A client that sends no ack becomes an error after the timeout. The others do not wait for it.
     clients[4].set_acking(false);
@@ -131,12 +131,12 @@ async fn acks_come_back_from_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(10).await;
+    let clients = cluster.connect_clients(10).await;
     let initial_rooms: BTreeSet<String> =
-        ["room1", "room2", "room4", "room5"].map(str::to_owned).into_iter().chain(sids(&clients)).collect();
+        ["room1", "room2", "room4", "room5"].map(str::to_owned).into_iter().chain(client_sids(&clients)).collect();
     for client in &clients {
         let found = client.call("fetch_sockets", json!(null)).await;
-        assert_eq!(unique_texts(&found[0]), sids(&clients), "public sids, and no Engine.IO id");
+        assert_eq!(unique_texts(&found[0]), client_sids(&clients), "public sids, and no Engine.IO id");
         assert_eq!(unique_texts(&client.call("rooms", json!(null)).await[0]), initial_rooms);
     }
     let a = &clients[0];
@@ -156,7 +156,7 @@ async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_socket_operations_reach_only_their_target() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(10).await;
+    let clients = cluster.connect_clients(10).await;
     // Each node acts on a socket of each node, its own included.
     for from in &clients[..3] {
         for to in &clients[3..6] {
@@ -178,10 +178,10 @@ async fn remote_socket_operations_reach_only_their_target() {
         clients[from].call("disconnect_remote_sock", json!(clients[to].sid)).await;
         clients[to].wait_disconnected().await;
     }
-    let rest: Vec<Client> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
+    let rest: Vec<SocketIoClient> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
     assert_eq!(rest.len(), 7);
     let found = rest[0].call("fetch_sockets", json!(null)).await;
-    assert_eq!(unique_texts(&found[0]), sids(&rest));
+    assert_eq!(unique_texts(&found[0]), client_sids(&rest));
     rest[0].emit("disconnect_socket", json!(null)).await;
     for client in &rest {
         client.wait_disconnected().await;
@@ -192,13 +192,13 @@ async fn remote_socket_operations_reach_only_their_target() {
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_socket_follows_its_client_across_nodes() {
     let cluster = ProcessCluster::start().await;
-    let [here, _, mut client] = cluster.clients(3).await.try_into().ok().unwrap();
+    let [here, _, mut client] = cluster.connect_clients(3).await.try_into().ok().unwrap();
     here.call("keep_remote_sock", json!(client.sid)).await;
     // The client moves to a third node, to the handler's own node, and back to where it was fetched.
     for node in [2, 1, 0, 2] {
         if client.node != node {
             let auth = json!({ "pid": client.pid });
-            let moved = Client::connect_with_auth(cluster.clients[node], node, &auth).await;
+            let moved = SocketIoClient::connect_with_auth(cluster.connect_clients[node], node, &auth).await;
             assert_eq!(moved.sid, client.sid);
             client = moved;
             // A linearizable read makes sure that the handler's node has applied the move.
@@ -214,7 +214,7 @@ async fn remote_socket_follows_its_client_across_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_consumer_is_cut_without_affecting_others() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(4).await;
+    let clients = cluster.connect_clients(4).await;
     let [sender, slow, other, neighbour] = clients.try_into().ok().unwrap();
     sender.call("enter", json!("sender")).await;
     slow.set_paused(true);
@@ -230,21 +230,21 @@ async fn slow_consumer_is_cut_without_affecting_others() {
     slow.wait_disconnected().await;
     let received = slow.take_events("text").len();
     assert!(received < EVENT_COUNT, "all {received} events were kept for it");
-    assert_eq!(unique_texts(&sender.call("fetch_sockets", json!(null)).await[0]), sids(&[sender, other, neighbour]));
+    assert_eq!(unique_texts(&sender.call("fetch_sockets", json!(null)).await[0]), client_sids(&[sender, other, neighbour]));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_node_does_not_block_the_others() {
     let mut cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(9).await;
-    let (here, there): (Vec<Client>, Vec<Client>) = clients.into_iter().partition(|client| client.node != 2);
+    let clients = cluster.connect_clients(9).await;
+    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) = clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
         client.set_acking(false);
     }
     // Acks that a dying node owes become errors at once, without the timeout of 30 s.
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
-    until_acked(&here[0], &there[0]).await;
+    wait_for_ack_from(&here[0], &there[0]).await;
     cluster.kill(2).await;
     let acks = pending.await.unwrap();
     for client in &here {
@@ -261,13 +261,13 @@ async fn dead_node_does_not_block_the_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_node_does_not_block_the_others() {
     let cluster = ProcessCluster::start().await;
-    let clients = cluster.clients(9).await;
-    let (here, there): (Vec<Client>, Vec<Client>) = clients.into_iter().partition(|client| client.node != 2);
+    let clients = cluster.connect_clients(9).await;
+    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) = clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
         client.set_acking(false);
     }
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
-    until_acked(&here[0], &there[0]).await;
+    wait_for_ack_from(&here[0], &there[0]).await;
     cluster.pause(2);
     let acks = pending.await.unwrap();
     assert_eq!(acks[0].as_object().unwrap().len(), 9, "{acks}");
@@ -279,14 +279,14 @@ async fn hung_node_does_not_block_the_others() {
 }
 
 /// Waits until `requester` has received the ack of `one`. By then, that client's node has reported which acks are due.
-async fn until_acked(requester: &Client, one: &Client) {
+async fn wait_for_ack_from(requester: &SocketIoClient, one: &SocketIoClient) {
     while requester.expect_event("acked").await[0] != json!({ "by": one.sid }) {}
 }
 
 /// Checks that everything works for the other nodes' clients, while the last node does not respond.
-async fn assert_survivors_work(here: &[Client]) {
+async fn assert_survivors_work(here: &[SocketIoClient]) {
     let done = async |name: &str| here[0].call(name, json!(null)).await;
-    assert_eq!(unique_texts(&done("fetch_sockets").await[0]), sids(here));
+    assert_eq!(unique_texts(&done("fetch_sockets").await[0]), client_sids(here));
     assert_eq!(unique_texts(&done("broadcast_with_ack").await[0]).len(), here.len());
     done("rooms").await;
     done("join_room").await;

@@ -37,7 +37,7 @@ async fn guard_rejects_foreign_requests_on_known_and_unknown_routes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_error_has_one_shape() {
+async fn all_error_responses_have_the_same_json_shape() {
     let node = SingleNode::start().await;
     let table = [
         ("GET", "/v1/nothing", 404, "not_found"),
@@ -93,9 +93,9 @@ async fn lists_are_paged_without_gaps_and_are_consistent() {
     let node = SingleNode::start().await;
     let names: Vec<String> = (0..5).map(|i| format!("room-{i}")).collect();
     let rooms: Vec<&str> = names.iter().map(String::as_str).chain(["elsewhere"]).collect();
-    let _ann = node.client("ann", &rooms).await;
-    let _again = node.client("ann", &[]).await;
-    let _bo = node.client("bo", &["room-0"]).await;
+    let _ann = node.connect_client("ann", &rooms).await;
+    let _again = node.connect_client("ann", &[]).await;
+    let _bo = node.connect_client("bo", &["room-0"]).await;
 
     let pages = async |path: &str, list: &str, key: &str| {
         let (mut seen, mut after) = (Vec::new(), String::new());
@@ -135,8 +135,8 @@ async fn lists_are_paged_without_gaps_and_are_consistent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_emit_reaches_rooms_users_and_sids_once() {
     let node = SingleNode::start().await;
-    let mut ann = node.client("ann", &["here"]).await;
-    let mut bo = node.client("bo", &["here", "there"]).await;
+    let mut ann = node.connect_client("ann", &["here"]).await;
+    let mut bo = node.connect_client("bo", &["here", "there"]).await;
     let sids = node.get_json("/v1/sids?user=bo").await;
     let emit = async |body: Value| node.post("/v1/emit", &body.to_string()).await;
 
@@ -159,7 +159,7 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     wait_for_packet(&mut bo, r#"42["dot",1]"#).await;
 
     // A client that cannot recover gets the emitted arguments and nothing else.
-    let mut plain = node.client_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
+    let mut plain = node.connect_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
     assert_eq!(emit(json!({ "all": true, "event": "say", "args": ["text"] })).await.1["sockets"], json!(3));
     wait_for_packet(&mut ann, r#"42["say","text",null]"#).await;
     wait_for_packet(&mut plain, r#"42["say","text"]"#).await;
@@ -205,7 +205,7 @@ async fn a_client_that_does_not_read_is_cut_off_and_counted() {
         let line = text.lines().find_map(|line| line.strip_prefix("moim_slow_consumers_disconnected_total "));
         line.expect("it is there").to_owned()
     };
-    let _silent = node.client("ann", &[]).await;
+    let _silent = node.connect_client("ann", &[]).await;
     assert_eq!(slow().await, "0");
     let large = json!({ "users": ["ann"], "event": "x", "args": ["x".repeat(1_000_000)] }).to_string();
     // The kernel's buffers hold a few events, and the queue holds one. The seat is closed after that.

@@ -20,7 +20,7 @@ use crate::{
     single_node::SingleNode,
 };
 
-const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+const HTTP_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
 /// Makes a token and its line for the file, with `moim token admin`.
 fn create_token(role: &str, name: &str) -> (String, String) {
@@ -70,7 +70,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
         let url_path = if path == "/v1/events" { format!("{path}?follow=false") } else { url_path };
         assert!(!url_path.contains('{'), "{path}: add a value for its parameter");
         let is_probe = ["/", "/livez", "/readyz"].contains(&path);
-        for method in METHODS {
+        for method in HTTP_METHODS {
             let is_open = is_probe && method == "GET";
             for token in &nobody {
                 let seen = request_status(&node, method, &url_path, token.as_deref()).await;

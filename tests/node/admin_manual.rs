@@ -10,10 +10,10 @@ use crate::{
     single_node::{SingleNode, wait_for_packet},
 };
 
-const MANUAL: &str = include_str!("../../src/admin/README.md");
+const ADMIN_MANUAL: &str = include_str!("../../src/admin/README.md");
 
 /// An example of the manual: a request with its body, and the response to it.
-struct Example<'a> {
+struct ManualExample<'a> {
     method: &'a str,
     path: &'a str,
     body: &'a str,
@@ -21,13 +21,13 @@ struct Example<'a> {
 }
 
 /// Reads the examples of the manual. Each is a block of HTTP, followed by a block of JSON.
-fn examples() -> impl Iterator<Item = Example<'static>> {
-    MANUAL.split("```http\n").skip(1).map(|text| {
+fn manual_examples() -> impl Iterator<Item = ManualExample<'static>> {
+    ADMIN_MANUAL.split("```http\n").skip(1).map(|text| {
         let (request, rest) = text.split_once("```").expect("the request ends");
         let (line, body) = request.split_once('\n').expect("a line");
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let response = rest.trim_start().strip_prefix("```json\n").expect("a response follows");
-        Example { method, path, body, response: response.split_once("```").expect("the response ends").0 }
+        ManualExample { method, path, body, response: response.split_once("```").expect("the response ends").0 }
     })
 }
 
@@ -52,7 +52,7 @@ fn json_shape(value: &Value, other: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_manual_example_gets_the_documented_response() {
     let node = SingleNode::start().await;
-    let mut ada = node.client("ada", &["lobby"]).await;
+    let mut ada = node.connect_client("ada", &["lobby"]).await;
     ada.send(Message::text(r#"421["message",{"room":"lobby","text":"hello"}]"#)).await.expect("sent");
     wait_for_packet(&mut ada, "431[").await;
     let history = node.get_json("/v1/rooms/lobby/messages?limit=1").await;
@@ -60,7 +60,7 @@ async fn each_manual_example_gets_the_documented_response() {
     let sids = node.get_json("/v1/sids").await;
     let sid = sids["sids"][0]["sid"].as_str().expect("a sid");
     let mut count = 0;
-    for Example { method, path, body, response } in examples() {
+    for ManualExample { method, path, body, response } in manual_examples() {
         let path = path.replace("{sid}", sid).replace("{id}", id);
         let (_, text) =
             http::try_request(node.admin, method, &path, http::LOCALHOST_HEADER, body).await.expect("a response");

@@ -26,7 +26,7 @@ use tokio_tungstenite::WebSocketStream;
 
 use crate::harness::{
     WAIT_TIMEOUT,
-    client_port::{self, connect, next_text, send},
+    client_port::{self, connect_until_ready, next_text, send_packet},
     http,
     in_process::{self, RunningNode},
     ports,
@@ -38,7 +38,7 @@ const DRAIN_WINDOW: Duration = Duration::from_secs(3600);
 const HANDLER_DELAY: Duration = Duration::from_secs(6);
 
 struct AppNode {
-    client: SocketAddr,
+    connect_client: SocketAddr,
     admin: SocketAddr,
     running: RunningNode,
     _data: tempfile::TempDir,
@@ -52,29 +52,29 @@ impl AppNode {
     async fn with_config(handlers: Handlers, change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-        let mut config: Config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
+        let mut config: Config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         config.drain.window = DRAIN_WINDOW;
         config.drain.deadline = DRAIN_WINDOW * 2;
         change(&mut config);
         let running = RunningNode::with_handlers(config, handlers);
         http::wait_ready(client).await;
-        Self { client, admin, running, _data: data }
+        Self { connect_client: client, admin, running, _data: data }
     }
 
-    async fn websocket(&self) -> WebSocketStream<TcpStream> {
-        websocket(self.client).await
+    async fn open_websocket(&self) -> WebSocketStream<TcpStream> {
+        open_websocket(self.connect_client).await
     }
 
     /// Connects a client and waits until it is ready.
-    async fn client(&self) -> WebSocketStream<TcpStream> {
-        let mut ws = self.websocket().await;
-        connect(&mut ws, "").await;
+    async fn connect_client(&self) -> WebSocketStream<TcpStream> {
+        let mut ws = self.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
         ws
     }
 }
 
 /// Opens an Engine.IO session over a WebSocket.
-async fn websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
+async fn open_websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
     let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
     let tcp = TcpStream::connect(address).await.expect("accepted");
     let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
@@ -100,7 +100,7 @@ async fn wait_for_packet(ws: &mut WebSocketStream<TcpStream>, start: &str) -> St
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_ends_when_the_only_client_is_gone() {
     let mut node = AppNode::start(Handlers::default()).await;
-    let mut ws = node.client().await;
+    let mut ws = node.connect_client().await;
     node.running.request_stop();
     wait_closed(&mut ws).await;
     assert_eq!(node.running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
@@ -109,7 +109,7 @@ async fn drain_ends_when_the_only_client_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_disconnects_all_clients_at_once() {
     let mut node = AppNode::start(Handlers::default()).await;
-    let clients = [node.client().await, node.client().await, node.client().await];
+    let clients = [node.connect_client().await, node.connect_client().await, node.connect_client().await];
     node.running.request_stop();
     for mut client in clients {
         timeout(WAIT_TIMEOUT, wait_closed(&mut client)).await.expect("closed long before the end of the window");
@@ -126,7 +126,7 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
         (config.join, config.expect) = (peer.into_iter().collect(), None);
     })
     .await;
-    let (mut one, mut two) = (node.client().await, node.client().await);
+    let (mut one, mut two) = (node.connect_client().await, node.connect_client().await);
     node.running.request_stop();
     tokio::select! {
         () = wait_closed(&mut one) => drop(two),
@@ -147,16 +147,16 @@ fn gated_handlers() -> (Handlers, Arc<Semaphore>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_gets_its_ready_however_long_the_handler_takes() {
+async fn ready_event_arrives_however_long_the_connect_handler_takes() {
     let (handlers, gate) = gated_handlers();
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40/slow,").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40/slow,").await;
     assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
     sleep(HANDLER_DELAY).await;
     gate.add_permits(1);
     assert!(next_text(&mut ws).await.expect("it is still there").starts_with("42/slow,[\"ready\""));
-    send(&mut ws, "42/slow,1[\"rooms\"]").await;
+    send_packet(&mut ws, "42/slow,1[\"rooms\"]").await;
     assert_eq!(next_text(&mut ws).await.expect("an ack"), r#"43/slow,1[{"ok":true,"rooms":[]}]"#);
 }
 
@@ -164,8 +164,8 @@ async fn a_client_gets_its_ready_however_long_the_handler_takes() {
 async fn a_client_whose_user_is_disconnected_while_it_connects_stays_away() {
     let (handlers, gate) = gated_handlers();
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, r#"40/slow,{"user":"ada"}"#).await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, r#"40/slow,{"user":"ada"}"#).await;
     assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/slow,{"));
     let done = http::try_request(node.admin, "POST", "/v1/users/ada/disconnect", http::LOCALHOST_HEADER, "").await;
     assert!(done.as_ref().is_some_and(|(status, body)| *status == 200 && body.contains("\"sessions\":1")), "{done:?}");
@@ -176,15 +176,15 @@ async fn a_client_whose_user_is_disconnected_while_it_connects_stays_away() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tiny_text_limit_allows_connects_and_reports_too_large() {
     let node = AppNode::with_config(Handlers::default(), |config| config.limits.text = 8).await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     let auth = format!(r#"{{"user":"u","token":"{}"}}"#, "x".repeat(8 << 10));
-    connect(&mut ws, &auth).await;
-    send(&mut ws, r#"421["join","r"]"#).await;
+    connect_until_ready(&mut ws, &auth).await;
+    send_packet(&mut ws, r#"421["join","r"]"#).await;
     wait_for_packet(&mut ws, "431[{\"ok\":true").await;
     for (id, length, expected) in
         [(2, 6, r#"{"ok":true"#), (3, 7, r#""code":"too_large""#), (4, 60 << 10, r#""code":"too_large""#)]
     {
-        send(&mut ws, &format!(r#"42{id}["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(length))).await;
+        send_packet(&mut ws, &format!(r#"42{id}["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(length))).await;
         let ack = wait_for_packet(&mut ws, &format!("43{id}")).await;
         assert!(ack.contains(expected), "{length}: {ack}");
     }
@@ -198,25 +198,25 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
         (config.history.bytes, config.replay.bytes) = (32 << 20, 32 << 20);
     })
     .await;
-    let mut away = node.websocket().await;
-    send(&mut away, r#"40{"user":"away"}"#).await;
+    let mut away = node.open_websocket().await;
+    send_packet(&mut away, r#"40{"user":"away"}"#).await;
     let reply: Value = serde_json::from_str(&next_text(&mut away).await.expect("a CONNECT reply")[2..]).expect("JSON");
-    send(&mut away, r#"421["join","r"]"#).await;
+    send_packet(&mut away, r#"421["join","r"]"#).await;
     wait_for_packet(&mut away, "431").await;
     drop(away);
 
-    let mut sender = node.client().await;
-    send(&mut sender, r#"421["join","r"]"#).await;
+    let mut sender = node.connect_client().await;
+    send_packet(&mut sender, r#"421["join","r"]"#).await;
     wait_for_packet(&mut sender, "431").await;
     for _ in 0..12 {
-        send(&mut sender, &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(TEXT_BYTES))).await;
+        send_packet(&mut sender, &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(TEXT_BYTES))).await;
         assert!(wait_for_packet(&mut sender, "432").await.contains(r#""ok":true"#));
     }
 
-    let mut back = node.websocket().await;
+    let mut back = node.open_websocket().await;
     // A small receive buffer, because bytes that the kernel takes at once do not wait in the queue.
     socket2::SockRef::from(back.get_ref()).set_recv_buffer_size(64 << 10).expect("it is open");
-    send(&mut back, &format!(r#"40{{"user":"away","pid":{}}}"#, reply["pid"])).await;
+    send_packet(&mut back, &format!(r#"40{{"user":"away","pid":{}}}"#, reply["pid"])).await;
     assert!(wait_for_packet(&mut back, r#"42["ready""#).await.contains(r#""recovered":true"#));
     for _ in 0..12 {
         wait_for_packet(&mut back, r#"42["message""#).await;
@@ -235,11 +235,11 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
         std::future::ready(())
     });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
-    connect(&mut ws, "/kept,").await;
-    send(&mut ws, "41/kept,").await;
-    connect(&mut ws, "/kept,").await;
-    send(&mut ws, r#"42/kept,1["who"]"#).await;
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "/kept,").await;
+    send_packet(&mut ws, "41/kept,").await;
+    connect_until_ready(&mut ws, "/kept,").await;
+    send_packet(&mut ws, r#"42/kept,1["who"]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "43/kept,1").await, "43/kept,1[1]");
 }
 
@@ -247,8 +247,8 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
 async fn client_is_disconnected_when_its_handler_panics() {
     let handlers = Handlers::default().on_connect("/broken", |_: SocketRef| async { panic!("as the test wants it") });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40/broken,").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40/broken,").await;
     assert!(next_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/broken,{"));
     assert_eq!(next_text(&mut ws).await, None);
 }

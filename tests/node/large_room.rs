@@ -30,9 +30,9 @@ use crate::harness::{
 
 const MEMBER_COUNT: usize = 20_000;
 /// Number of members whose commands are in flight at a time.
-const JOIN_BATCH: usize = 100;
+const JOIN_BATCH_SIZE: usize = 100;
 
-fn user(n: usize) -> User {
+fn nth_member(n: usize) -> User {
     User::new(format!("member-{n:05}")).unwrap()
 }
 
@@ -46,7 +46,7 @@ fn session_ids(n: usize) -> (Sid, [u8; 32]) {
 async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
     port.set_nonblocking(true).unwrap();
     let peer = port.local_addr().unwrap().to_string();
-    let config = moim_raft::Config {
+    let config = moim_raft::StoreConfig {
         data: data.to_owned(),
         info: NodeInfo { levels: moim_raft::level::KNOWN, name: "one".to_owned(), peer, ..NodeInfo::default() },
         join: Vec::new(),
@@ -80,11 +80,11 @@ async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
     timeout(WAIT_TIMEOUT, at_level).await.unwrap();
     let (ns, room) = (Namespace::new("/").unwrap(), Room::new("large").unwrap());
     let mut effects = Vec::new();
-    for first in (0..MEMBER_COUNT).step_by(JOIN_BATCH) {
+    for first in (0..MEMBER_COUNT).step_by(JOIN_BATCH_SIZE) {
         let (sender, mut outcomes) = mpsc::unbounded_channel();
-        for n in first..first + JOIN_BATCH {
+        for n in first..first + JOIN_BATCH_SIZE {
             let (sid, pid) = session_ids(n);
-            let open = Command::Open { sid: sid.clone(), ns: ns.clone(), user: user(n), guest: false, pid };
+            let open = Command::Open { sid: sid.clone(), ns: ns.clone(), user: nth_member(n), guest: false, pid };
             store.propose(open, Ticket::detached());
             let sender = sender.clone();
             let joined = Ticket::new(move |outcome| sender.send(outcome.cloned()).unwrap());
@@ -102,14 +102,14 @@ async fn fill_room(data: &Path, port: TcpListener) -> Vec<Vec<Effect>> {
     effects
 }
 
-struct Client {
+struct ChatClient {
     ws: WebSocketStream<MaybeTlsStream<TcpStream>>,
     last_ack_id: u64,
     /// Events that came while the client waited for something else.
     events: Vec<Value>,
 }
 
-impl Client {
+impl ChatClient {
     async fn connect(address: SocketAddr, user: &str) -> Self {
         http::connect_with_retry(async || Self::try_to_connect(address, user).await).await
     }
@@ -177,22 +177,22 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
         }
     }
 
-    let mut running = RunningNode::start(in_process::config("one", folder, [client, admin, peer]));
+    let mut running = RunningNode::start(in_process::single_node_config("one", folder, [client, admin, peer]));
     http::wait_ready(admin).await;
 
-    let mut watcher = Client::connect(client, "watcher").await;
+    let mut watcher = ChatClient::connect(client, "watcher").await;
     watcher.request("join", json!("large")).await;
-    let mut joiner = Client::connect(client, "joiner").await;
+    let mut joiner = ChatClient::connect(client, "joiner").await;
     let (ack, bytes) = joiner.request("join", json!("large")).await;
     assert_eq!(ack["count"], json!(MEMBER_COUNT + 2));
-    let first: Vec<String> = (0..99).map(|n| user(n).as_str().to_owned()).collect();
+    let first: Vec<String> = (0..99).map(|n| nth_member(n).as_str().to_owned()).collect();
     let named: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
     assert_eq!(named.len(), 100, "the first of them");
     assert_eq!((named[0], &named[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
     assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
 
     // No client is notified of joins, leaves or presence.
-    let mut member = Client::connect(client, "member-19999").await;
+    let mut member = ChatClient::connect(client, "member-19999").await;
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;
     joiner.send("41".to_owned()).await;

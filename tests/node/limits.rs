@@ -21,44 +21,44 @@ use tokio_tungstenite::{
 
 use crate::harness::{
     WAIT_TIMEOUT,
-    client_port::{self, connect, next_message, next_text, read_response, send},
+    client_port::{self, connect_until_ready, next_message, next_text, read_response, send_packet},
     http,
     in_process::{self, RunningNode},
     ports,
 };
 
-type Client = WebSocketStream<TcpStream>;
+type WebSocket = WebSocketStream<TcpStream>;
 
 /// A whole node with these limits.
-struct Node {
-    client: SocketAddr,
+struct NodeWithLimits {
+    connect_client: SocketAddr,
     admin: SocketAddr,
     _running: RunningNode,
     _data: tempfile::TempDir,
 }
 
-impl Node {
+impl NodeWithLimits {
     async fn start(change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-        let mut config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
+        let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         change(&mut config);
         let running = RunningNode::start(config);
         http::wait_ready(client).await;
-        Self { client, admin, _running: running, _data: data }
+        Self { connect_client: client, admin, _running: running, _data: data }
     }
 
-    async fn websocket(&self) -> Client {
-        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client);
-        let tcp = TcpStream::connect(self.client).await.expect("accepted");
+    async fn open_websocket(&self) -> WebSocket {
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.connect_client);
+        let tcp = TcpStream::connect(self.connect_client).await.expect("accepted");
         let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
         assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
         ws
     }
 
-    async fn client(&self) -> Client {
-        let mut ws = self.websocket().await;
-        connect(&mut ws, "").await;
+    async fn connect_client(&self) -> WebSocket {
+        let mut ws = self.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
         ws
     }
 
@@ -72,7 +72,7 @@ impl Node {
 }
 
 /// Sends the same event `count` times at once, and returns the acks.
-async fn flood(ws: &mut Client, count: usize) -> Vec<Value> {
+async fn flood_events(ws: &mut WebSocket, count: usize) -> Vec<Value> {
     for n in 0..count {
         ws.feed(Message::text(format!("42{n}[\"rooms\"]"))).await.unwrap();
     }
@@ -89,16 +89,16 @@ async fn flood(ws: &mut Client, count: usize) -> Vec<Value> {
 }
 
 /// Waits for a packet that contains `word`.
-async fn wait_for_text(ws: &mut Client, word: &str) {
+async fn wait_for_text(ws: &mut WebSocket, word: &str) {
     while !next_text(ws).await.expect("admitted after waiting").contains(word) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn event_flood_is_throttled_and_then_rate_limited() {
-    let node = Node::start(|config| config.limits.events = 100).await;
-    let (mut loud, mut quiet) = (node.client().await, node.client().await);
+    let node = NodeWithLimits::start(|config| config.limits.events = 100).await;
+    let (mut loud, mut quiet) = (node.connect_client().await, node.connect_client().await);
     let began = Instant::now();
-    let acks = flood(&mut loud, 1800).await;
+    let acks = flood_events(&mut loud, 1800).await;
     assert!(began.elapsed() > Duration::from_secs(2), "500 at once, then 400 a second: {:?}", began.elapsed());
     let (ok, refused): (Vec<Value>, Vec<Value>) = acks.into_iter().partition(|response| response["ok"] == true);
     assert!(ok.len() >= 1000 && !refused.is_empty(), "{} and {}", ok.len(), refused.len());
@@ -109,35 +109,35 @@ async fn event_flood_is_throttled_and_then_rate_limited() {
     );
     assert!(node.limit_hits("events").await > 0);
     let calm = async {
-        while flood(&mut loud, 1).await[0]["ok"] != true {
+        while flood_events(&mut loud, 1).await[0]["ok"] != true {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(WAIT_TIMEOUT, calm).await.expect("it is served again once it has slowed down");
     let without_end = async {
         loop {
-            flood(&mut loud, 100).await;
+            flood_events(&mut loud, 100).await;
         }
     };
     tokio::select! {
         () = without_end => {}
-        acks = flood(&mut quiet, 1) => assert_eq!(acks[0]["ok"], true, "its neighbour is served meanwhile"),
+        acks = flood_events(&mut quiet, 1) => assert_eq!(acks[0]["ok"], true, "its neighbour is served meanwhile"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_of_events_buffered_offline_is_accepted() {
-    let node = Node::start(|_| {}).await;
-    let acks = flood(&mut node.client().await, 3000).await;
+    let node = NodeWithLimits::start(|_| {}).await;
+    let acks = flood_events(&mut node.connect_client().await, 3000).await;
     assert!(acks.iter().all(|response| response["ok"] == true));
     assert_eq!(node.limit_hits("events").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
-    let node = Node::start(|config| config.limits.bytes = 200 << 10).await;
-    let mut ws = node.client().await;
-    send(&mut ws, r#"421["join","a"]"#).await;
+    let node = NodeWithLimits::start(|config| config.limits.bytes = 200 << 10).await;
+    let mut ws = node.connect_client().await;
+    send_packet(&mut ws, r#"421["join","a"]"#).await;
     while !next_text(&mut ws).await.unwrap().starts_with("431") {}
     let (began, long) = (Instant::now(), "x".repeat(50 << 10));
     for n in 0..12 {
@@ -155,19 +155,19 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
-    let node = Node::start(|config| {
+    let node = NodeWithLimits::start(|config| {
         config.limits.history_per_user = 64 << 10;
         config.history.size = 20;
     })
     .await;
-    let mut ws = node.client().await;
+    let mut ws = node.connect_client().await;
     let text_of = "x".repeat(1 << 10);
     for room in ["a", "b", "c", "d"] {
-        send(&mut ws, &format!("420[\"join\",\"{room}\"]")).await;
+        send_packet(&mut ws, &format!("420[\"join\",\"{room}\"]")).await;
         wait_for_text(&mut ws, "430").await;
     }
     let mut send_message = async |room: &str| {
-        send(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text_of}\"}}]")).await;
+        send_packet(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text_of}\"}}]")).await;
         loop {
             let packet = next_text(&mut ws).await.expect("connected");
             if let Some(response) = packet.strip_prefix("431") {
@@ -194,9 +194,9 @@ async fn localhost_is_served_on_ipv6_too() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
         return eprintln!("this machine has no IPv6");
     }
-    let node = Node::start(|_| {}).await;
+    let node = NodeWithLimits::start(|_| {}).await;
     let (status, body) = http::try_request(
-        ([0, 0, 0, 0, 0, 0, 0, 1], node.client.port()).into(),
+        ([0, 0, 0, 0, 0, 0, 0, 1], node.connect_client.port()).into(),
         "GET",
         "/livez",
         http::LOCALHOST_HEADER,
@@ -209,9 +209,9 @@ async fn localhost_is_served_on_ipv6_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connect_rate_limit_admits_returning_clients_first() {
-    let node = Node::start(|config| config.limits.handshakes = 5).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40").await;
+    let node = NodeWithLimits::start(|config| config.limits.handshakes = 5).await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40").await;
     let reply: Value = serde_json::from_str(&next_text(&mut ws).await.unwrap()[2..]).unwrap();
     // The session of a client that leaves before its `ready` is closed at once.
     assert!(next_text(&mut ws).await.unwrap().contains("ready"));
@@ -219,12 +219,12 @@ async fn connect_rate_limit_admits_returning_clients_first() {
     let began = Instant::now();
     let mut new_clients = Vec::new();
     for _ in 0..20 {
-        let mut ws = node.websocket().await;
-        send(&mut ws, "40").await;
+        let mut ws = node.open_websocket().await;
+        send_packet(&mut ws, "40").await;
         new_clients.push(ws);
     }
-    let mut returning = node.websocket().await;
-    send(&mut returning, &format!("40{{\"pid\":{}}}", reply["pid"])).await;
+    let mut returning = node.open_websocket().await;
+    send_packet(&mut returning, &format!("40{{\"pid\":{}}}", reply["pid"])).await;
     let last = new_clients.last_mut().expect("somebody waits");
     tokio::select! {
         biased;
@@ -241,29 +241,29 @@ async fn connect_rate_limit_admits_returning_clients_first() {
 /// Balancers and operators notice a full node, and a supervisor does not restart it.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_node_is_not_ready_but_live() {
-    let node = Node::start(|config| config.limits.connections = 2).await;
-    let clients = [node.client().await, node.client().await];
+    let node = NodeWithLimits::start(|config| config.limits.connections = 2).await;
+    let clients = [node.connect_client().await, node.connect_client().await];
     let get = async |at: SocketAddr, path: &str| {
         http::try_request(at, "GET", path, http::LOCALHOST_HEADER, "").await.expect("a response")
     };
     let full = async |at| get(at, "/readyz").await == (503, "full".to_owned());
-    let both = async { while !(full(node.client).await && full(node.admin).await) {} };
+    let both = async { while !(full(node.connect_client).await && full(node.admin).await) {} };
     timeout(WAIT_TIMEOUT, both).await.expect("both ports report it");
-    assert_eq!(get(node.client, "/livez").await, (200, "live".to_owned()));
+    assert_eq!(get(node.connect_client, "/livez").await, (200, "live".to_owned()));
     let cluster: Value = serde_json::from_str(&get(node.admin, "/v1/cluster").await.1).expect("JSON");
     let [warnings, ready] = ["warnings", "ready"].map(|field| &cluster["nodes"][0][field]);
     assert!(ready == true && warnings[0].as_str().is_some_and(|why| why.contains("limits.connections")), "{cluster}");
     assert!(node.limit_hits("connections").await >= 1);
     drop(clients);
-    http::wait_ready(node.client).await;
+    http::wait_ready(node.connect_client).await;
 }
 
 const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
 /// Starts a client port behind a balancer of this machine. Each client address may have two sessions.
-async fn start_client_port(speaks_proxy: bool) -> client_port::Node {
+async fn start_client_port(speaks_proxy: bool) -> client_port::ClientPortNode {
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
-    client_port::Node::start(client::PortLimits {
+    client_port::ClientPortNode::start(client::PortLimits {
         proxies,
         address_limit: AddressLimit::new(2, Default::default()),
         ..Default::default()
@@ -271,7 +271,7 @@ async fn start_client_port(speaks_proxy: bool) -> client_port::Node {
     .await
 }
 
-async fn send_handshake(node: &client_port::Node, before: &str, address: &str) -> TcpStream {
+async fn send_handshake(node: &client_port::ClientPortNode, before: &str, address: &str) -> TcpStream {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("{before}GET {HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
     tcp.write_all(request.as_bytes()).await.unwrap();
@@ -332,8 +332,8 @@ async fn connections_are_limited_per_proxy_protocol_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unconfigured_balancer_is_not_limited_as_one_client() {
-    let places = AddressLimit::new(2, Default::default());
-    let node = client_port::Node::start(client::PortLimits { address_limit: places, ..Default::default() }).await;
+    let limit = AddressLimit::new(2, Default::default());
+    let node = client_port::ClientPortNode::start(client::PortLimits { address_limit: limit, ..Default::default() }).await;
     let mut all = Vec::new();
     for _ in 0..10 {
         let mut tcp = send_handshake(&node, "", "203.0.113.9").await;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     harness::http,
-    processes::{ProcessCluster, client::Client},
+    processes::{ProcessCluster, client::SocketIoClient},
 };
 
 /// Time for which clients stay disconnected.
@@ -45,12 +45,12 @@ const METRIC_TYPES: [(&str, &str); 30] = [
 ];
 
 /// Samples by name and labels.
-struct Scrape {
+struct MetricsScrape {
     text: String,
     samples: BTreeMap<String, f64>,
 }
 
-impl Scrape {
+impl MetricsScrape {
     async fn fetch(admin: SocketAddr) -> Self {
         let (head, text) = http::get(admin, "/metrics").await.unwrap();
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/plain; version=0.0.4"), "{head}");
@@ -71,16 +71,16 @@ impl Scrape {
     }
 }
 
-async fn scrape_all(cluster: &ProcessCluster) -> Vec<Scrape> {
+async fn scrape_all(cluster: &ProcessCluster) -> Vec<MetricsScrape> {
     let mut all = Vec::new();
     for admin in &cluster.admin_addresses {
-        all.push(Scrape::fetch(*admin).await);
+        all.push(MetricsScrape::fetch(*admin).await);
     }
     all
 }
 
 /// Reconnects the clients of a stopped node to other nodes, after `RECONNECT_DELAY`.
-async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<Client>, to: [usize; 2]) -> Vec<Client> {
+async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<SocketIoClient>, to: [usize; 2]) -> Vec<SocketIoClient> {
     for client in &clients {
         client.wait_disconnected().await;
     }
@@ -88,7 +88,7 @@ async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<Client>, to:
     let mut moved = Vec::new();
     for (n, client) in clients.into_iter().enumerate() {
         let node = to[n % 2];
-        let back = Client::connect_with_auth(cluster.clients[node], node, &json!({ "pid": client.pid })).await;
+        let back = SocketIoClient::connect_with_auth(cluster.connect_clients[node], node, &json!({ "pid": client.pid })).await;
         assert_eq!(back.sid, client.sid, "the same session");
         moved.push(back);
     }
@@ -99,7 +99,7 @@ async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<Client>, to:
 async fn every_metric_is_exported_from_the_start() {
     let cluster = ProcessCluster::start().await;
     let all = scrape_all(&cluster).await;
-    for Scrape { text, .. } in &all {
+    for MetricsScrape { text, .. } in &all {
         for (name, kind) in METRIC_TYPES {
             let help = text.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} ")));
             assert!(help.is_some_and(|help| !help.is_empty()), "{name} has no help in\n{text}");
@@ -127,7 +127,7 @@ async fn moved_clients_are_counted_on_their_new_node() {
     let mut cluster = ProcessCluster::start().await;
     let mut clients = Vec::new();
     for _ in 0..6 {
-        clients.push(Client::connect(cluster.clients[2], 2).await);
+        clients.push(SocketIoClient::connect(cluster.connect_clients[2], 2).await);
     }
     for client in &clients {
         assert_eq!(client.call("join", json!("room")).await[0]["ok"], json!(true));
@@ -159,10 +159,10 @@ async fn moved_clients_are_counted_on_their_new_node() {
     // The node of three clients is killed. Their gap begins then, and not when the node is declared down. They return
     // to a node that was up all the time: one that has just started would not know of the death yet, and would count
     // a takeover.
-    let there: Vec<Client> = clients.extract_if(.., |client| client.node == 1).collect();
+    let there: Vec<SocketIoClient> = clients.extract_if(.., |client| client.node == 1).collect();
     cluster.kill(1).await;
     let moved = reconnect_elsewhere(&cluster, there, [0, 0]).await;
-    let all = [Scrape::fetch(cluster.admin_addresses[0]).await, Scrape::fetch(cluster.admin_addresses[2]).await];
+    let all = [MetricsScrape::fetch(cluster.admin_addresses[0]).await, MetricsScrape::fetch(cluster.admin_addresses[2]).await];
     let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gaps("killed")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
     assert!(gaps.iter().all(|(count, sum)| *sum >= count * RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
@@ -170,8 +170,8 @@ async fn moved_clients_are_counted_on_their_new_node() {
 
     // No node knows that this connection is dead, so its session is taken over.
     let auth = json!({ "pid": moved[0].pid });
-    let back = Client::connect_with_auth(cluster.clients[2], 2, &auth).await;
+    let back = SocketIoClient::connect_with_auth(cluster.connect_clients[2], 2, &auth).await;
     assert_eq!(back.sid, moved[0].sid);
-    assert_eq!(Scrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").0, 1.0);
+    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").0, 1.0);
     cluster.stop().await;
 }

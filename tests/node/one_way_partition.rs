@@ -14,7 +14,7 @@ use crate::{
     fault_proxy::{LinkMode, Links},
     harness::{
         WAIT_TIMEOUT,
-        client_port::{connect, next_text, send},
+        client_port::{connect_until_ready, next_text, send_packet},
         http,
         in_process::{self, RunningNode},
         ports::reserve_addresses,
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Repeats a GET until the response satisfies `holds`, and returns its body.
-async fn get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str) -> bool) -> String {
+async fn http_get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str) -> bool) -> String {
     let polling = async {
         loop {
             if let Some((status, body)) = http::try_request(admin, "GET", path, http::LOCALHOST_HEADER, "").await
@@ -44,7 +44,7 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
         let [client, admin, peer] = three.try_into().expect("three");
         links.set_target(i, &peer.to_string());
         let name = format!("node{i}");
-        let mut config: Config = in_process::config(&name, folder.path().join(&name), [client, admin, peer]);
+        let mut config: Config = in_process::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
         (config.advertise_peer, config.join) = (Some(links.addrs[i].clone()), links.addrs.clone());
         (config.expect, config.node.isolation) = (Some(3), Duration::from_secs(6));
         running.push(RunningNode::start(config));
@@ -52,7 +52,7 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
     for three in all.chunks(3) {
         http::wait_ready(three[1]).await;
     }
-    let nodes = get_until(all[1], "/v1/nodes", |_, body| body.contains(r#""leader":true"#)).await;
+    let nodes = http_get_until(all[1], "/v1/nodes", |_, body| body.contains(r#""leader":true"#)).await;
     let nodes: Value = serde_json::from_str(&nodes).expect("JSON");
     let rows = nodes["nodes"].as_array().expect("rows");
     for (i, row) in rows.iter().enumerate() {
@@ -65,12 +65,12 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
     let tcp = TcpStream::connect(client).await.expect("accepted");
     let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
     assert!(next_text(&mut ws).await.expect("open").starts_with("0{"));
-    connect(&mut ws, "").await;
+    connect_until_ready(&mut ws, "").await;
     (0..3).filter(|other| *other != cut).for_each(|other| links.set(cut, other, LinkMode::Refuse));
-    send(&mut ws, r#"421["join","r"]"#).await;
+    send_packet(&mut ws, r#"421["join","r"]"#).await;
     let ack = next_text(&mut ws).await.expect("it is still there");
     assert!(ack.starts_with("431[") && ack.contains("unavailable"), "{ack}");
-    get_until(admin, "/readyz?verbose", |status, why| {
+    http_get_until(admin, "/readyz?verbose", |status, why| {
         status == 503 && why.starts_with("stuck: a leader is heard, but ")
     })
     .await;

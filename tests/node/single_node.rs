@@ -30,7 +30,7 @@ pub async fn wait_for_packet(socket: &mut ChatSocket, start: &str) {
 
 pub struct SingleNode {
     pub admin: SocketAddr,
-    client: SocketAddr,
+    connect_client: SocketAddr,
     running: RunningNode,
     _data: tempfile::TempDir,
 }
@@ -44,10 +44,10 @@ impl SingleNode {
     pub async fn with_config(change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-        let mut config = in_process::config("node1", data.path().join("data"), [client, admin, peer]);
+        let mut config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         change(&mut config);
         let running = RunningNode::start(config);
-        let node = Self { admin, client, running, _data: data };
+        let node = Self { admin, connect_client: client, running, _data: data };
         http::wait_ready(admin).await;
         node
     }
@@ -79,13 +79,13 @@ impl SingleNode {
     }
 
     /// A client of the chat that has joined these rooms. It stays connected until the stream is dropped.
-    pub async fn client(&self, user: &str, rooms: &[&str]) -> ChatSocket {
-        self.client_with_auth(json!({ "user": user }), rooms).await
+    pub async fn connect_client(&self, user: &str, rooms: &[&str]) -> ChatSocket {
+        self.connect_with_auth(json!({ "user": user }), rooms).await
     }
 
     /// The same, with this `auth` in the handshake.
-    pub async fn client_with_auth(&self, auth: Value, rooms: &[&str]) -> ChatSocket {
-        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client);
+    pub async fn connect_with_auth(&self, auth: Value, rooms: &[&str]) -> ChatSocket {
+        let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.connect_client);
         let (mut socket, _) = tokio_tungstenite::connect_async(url).await.expect("a connection");
         socket.send(Message::text(format!("40{auth}"))).await.expect("sent");
         wait_for_packet(&mut socket, "42[\"ready\"").await;

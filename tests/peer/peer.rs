@@ -21,22 +21,22 @@ use socketioxide_redis::{RedisAdapter, RedisAdapterCtr, drivers::redis::redis_cl
 use tokio::net::TcpListener;
 
 #[derive(Clone)]
-struct User(Arc<str>);
+struct UserName(Arc<str>);
 
 #[derive(Deserialize)]
-struct Auth {
+struct AuthPayload {
     user: String,
 }
 
 #[derive(Deserialize)]
-struct Message {
+struct ChatMessage {
     room: String,
     text: Box<RawValue>,
 }
 
-fn on_connect<A: Adapter>(socket: SocketRef<A>, auth: Auth, redis: MultiplexedConnection) {
+fn on_connect<A: Adapter>(socket: SocketRef<A>, auth: AuthPayload, redis: MultiplexedConnection) {
     socket.extensions.insert(redis);
-    socket.extensions.insert(User(auth.user.as_str().into()));
+    socket.extensions.insert(UserName(auth.user.as_str().into()));
     socket.on("join", on_join::<A>);
     socket.on("leave", on_leave::<A>);
     socket.on("message", on_message::<A>);
@@ -49,7 +49,7 @@ async fn on_join<A: Adapter>(
     Data(room): Data<String>,
     ack: AckSender<A>,
     Extension(mut redis): Extension<MultiplexedConnection>,
-    Extension(user): Extension<User>,
+    Extension(user): Extension<UserName>,
 ) {
     socket.join(room.clone());
     let done: redis::RedisResult<()> = redis.sadd(format!("members:{room}"), &*user.0).await;
@@ -61,7 +61,7 @@ async fn on_leave<A: Adapter>(
     Data(room): Data<String>,
     ack: AckSender<A>,
     Extension(mut redis): Extension<MultiplexedConnection>,
-    Extension(user): Extension<User>,
+    Extension(user): Extension<UserName>,
 ) {
     socket.leave(room.clone());
     let done: redis::RedisResult<()> = redis.srem(format!("members:{room}"), &*user.0).await;
@@ -71,9 +71,9 @@ async fn on_leave<A: Adapter>(
 async fn on_message<A: Adapter>(
     socket: SocketRef<A>,
     io: SocketIo<A>,
-    Data(message): Data<Message>,
+    Data(message): Data<ChatMessage>,
     ack: AckSender<A>,
-    Extension(user): Extension<User>,
+    Extension(user): Extension<UserName>,
 ) {
     let at = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
     let event = json!({ "room": message.room, "user": &*user.0, "text": message.text, "at": at });
@@ -92,7 +92,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let adapter = RedisAdapterCtr::new_with_redis(&client).await?;
     let (layer, io) = SocketIo::builder().with_adapter::<RedisAdapter<_>>(adapter).build_layer();
     let redis = client.get_multiplexed_async_connection().await?;
-    io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<Auth>| on_connect(socket, auth, redis.clone()))
+    io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<AuthPayload>| on_connect(socket, auth, redis.clone()))
         .await?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     // The CONNECT reply and `ready` would otherwise be 41 ms apart. moim sets this option too.

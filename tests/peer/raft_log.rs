@@ -18,8 +18,8 @@ use std::{
 
 use common::{entry, log_id, options, queue_append};
 use moim_raft::{
-    disk::log::{Log, Options},
-    raft::{Entry, LogId, Payload},
+    disk::log::{Log, WalOptions},
+    raft::{LogEntry, LogId, BatchPayload},
     wire::WireVote,
 };
 use openraft::{
@@ -68,9 +68,9 @@ struct LogContents {
 
 struct LogPair {
     dir: tempfile::TempDir,
-    options: Options,
-    ours: Log,
-    theirs: RaftLog<ReferenceTypes>,
+    options: WalOptions,
+    our_contents: Log,
+    reference_contents: RaftLog<ReferenceTypes>,
 }
 
 fn open_reference_log(dir: &Path) -> RaftLog<ReferenceTypes> {
@@ -83,43 +83,43 @@ fn open_reference_log(dir: &Path) -> RaftLog<ReferenceTypes> {
 }
 
 impl LogPair {
-    fn new(options: Options) -> Self {
+    fn new(options: WalOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("theirs")).unwrap();
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
         let theirs = open_reference_log(&dir.path().join("theirs"));
-        Self { dir, options, ours, theirs }
+        Self { dir, options, our_contents: ours, reference_contents: theirs }
     }
 
     async fn vote(&mut self, term: u64) {
         let vote = WireVote { term, node: 1, committed: true }.into();
-        self.ours.save_vote(&vote).await.unwrap();
-        self.theirs.save_vote((term, 1)).unwrap();
+        self.our_contents.save_vote(&vote).await.unwrap();
+        self.reference_contents.save_vote((term, 1)).unwrap();
     }
 
     async fn append(&mut self, term: u64, indexes: std::ops::Range<u64>) {
-        queue_append(&mut self.ours, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
+        queue_append(&mut self.our_contents, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
         let pair = |index| ((term, index), payload_text(entry(term, index)));
-        self.theirs.append(indexes.map(pair)).unwrap();
+        self.reference_contents.append(indexes.map(pair)).unwrap();
     }
 
     async fn truncate(&mut self, next: u64, last: Option<TermAndIndex>) {
-        self.ours.truncate_after(last.map(|(term, index)| log_id(term, index))).await.unwrap();
-        self.theirs.truncate(next).unwrap();
+        self.our_contents.truncate_after(last.map(|(term, index)| log_id(term, index))).await.unwrap();
+        self.reference_contents.truncate(next).unwrap();
     }
 
     async fn purge(&mut self, upto: TermAndIndex) {
-        self.ours.purge(log_id(upto.0, upto.1)).await.unwrap();
-        self.theirs.purge(upto).unwrap();
+        self.our_contents.purge(log_id(upto.0, upto.1)).await.unwrap();
+        self.reference_contents.purge(upto).unwrap();
     }
 
     async fn commit(&mut self, upto: TermAndIndex) {
-        self.ours.save_committed(Some(log_id(upto.0, upto.1))).await.unwrap();
-        self.theirs.commit(upto).unwrap();
+        self.our_contents.save_committed(Some(log_id(upto.0, upto.1))).await.unwrap();
+        self.reference_contents.commit(upto).unwrap();
     }
 
     async fn reopen(self) -> Self {
-        let Self { dir, options, ours, mut theirs } = self;
+        let Self { dir, options, our_contents: ours, reference_contents: mut theirs } = self;
         ours.close().await.unwrap();
         drop(ours);
         let (flushed, done) = sync_channel(1);
@@ -128,27 +128,27 @@ impl LogPair {
         drop(theirs);
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
         let theirs = open_reference_log(&dir.path().join("theirs"));
-        Self { dir, options, ours, theirs }
+        Self { dir, options, our_contents: ours, reference_contents: theirs }
     }
 
-    async fn ours(&mut self) -> LogContents {
-        let state = self.ours.get_log_state().await.unwrap();
-        let entries = self.ours.try_get_log_entries(..).await.unwrap();
+    async fn our_contents(&mut self) -> LogContents {
+        let state = self.our_contents.get_log_state().await.unwrap();
+        let entries = self.our_contents.try_get_log_entries(..).await.unwrap();
         LogContents {
             entries: entries.into_iter().map(|entry| (term_and_index(entry.log_id), payload_text(entry))).collect(),
             last: state.last_log_id.map(term_and_index),
             purged: state.last_purged_log_id.map(term_and_index),
-            committed: self.ours.read_committed().await.unwrap().map(term_and_index),
-            vote: self.ours.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
+            committed: self.our_contents.read_committed().await.unwrap().map(term_and_index),
+            vote: self.our_contents.read_vote().await.unwrap().map(|vote| vote.leader_id.term),
         }
     }
 
-    fn theirs(&self) -> LogContents {
-        let state = self.theirs.log_state();
+    fn reference_contents(&self) -> LogContents {
+        let state = self.reference_contents.log_state();
         let first = state.purged().map_or(0, |id| id.1 + 1);
         let end = state.last().map_or(0, |id| id.1 + 1);
         let entries =
-            if first < end { self.theirs.read(first, end).collect::<Result<_, _>>().unwrap() } else { vec![] };
+            if first < end { self.reference_contents.read(first, end).collect::<Result<_, _>>().unwrap() } else { vec![] };
         LogContents {
             entries,
             last: state.last().copied(),
@@ -163,9 +163,9 @@ fn term_and_index(id: LogId) -> TermAndIndex {
     (id.leader_id.term, id.index)
 }
 
-fn payload_text(entry: Entry) -> String {
+fn payload_text(entry: LogEntry) -> String {
     match entry.payload {
-        EntryPayload::Normal(Payload(bytes)) => String::from_utf8(bytes.to_vec()).unwrap(),
+        EntryPayload::Normal(BatchPayload(bytes)) => String::from_utf8(bytes.to_vec()).unwrap(),
         other => panic!("{other:?} was never written"),
     }
 }
@@ -184,10 +184,10 @@ async fn compare_logs(seed: u64) {
     let mut rng = SeededRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let cache_bytes = [0, 700, 1 << 20][rng.below(3) as usize];
     let segment_bytes = [1, 300, 3000][rng.below(3) as usize];
-    let mut pair = LogPair::new(Options { cache_bytes, ..options(segment_bytes) });
+    let mut pair = LogPair::new(WalOptions { cache_bytes, ..options(segment_bytes) });
     let mut term = 1;
     for step in 0..STEPS_PER_SEED {
-        let state = pair.theirs();
+        let state = pair.reference_contents();
         let next = state.last.map_or(0, |last| last.1 + 1);
         let committed = state.committed.map_or(0, |id| id.1 + 1).max(state.purged.map_or(0, |id| id.1 + 1));
         let at = |index: u64| state.entries.iter().map(|(id, _)| *id).find(|id| id.1 == index).or(state.purged);
@@ -227,10 +227,10 @@ async fn compare_logs(seed: u64) {
                 pair.append(term, next..next + count).await;
             }
         }
-        assert_eq!(pair.ours().await, pair.theirs(), "MOIM_TEST_SEED={seed}, step {step}");
+        assert_eq!(pair.our_contents().await, pair.reference_contents(), "MOIM_TEST_SEED={seed}, step {step}");
     }
     pair = pair.reopen().await;
-    assert_eq!(pair.ours().await, pair.theirs(), "MOIM_TEST_SEED={seed}, at the end");
+    assert_eq!(pair.our_contents().await, pair.reference_contents(), "MOIM_TEST_SEED={seed}, at the end");
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::harness::{
-    binary::{holds_within, moim_command, run_to_exit},
+    binary::{becomes_true_within, moim_command, run_to_exit},
     ports,
 };
 
@@ -352,7 +352,7 @@ fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
     dev.signal("-9", &before[1]);
     dev.signal("-TERM", &before[2]);
     assert!(
-        holds_within(20, || {
+        becomes_true_within(20, || {
             let now = dev.pids();
             now[1] != before[1] && now[2] != before[2] && (0..=3).all(|node| dev.is_ready(node))
         }),
@@ -363,7 +363,7 @@ fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
     assert_eq!(after[0], before[0], "and nobody else was touched");
     dev.signal("-TERM", &dev.process.id().to_string());
     let mut code = None;
-    assert!(holds_within(15, || {
+    assert!(becomes_true_within(15, || {
         code = dev.process.try_wait().expect("a child");
         code.is_some()
     }));
@@ -377,7 +377,7 @@ fn dev_nodes_exit_when_dev_gets_sigkill() {
     let mut dev = DevCluster::start(base_port());
     let nodes = dev.pids();
     dev.process.kill().expect("it runs");
-    assert!(holds_within(15, || nodes.iter().all(|pid| has_exited(pid))), "no node outlives its parent");
+    assert!(becomes_true_within(15, || nodes.iter().all(|pid| has_exited(pid))), "no node outlives its parent");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::harness::{WAIT_TIMEOUT, binary::holds_within, ports};
+use crate::harness::{WAIT_TIMEOUT, binary::becomes_true_within, ports};
 
 /// A file system of 16 MiB in memory, unmounted when dropped.
 struct SmallDisk(TempDir);
@@ -60,7 +60,7 @@ impl Drop for SmallDisk {
     }
 }
 
-struct Node {
+struct SmallDiskNode {
     child: Child,
     admin: SocketAddr,
 }
@@ -80,7 +80,7 @@ fn spawn_node(program: &mut Command, data: &Path, admin: SocketAddr) -> Child {
         .unwrap()
 }
 
-impl Node {
+impl SmallDiskNode {
     fn start(disk: &SmallDisk) -> Self {
         let admin = ports::reserve_address();
         let child = spawn_node(&mut Command::new(env!("CARGO_BIN_EXE_moim")), &disk.0.path().join("data"), admin);
@@ -129,7 +129,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for SmallDiskNode {
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
@@ -138,7 +138,7 @@ impl Drop for Node {
 
 /// Waits until a process has ended. One that does not end in time is killed.
 fn wait_or_kill(child: &mut Child) -> ExitStatus {
-    if !holds_within(WAIT_TIMEOUT.as_secs(), || child.try_wait().unwrap().is_some()) {
+    if !becomes_true_within(WAIT_TIMEOUT.as_secs(), || child.try_wait().unwrap().is_some()) {
         child.kill().unwrap();
     }
     child.wait().unwrap()
@@ -153,7 +153,7 @@ fn read_stderr(child: &mut Child) -> String {
 #[test]
 fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let Some(disk) = SmallDisk::mount() else { return };
-    let mut node = Node::start(&disk);
+    let mut node = SmallDiskNode::start(&disk);
     node.wait_for_readiness("200 OK");
     disk.fill(83);
     node.wait_for_response("/v1/cluster", "more than 80 % full (disk.warn): make room");
@@ -166,10 +166,10 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
 
     // The node still starts with no byte left, because it uses its reserve.
     let reserve = disk.0.path().join("data/reserve");
-    assert!(holds_within(WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
+    assert!(becomes_true_within(WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
     node.kill();
     disk.fill(200);
-    let mut node = Node::start(&disk);
+    let mut node = SmallDiskNode::start(&disk);
     // The reserve is a quarter of this small disk. Once it is released there is free space again for a moment.
     node.wait_for_readiness("200 OK");
     assert!(!reserve.exists());
@@ -181,20 +181,20 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     // otherwise.
     disk.remove_filler();
     disk.fill(200);
-    let mut node = Node::start(&disk);
+    let mut node = SmallDiskNode::start(&disk);
     let mut response = String::new();
     let has_reacted = || {
         response = node.get("/readyz?verbose").unwrap_or_default();
         response.contains("make room") || node.child.try_wait().unwrap().is_some()
     };
-    assert!(holds_within(WAIT_TIMEOUT.as_secs(), has_reacted), "{response}");
+    assert!(becomes_true_within(WAIT_TIMEOUT.as_secs(), has_reacted), "{response}");
     if let Some(status) = node.child.try_wait().unwrap() {
         let why = read_stderr(&mut node.child);
         assert!(!status.success() && why.contains("No space left"), "{status}: {why}");
     }
     node.kill();
     disk.remove_filler();
-    let mut node = Node::start(&disk);
+    let mut node = SmallDiskNode::start(&disk);
     node.wait_for_readiness("200 OK");
 }
 

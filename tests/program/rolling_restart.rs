@@ -39,7 +39,7 @@ struct MockCluster {
     output_closed: bool,
 }
 
-type SharedMock = Arc<Mutex<MockCluster>>;
+type SharedMockCluster = Arc<Mutex<MockCluster>>;
 
 impl MockCluster {
     fn node_status(&self, name: &str) -> Value {
@@ -58,13 +58,13 @@ impl MockCluster {
     }
 }
 
-async fn get_cluster(State(mock): State<SharedMock>) -> Json<Value> {
+async fn get_cluster(State(mock): State<SharedMockCluster>) -> Json<Value> {
     let mock = mock.lock().await;
     let nodes = ["a", "b", "c"].map(|name| mock.node_status(name));
     Json(json!({ "term": 1, "applied": 9, "level": 2, "nodes": nodes }))
 }
 
-async fn post_drain(State(mock): State<SharedMock>, Path(name): Path<String>) -> (StatusCode, Json<Value>) {
+async fn post_drain(State(mock): State<SharedMockCluster>, Path(name): Path<String>) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
     if mock.refuses_requests {
         let error = json!({ "error": { "code": "drain_refused", "message": "node b is draining" } });
@@ -74,7 +74,7 @@ async fn post_drain(State(mock): State<SharedMock>, Path(name): Path<String>) ->
     (StatusCode::OK, Json(json!({})))
 }
 
-async fn post_upgrade(State(mock): State<SharedMock>, Path(name): Path<String>) -> (StatusCode, Json<Value>) {
+async fn post_upgrade(State(mock): State<SharedMockCluster>, Path(name): Path<String>) -> (StatusCode, Json<Value>) {
     let mut mock = mock.lock().await;
     let refused = |code, why| (StatusCode::CONFLICT, Json(json!({ "error": { "code": code, "message": why } })));
     if mock.refuses_requests {
@@ -95,7 +95,7 @@ struct GapsQuery {
 }
 
 /// Gaps of two clients for each drain: one of 100 ms, and one of the drain's number times 1,000 ms.
-async fn get_gaps(State(mock): State<SharedMock>, Query(GapsQuery { after }): Query<GapsQuery>) -> Json<Value> {
+async fn get_gaps(State(mock): State<SharedMockCluster>, Query(GapsQuery { after }): Query<GapsQuery>) -> Json<Value> {
     let mock = mock.lock().await;
     let position = mock.drained.len();
     let gaps: Vec<Value> = (after + 1..=position)
@@ -105,7 +105,7 @@ async fn get_gaps(State(mock): State<SharedMock>, Query(GapsQuery { after }): Qu
     Json(json!({ "position": position, "applied": 0, "resumed": resumed, "fresh": 0, "gaps": gaps }))
 }
 
-struct RunOutcome {
+struct RestartOutcome {
     code: Option<i32>,
     stdout: String,
     stderr: String,
@@ -114,7 +114,7 @@ struct RunOutcome {
     upgraded: Vec<String>,
 }
 
-async fn run_rolling_restart(change: impl FnOnce(&mut MockCluster)) -> RunOutcome {
+async fn run_rolling_restart(change: impl FnOnce(&mut MockCluster)) -> RestartOutcome {
     let folder = tempfile::tempdir().expect("a folder");
     let mut mock = MockCluster {
         leader: "a",
@@ -168,7 +168,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockCluster)) -> RunOutcom
         .expect("the binary runs");
     let order = std::fs::read_to_string(folder.path().join("order")).unwrap_or_default();
     let mock = shared.lock().await;
-    RunOutcome {
+    RestartOutcome {
         code: output.status.code(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

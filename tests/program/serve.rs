@@ -16,7 +16,7 @@ use std::{
 
 use crate::harness::{
     WAIT_TIMEOUT,
-    binary::{holds_within, moim_command, run_to_exit},
+    binary::{becomes_true_within, moim_command, run_to_exit},
     ports,
 };
 
@@ -191,7 +191,7 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), 0);
 
     let mut node = serve_as_nobody(folder.path(), &better).stderr(Stdio::null()).spawn().expect("the binary runs");
-    assert!(holds_within(20, || data.join("n1.cluster").exists()), "as it says");
+    assert!(becomes_true_within(20, || data.join("n1.cluster").exists()), "as it says");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("its owner may");
@@ -211,7 +211,7 @@ fn writable_volume_of_another_user_is_accepted() {
     chown(&data, None, Some(NOBODY_UID)).expect("root may");
     std::fs::set_permissions(&data, Permissions::from_mode(0o2775)).expect("its owner may");
     let mut node = serve_as_nobody(folder.path(), &data).stderr(Stdio::null()).spawn().expect("the binary runs");
-    assert!(holds_within(20, || data.join("identity").exists()), "the node starts there");
+    assert!(becomes_true_within(20, || data.join("identity").exists()), "the node starts there");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
     assert_eq!(data.metadata().expect("it is there").permissions().mode() & 0o7777, 0o2775);
@@ -276,13 +276,13 @@ fn unwritable_log_only_loses_its_lines() {
             exchanged.is_ok() && response.starts_with("HTTP/1.1 200 ")
         };
         // Each request writes to the log, more than a pipe holds.
-        assert!(holds_within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
+        assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
         let pid = node.id().to_string();
         let signal = |name| Command::new("kill").args([name, pid.as_str()]).status().expect("kill runs");
         assert!(signal("-HUP").success());
         assert!(ready(), "case {nth}: SIGHUP ends nothing");
         assert!(signal("-TERM").success());
-        assert!(holds_within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
+        assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
         assert_eq!(node.wait().expect("it has ended").code(), Some(0), "case {nth}");
         drop(unread);
     }

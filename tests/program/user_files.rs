@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::each_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const RAW_READERS: [&str; 11] = [
+const RAW_READER_PATHS: [&str; 11] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
@@ -23,9 +23,9 @@ const RAW_READERS: [&str; 11] = [
 ];
 
 /// A form that a text may have in a file, and the function that gives it that form.
-type FileForm = (&'static str, fn(&str) -> Vec<u8>);
+type FileVariant = (&'static str, fn(&str) -> Vec<u8>);
 
-const ENCODINGS: [FileForm; 4] = [
+const ENCODING_VARIANTS: [FileVariant; 4] = [
     ("clean", |text| text.into()),
     ("a byte-order mark", |text| format!("\u{feff}{text}").into()),
     ("line ends of Windows", |text| text.replace('\n', "\r\n").into()),
@@ -33,12 +33,12 @@ const ENCODINGS: [FileForm; 4] = [
         format!("\u{feff}{text}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()
     }),
 ];
-const PEM_FORMS: [FileForm; 3] = [
+const PEM_VARIANTS: [FileVariant; 3] = [
     ("line ends as text, in quotes", |text| format!("\"{}\"\n", text.replace('\n', "\\n")).into()),
     ("a block of YAML", |text| format!("file: |\n  {}", text.replace('\n', "\n  ")).into()),
     ("one line", |text| text.replace('\n', " ").into()),
 ];
-const SECRET_FORMS: [FileForm; 3] = [
+const SECRET_VARIANTS: [FileVariant; 3] = [
     ("quotes", |text| format!("\"{}\"\n", text.trim()).into()),
     ("a name before it", |text| format!("SECRET={text}").into()),
     ("a comment before it", |text| format!("# of the chat\n{text}").into()),
@@ -55,16 +55,16 @@ fn every_setting_accepts_its_file_in_each_form() {
     let (key, public, secret) = (key.serialize_pem(), key.public_key_pem(), "5ec4e7".repeat(8) + "\n");
     let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
     let files = [
-        ("tls.cert", &certificate, &PEM_FORMS[..]),
-        ("tls.key", &key, &PEM_FORMS),
-        ("admin-tls.cert", &certificate, &PEM_FORMS),
-        ("admin-tls.key", &key, &PEM_FORMS),
-        ("peer-tls.cert", &certificate, &PEM_FORMS),
-        ("peer-tls.key", &key, &PEM_FORMS),
-        ("peer-tls.ca", &authority, &PEM_FORMS),
-        ("jwt.keys", &public, &PEM_FORMS),
-        ("jwt.keys", &secret, &SECRET_FORMS),
-        ("cluster-secret-file", &secret, &SECRET_FORMS),
+        ("tls.cert", &certificate, &PEM_VARIANTS[..]),
+        ("tls.key", &key, &PEM_VARIANTS),
+        ("admin-tls.cert", &certificate, &PEM_VARIANTS),
+        ("admin-tls.key", &key, &PEM_VARIANTS),
+        ("peer-tls.cert", &certificate, &PEM_VARIANTS),
+        ("peer-tls.key", &key, &PEM_VARIANTS),
+        ("peer-tls.ca", &authority, &PEM_VARIANTS),
+        ("jwt.keys", &public, &PEM_VARIANTS),
+        ("jwt.keys", &secret, &SECRET_VARIANTS),
+        ("cluster-secret-file", &secret, &SECRET_VARIANTS),
         ("admin-tokens-file", &operator, &[]),
     ];
     let path = |name: &str| folder.path().join(name);
@@ -79,12 +79,12 @@ fn every_setting_accepts_its_file_in_each_form() {
         let config = Settings::default().open(&path("moim.toml")).and_then(Settings::finish)?;
         node::check_config(&config)
     };
-    for (form, write) in ENCODINGS {
+    for (form, write) in ENCODING_VARIANTS {
         fs::write(path("moim.toml"), write(&settings)).unwrap();
         assert_eq!(check(), Ok(()), "the settings with {form}");
     }
     for (name, clean, forms) in files {
-        for (form, write) in ENCODINGS.iter().chain(forms) {
+        for (form, write) in ENCODING_VARIANTS.iter().chain(forms) {
             fs::write(path(name), write(clean)).unwrap();
             assert_eq!(check(), Ok(()), "{name} with {form}");
         }
@@ -105,7 +105,7 @@ fn user_files_have_a_single_reader() {
             let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let reads = ["fs::read(", "fs::read_to_string(", "File::open(", "pem_file_iter(", "from_pem_file("];
             let is_exempt =
-                RAW_READERS.iter().any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
+                RAW_READER_PATHS.iter().any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
             if !is_exempt && reads.iter().any(|read| text.contains(read)) {
                 wrong.push(path.display().to_string());
             }

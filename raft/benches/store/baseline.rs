@@ -18,13 +18,13 @@ const PAYLOAD_BYTES: usize = 200;
 
 /// Microseconds per call, and calls per second.
 #[derive(Clone, Copy)]
-pub struct Baseline {
+pub struct BaselineTiming {
     pub p50: f64,
     pub p99: f64,
     pub rate: f64,
 }
 
-impl Baseline {
+impl BaselineTiming {
     /// Repeats a call for this long.
     fn measure(time: Duration, mut once: impl FnMut()) -> Self {
         let (begun, mut took) = (Instant::now(), Vec::new());
@@ -40,12 +40,12 @@ impl Baseline {
 }
 
 /// Appends to a file and syncs it, again and again.
-pub fn measure_sync(dir: &Path, time: Duration) -> Baseline {
+pub fn measure_sync(dir: &Path, time: Duration) -> BaselineTiming {
     measure_file_sync(&dir.join("sync"), time)
 }
 
 /// Like `measure_sync`, while two other threads sync on the same disk, as with three nodes on one machine.
-pub fn measure_concurrent_sync(dir: &Path, time: Duration) -> Baseline {
+pub fn measure_concurrent_sync(dir: &Path, time: Duration) -> BaselineTiming {
     std::thread::scope(|others| {
         for name in ["sync-2", "sync-3"] {
             others.spawn(move || measure_file_sync(&dir.join(name), time));
@@ -54,10 +54,10 @@ pub fn measure_concurrent_sync(dir: &Path, time: Duration) -> Baseline {
     })
 }
 
-fn measure_file_sync(path: &Path, time: Duration) -> Baseline {
+fn measure_file_sync(path: &Path, time: Duration) -> BaselineTiming {
     let file = OpenOptions::new().create(true).write(true).truncate(true).open(path).expect("a file");
     let mut offset = 0;
-    let raw = Baseline::measure(time, || {
+    let raw = BaselineTiming::measure(time, || {
         file.write_all_at(&[7; PAYLOAD_BYTES], offset).and_then(|()| file.sync_data()).expect("the disk works");
         offset += PAYLOAD_BYTES as u64;
     });
@@ -68,7 +68,7 @@ fn measure_file_sync(path: &Path, time: Duration) -> Baseline {
 /// Sends a message and waits for the response, over a connection that takes `delay` in each direction. Both threads
 /// block, and each has its own core: on a shared one this would measure the switch between them, which is a tenth of
 /// what a peer costs.
-pub fn measure_round_trip(time: Duration, delay: Duration) -> Baseline {
+pub fn measure_round_trip(time: Duration, delay: Duration) -> BaselineTiming {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = delayed_link::start_delay_proxy(listener.local_addr().expect("bound").to_string(), delay);
     let mut client = TcpStream::connect(address).expect("it listens");
@@ -83,7 +83,7 @@ pub fn measure_round_trip(time: Duration, delay: Duration) -> Baseline {
         let requester = threads.spawn(move || {
             pin_to_core(0);
             let mut bytes = [0; PAYLOAD_BYTES];
-            Baseline::measure(time, || {
+            BaselineTiming::measure(time, || {
                 client.write_all(&bytes).and_then(|()| client.read_exact(&mut bytes)).expect("the echo responds");
             })
         });

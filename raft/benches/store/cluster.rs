@@ -13,15 +13,15 @@ use tempfile::TempDir;
 
 use crate::{
     delayed_link,
-    node::{DATA_VARIABLE, LISTEN_VARIABLE, SECRET_VARIABLE},
+    node::{DATA_DIR_VAR, LISTEN_ADDR_VAR, CLUSTER_SECRET_VAR},
 };
 
 /// Timeout of each wait. Nothing here takes that long, even on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Ticks per second in the kernel's process accounting, on every Linux.
-const TICKS_PER_SECOND: f64 = 100.0;
+const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
-pub struct Cluster {
+pub struct BenchCluster {
     dir: TempDir,
     /// Address at which each node listens, and the one that the others use.
     listen: Vec<String>,
@@ -42,7 +42,7 @@ struct StoreProcess {
 /// The numbers in a node's response, by name.
 pub type NodeResponse = HashMap<String, f64>;
 
-impl Cluster {
+impl BenchCluster {
     /// Starts the nodes and waits until all have started and one leads. The data is below cargo's target folder,
     /// because `/tmp` may not be on a disk.
     pub fn start(size: usize) -> Self {
@@ -86,7 +86,7 @@ impl Cluster {
 
     fn spawn(&self, i: usize, listen: &str) -> StoreProcess {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.env(DATA_VARIABLE, self.data_dir(i)).env(LISTEN_VARIABLE, listen).env(SECRET_VARIABLE, self.secret);
+        command.env(DATA_DIR_VAR, self.data_dir(i)).env(LISTEN_ADDR_VAR, listen).env(CLUSTER_SECRET_VAR, self.secret);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a child starts");
         let (input, output) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
         StoreProcess { child, input, output: BufReader::new(output) }
@@ -247,5 +247,5 @@ fn read_cpu_seconds(file: &Path) -> f64 {
     // The name of the command is in parentheses and may contain anything. `utime` and `stime` are fields 12 and 13
     // after it.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SECOND
+    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / CPU_TICKS_PER_SECOND
 }

@@ -15,9 +15,9 @@ const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for etcd to settle after its election.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Length of a value in characters of base 64, about 160 bytes.
-const VALUE_LENGTH: usize = 212;
+const VALUE_BASE64_CHARS: usize = 212;
 
-pub struct Etcd {
+pub struct EtcdCluster {
     nodes: Vec<EtcdNode>,
 }
 
@@ -33,7 +33,7 @@ pub struct PutStats {
     pub p99_ms: f64,
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Starts the nodes. `None` if etcd is not installed.
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
         let ports: Vec<(String, String)> = (0..size).map(|_| (free_address(), free_address())).collect();
@@ -62,14 +62,14 @@ impl Etcd {
         let leader = self.leader();
         let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
         let client = |nth: usize| {
-            let mut connection = Connection::open(leader);
+            let mut connection = EtcdConnection::open(leader);
             let mut took = Vec::new();
             for i in 0.. {
                 let begun = Instant::now();
                 if begun >= until {
                     break;
                 }
-                let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(VALUE_LENGTH));
+                let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(VALUE_BASE64_CHARS));
                 connection.post("/v3/kv/put", &put);
                 if begun >= from && Instant::now() <= until {
                     took.push(begun.elapsed().as_secs_f64() * 1e3);
@@ -93,7 +93,7 @@ impl Etcd {
             sleep(SETTLE_DELAY);
             let leads = |node: &&EtcdNode| {
                 let Ok(stream) = TcpStream::connect(&node.client) else { return false };
-                let status = Connection(BufReader::new(stream)).post("/v3/maintenance/status", "{}");
+                let status = EtcdConnection(BufReader::new(stream)).post("/v3/maintenance/status", "{}");
                 let field = |name: &str| status.split(&format!(r#""{name}":""#)).nth(1)?.split('"').next();
                 field("leader").is_some() && field("leader") == field("member_id")
             };
@@ -112,9 +112,9 @@ impl Drop for EtcdNode {
 }
 
 /// A connection with one request at a time.
-struct Connection(BufReader<TcpStream>);
+struct EtcdConnection(BufReader<TcpStream>);
 
-impl Connection {
+impl EtcdConnection {
     fn open(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("etcd listens");
         stream.set_nodelay(true).expect("a TCP option");

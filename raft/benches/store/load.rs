@@ -15,7 +15,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 /// Number of concurrent calls while sessions are opened and resumed.
 const CONCURRENT_CALLS: u64 = 512;
 /// Number of losses in one command, as when many transports end at once.
-const LOST_BATCH: usize = 1000;
+const LOST_SESSIONS_PER_COMMAND: usize = 1000;
 /// Number of rooms. Each user joins them in a different order.
 const ROOM_COUNT: u64 = 5000;
 /// Delay before a write that was not accepted is retried.
@@ -52,15 +52,15 @@ pub async fn open_sessions(store: &Store, sessions: Range<u64>) -> String {
 
 /// Resumes the sessions for the first time.
 pub async fn resume_sessions(store: &Store, sessions: Range<u64>) -> String {
-    let command = |i| Command::Resume { read: session_epoch(i), ns: ns(), user: user(i), pid: pid(i) };
+    let command = |i| Command::Resume { read: nth_epoch(i), ns: bench_ns(), user: nth_user(i), pid: nth_pid(i) };
     propose_for_each(store, sessions, command).await
 }
 
 /// Records that the sessions have lost their transports.
 pub async fn lose_sessions(store: &Store, sessions: Range<u64>) -> String {
     let begun = Instant::now();
-    let all: Vec<SessionEpoch> = sessions.map(session_epoch).collect();
-    for slice in all.chunks(LOST_BATCH) {
+    let all: Vec<SessionEpoch> = sessions.map(nth_epoch).collect();
+    for slice in all.chunks(LOST_SESSIONS_PER_COMMAND) {
         propose_with_retry(store, Command::Lost(slice.to_vec())).await;
     }
     format!("ms={} failed=0", begun.elapsed().as_millis())
@@ -149,19 +149,19 @@ async fn join_rooms(store: Store, users: Vec<u64>, from: Instant, until: Instant
 }
 
 /// A client that writes without a pause, retries writes that were not accepted, and records its longest wait.
-pub struct GapWriter {
+pub struct WriteGapProbe {
     stop: oneshot::Sender<()>,
     done: oneshot::Receiver<String>,
 }
 
-impl GapWriter {
+impl WriteGapProbe {
     pub fn start(store: Store, session: u64) -> Self {
         let ((stop, mut stopped), (result, done)) = (oneshot::channel(), oneshot::channel());
         tokio::spawn(async move {
             let (mut written, mut gap, mut last) = (0_u64, Duration::ZERO, Instant::now());
             while stopped.try_recv().is_err() {
                 // Joining a room again counts as a write, and is idempotent.
-                let command = Command::Join { by: session_epoch(session), room: room(session) };
+                let command = Command::Join { by: nth_epoch(session), room: nth_room(session) };
                 match store.execute(command).await {
                     Ok(_) => {
                         gap = gap.max(last.elapsed());
@@ -183,35 +183,35 @@ impl GapWriter {
 }
 
 pub fn open_command(i: u64) -> Command {
-    Command::Open { sid: sid(i), ns: ns(), user: user(i), guest: false, pid: pid(i) }
+    Command::Open { sid: nth_sid(i), ns: bench_ns(), user: nth_user(i), guest: false, pid: nth_pid(i) }
 }
 
 /// The `round`-th join of a user, which is to a different room each time.
 pub fn join_command(user: u64, round: u64) -> Command {
-    Command::Join { by: session_epoch(user), room: room(user + round * 613) }
+    Command::Join { by: nth_epoch(user), room: nth_room(user + round * 613) }
 }
 
-fn ns() -> Namespace {
+fn bench_ns() -> Namespace {
     Namespace::new("/").expect("a name")
 }
 
-fn user(i: u64) -> User {
+fn nth_user(i: u64) -> User {
     User::new(format!("user-{i:07}")).expect("a name")
 }
 
-fn room(i: u64) -> Room {
+fn nth_room(i: u64) -> Room {
     Room::new(format!("room-{}", i % ROOM_COUNT)).expect("a name")
 }
 
-fn session_epoch(i: u64) -> SessionEpoch {
-    SessionEpoch { sid: sid(i), generation: 1 }
+fn nth_epoch(i: u64) -> SessionEpoch {
+    SessionEpoch { sid: nth_sid(i), generation: 1 }
 }
 
-fn sid(i: u64) -> Sid {
+fn nth_sid(i: u64) -> Sid {
     Sid::parse(&format!("{i:020}")).expect("20 digits")
 }
 
-fn pid(i: u64) -> [u8; 32] {
+fn nth_pid(i: u64) -> [u8; 32] {
     let mut pid = [0; 32];
     pid[..8].copy_from_slice(&i.to_le_bytes());
     pid

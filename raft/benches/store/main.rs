@@ -23,12 +23,12 @@ mod single_thread;
 
 use std::{path::Path, thread::sleep, time::Duration};
 
-use baseline::Baseline;
-use cluster::Cluster;
-use etcd::Etcd;
+use baseline::BaselineTiming;
+use cluster::BenchCluster;
+use etcd::EtcdCluster;
 use report::{
-    Bound::{AtLeast, Below},
-    Row,
+    FigureBound::{AtLeast, Below},
+    ReportRow,
 };
 
 /// Number of proposers in the rows with many.
@@ -41,23 +41,23 @@ const SESSION_COUNT: u64 = 8192;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
-    if let Some(data) = std::env::var_os(node::DATA_VARIABLE) {
+    if let Some(data) = std::env::var_os(node::DATA_DIR_VAR) {
         return node::main(data.into());
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has = |name: &str| arguments.iter().any(|a| a == name);
-    let mut bench = Bench { quick: has("--quick"), json: has("--json"), limit_missed: false };
-    type MeasureFn = fn(&mut Bench);
+    let mut bench = StoreBench { quick: has("--quick"), json: has("--json"), limit_missed: false };
+    type MeasureFn = fn(&mut StoreBench);
     let rows: [(&str, MeasureFn); 9] = [
-        ("alone", Bench::measure_single_thread),
-        ("one", Bench::measure_one_proposer),
-        ("far", Bench::measure_delayed_links),
-        ("encrypted", Bench::measure_encryption),
-        ("join", Bench::measure_joins),
-        ("session", Bench::measure_sessions),
-        ("transfer", Bench::measure_transfers),
-        ("kill", Bench::measure_leader_kills),
-        ("etcd", Bench::measure_etcd),
+        ("alone", StoreBench::measure_single_thread),
+        ("one", StoreBench::measure_one_proposer),
+        ("far", StoreBench::measure_delayed_links),
+        ("encrypted", StoreBench::measure_encryption),
+        ("join", StoreBench::measure_joins),
+        ("session", StoreBench::measure_sessions),
+        ("transfer", StoreBench::measure_transfers),
+        ("kill", StoreBench::measure_leader_kills),
+        ("etcd", StoreBench::measure_etcd),
     ];
     let none = !rows.iter().any(|(name, _)| has(name));
     for (name, measure) in rows {
@@ -68,31 +68,31 @@ fn main() {
     std::process::exit(i32::from(bench.limit_missed));
 }
 
-struct Bench {
+struct StoreBench {
     quick: bool,
     json: bool,
     limit_missed: bool,
 }
 
-impl Bench {
-    fn print_row(&mut self, row: Row) {
+impl StoreBench {
+    fn print_row(&mut self, row: ReportRow) {
         self.limit_missed |= row.misses_bound();
         println!("{}", if self.json { row.to_json() } else { row.to_text() });
     }
 
-    fn rounds(&self, all: usize) -> usize {
+    fn round_count(&self, all: usize) -> usize {
         if self.quick { all.div_ceil(3) } else { all }
     }
 
-    fn duration(&self) -> Duration {
+    fn measure_duration(&self) -> Duration {
         Duration::from_secs(if self.quick { 2 } else { 6 })
     }
 
     /// Measures and prints the raw sync speed of the disk at this moment.
-    fn measure_raw_sync(&mut self) -> Baseline {
-        let raw = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.duration() / 6);
+    fn measure_raw_sync(&mut self) -> BaselineTiming {
+        let raw = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.measure_duration() / 6);
         let note = format!("p99 {:.0} us, {:.0} a second", raw.p99, raw.rate);
-        self.print_row(Row::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").note(note));
+        self.print_row(ReportRow::new("raw: append 200 B + fdatasync, p50", raw.p50, "us").with_note(note));
         raw
     }
 
@@ -100,7 +100,7 @@ impl Bench {
     fn measure_single_thread(&mut self) {
         let cost = single_thread::measure_joins(if self.quick { 1000 } else { 4000 });
         let note = format!("encoding {:.2} us, decoding {:.2} us", cost.encode, cost.decode);
-        self.print_row(Row::new("one join applied, all state in memory", cost.apply, "us").note(note));
+        self.print_row(ReportRow::new("one join applied, all state in memory", cost.apply, "us").with_note(note));
     }
 
     fn measure_one_proposer(&mut self) {
@@ -115,11 +115,11 @@ impl Bench {
 
     /// Latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
     fn measure_write_latency(&mut self, what: &str, delay: Duration) {
-        let mut cluster = Cluster::start_with_delay(3, delay);
+        let mut cluster = BenchCluster::start_with_delay(3, delay);
         let leader = cluster.leader();
         let from = cluster.open_sessions(leader, 512);
-        let (round, mut rounds) = (self.duration() / 20, Vec::new());
-        for _ in 0..self.rounds(15) {
+        let (round, mut rounds) = (self.measure_duration() / 20, Vec::new());
+        for _ in 0..self.round_count(15) {
             let sync = baseline::measure_sync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
             let trip = baseline::measure_round_trip(round / 3, delay).p50;
             let ours = cluster.request(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
@@ -135,21 +135,21 @@ impl Bench {
             median(4),
             median(3)
         );
-        let row = Row::new(format!("{what}: latency / (sync + trip)"), median(0), "x").bound(Below(1.5));
-        self.print_row(row.note(note));
+        let row = ReportRow::new(format!("{what}: latency / (sync + trip)"), median(0), "x").with_bound(Below(1.5));
+        self.print_row(row.with_note(note));
         cluster.verify_and_stop();
     }
 
     /// Cost of encrypted links: alternates between two clusters, of which one has a secret.
     fn measure_encryption(&mut self) {
-        let mut clusters = [Cluster::start(3), Cluster::start_encrypted(3)].map(|mut cluster| {
+        let mut clusters = [BenchCluster::start(3), BenchCluster::start_encrypted(3)].map(|mut cluster| {
             let leader = cluster.leader();
             let from = cluster.open_sessions(leader, SESSION_COUNT);
             (cluster, leader, from)
         });
         for proposers in [1, PROPOSER_COUNT] {
-            let (round, mut latencies, mut costs) = (self.duration() / 12, Vec::new(), Vec::new());
-            for _ in 0..self.rounds(15) {
+            let (round, mut latencies, mut costs) = (self.measure_duration() / 12, Vec::new(), Vec::new());
+            for _ in 0..self.round_count(15) {
                 let [plain, encrypted] = clusters.each_mut().map(|(cluster, leader, from)| {
                     let before = cluster.cpu_time();
                     let request = format!("join {from} {SESSION_COUNT} {proposers} {}", round.as_millis());
@@ -159,42 +159,42 @@ impl Bench {
                 latencies.push(encrypted[0] / plain[0]);
                 costs.push(encrypted[1] / plain[1]);
             }
-            let row = Row::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
-            self.print_row(row.note("median of the ratios to a cluster without a secret"));
-            self.print_row(Row::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
+            let row = ReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
+            self.print_row(row.with_note("median of the ratios to a cluster without a secret"));
+            self.print_row(ReportRow::new(format!("{proposers} proposers, encrypted: cpu"), median(costs), "x"));
         }
         clusters.into_iter().for_each(|(cluster, ..)| cluster.verify_and_stop());
     }
 
     fn measure_joins(&mut self) {
-        self.measure_joins_on("256 proposers on the leader", Cluster::leader, 60_000.0);
-        self.measure_joins_on("256 proposers on a follower", Cluster::follower, 40_000.0);
+        self.measure_joins_on("256 proposers on the leader", BenchCluster::leader, 60_000.0);
+        self.measure_joins_on("256 proposers on a follower", BenchCluster::follower, 40_000.0);
     }
 
-    fn measure_joins_on(&mut self, what: &str, pick_node: fn(&mut Cluster) -> usize, bound: f64) {
+    fn measure_joins_on(&mut self, what: &str, pick_node: fn(&mut BenchCluster) -> usize, bound: f64) {
         let raw = self.measure_raw_sync();
-        let mut cluster = Cluster::start(3);
+        let mut cluster = BenchCluster::start(3);
         let node = pick_node(&mut cluster);
         let from = cluster.open_sessions(node, SESSION_COUNT);
         let before = cluster.cpu_time();
         let stats = cluster
-            .request(node, &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.duration().as_millis()));
+            .request(node, &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measure_duration().as_millis()));
         // The first tenth of the time is not in the count of joins.
         let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
-        let row = Row::new(format!("{what}: joins"), stats["rate"], "/s").bound(AtLeast(bound));
-        self.print_row(row.ratio(raw.rate, "raw fdatasyncs a second").note(format!("cpu of all nodes a join: {cpu}")));
+        let row = ReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(bound));
+        self.print_row(row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")));
         let note = format!("p50 {:.1} ms, max {:.0} ms", stats["p50"] / 1e3, stats["max"] / 1e3);
-        let row = Row::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").bound(Below(50.0));
-        self.print_row(row.ratio(raw.p99 / 1e3, "raw fdatasync, p99").note(note));
-        let failed = Row::new(format!("{what}: not taken"), stats["failed"], "joins");
-        self.print_row(failed.bound(Below(1.0)));
+        let row = ReportRow::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").with_bound(Below(50.0));
+        self.print_row(row.with_ratio(raw.p99 / 1e3, "raw fdatasync, p99").with_note(note));
+        let failed = ReportRow::new(format!("{what}: not taken"), stats["failed"], "joins");
+        self.print_row(failed.with_bound(Below(1.0)));
         cluster.verify_and_stop();
     }
 
     /// Sessions are opened and lost on the leader, and resumed on another node.
     fn measure_sessions(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
-        let mut cluster = Cluster::start(3);
+        let mut cluster = BenchCluster::start(3);
         let (leader, follower) = (cluster.leader(), cluster.follower());
         let before = cluster.cpu_time();
         let mut step = |node: usize, verb: &str| {
@@ -205,8 +205,8 @@ impl Bench {
         let (opened, lost, resumed) = (step(leader, "open"), step(leader, "lose"), step(follower, "resume"));
         let cpu = cluster.cpu_time().since(&before).format_per_call(count as f64);
         let note = format!("{opened:.2} + {lost:.2} + {resumed:.2} s; cpu of all nodes a session: {cpu}");
-        let row = Row::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
-        self.print_row(row.bound(Below(count as f64 / 10_000.0)).note(note));
+        let row = ReportRow::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
+        self.print_row(row.with_bound(Below(count as f64 / 10_000.0)).with_note(note));
         cluster.verify_and_stop();
     }
 
@@ -215,21 +215,21 @@ impl Bench {
         let gaps = self.measure_write_gaps(9, |cluster, leader| {
             cluster.request(leader, "transfer");
         });
-        let row = Row::new("leader transfer: write gap, p50", gaps[gaps.len() / 2], "ms").bound(Below(50.0));
-        self.print_row(row.note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
+        let row = ReportRow::new("leader transfer: write gap, p50", gaps[gaps.len() / 2], "ms").with_bound(Below(50.0));
+        self.print_row(row.with_note(format!("{} transfers, longest {:.0} ms", gaps.len(), gaps[gaps.len() - 1])));
     }
 
     fn measure_leader_kills(&mut self) {
-        let gaps = self.measure_write_gaps(5, Cluster::kill);
-        let row = Row::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
+        let gaps = self.measure_write_gaps(5, BenchCluster::kill);
+        let row = ReportRow::new("kill -9 of the leader: write gap, longest", gaps[gaps.len() - 1], "ms");
         let note = format!("{} kills, p50 {:.0} ms", gaps.len(), gaps[gaps.len() / 2]);
-        self.print_row(row.bound(Below(1500.0)).note(note));
+        self.print_row(row.with_bound(Below(1500.0)).with_note(note));
     }
 
     /// Disrupts the leader once in each round. Returns a writer's longest wait of each round in milliseconds, sorted.
-    fn measure_write_gaps(&mut self, rounds: usize, disrupt: impl Fn(&mut Cluster, usize)) -> Vec<f64> {
-        let (mut cluster, mut gaps) = (Cluster::start(3), Vec::new());
-        for _ in 0..self.rounds(rounds) {
+    fn measure_write_gaps(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
+        let (mut cluster, mut gaps) = (BenchCluster::start(3), Vec::new());
+        for _ in 0..self.round_count(rounds) {
             let (leader, client) = (cluster.leader(), cluster.follower());
             let session = cluster.open_sessions(client, 1);
             cluster.request(client, &format!("write {session}"));
@@ -248,18 +248,18 @@ impl Bench {
 
     fn measure_etcd(&mut self) {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the data");
-        let Some(etcd) = Etcd::start(3, dir.path()) else {
+        let Some(etcd) = EtcdCluster::start(3, dir.path()) else {
             return eprintln!("etcd is not installed: its figures are left out");
         };
         for clients in [1, PROPOSER_COUNT] {
             let raw = self.measure_raw_sync();
             let before = etcd.cpu_seconds();
-            let stats = etcd.measure_puts(clients, self.duration());
-            let cpu = (etcd.cpu_seconds() - before) * 1e6 / (stats.rate * self.duration().as_secs_f64());
+            let stats = etcd.measure_puts(clients, self.measure_duration());
+            let cpu = (etcd.cpu_seconds() - before) * 1e6 / (stats.rate * self.measure_duration().as_secs_f64());
             let note =
                 format!("p50 {:.2} ms, p99 {:.1} ms; cpu of all nodes a put: {cpu:.0} us", stats.p50_ms, stats.p99_ms);
-            let row = Row::new(format!("etcd's leader, {clients} clients over JSON: puts"), stats.rate, "/s");
-            self.print_row(row.ratio(raw.rate, "raw fdatasyncs a second").note(note));
+            let row = ReportRow::new(format!("etcd's leader, {clients} clients over JSON: puts"), stats.rate, "/s");
+            self.print_row(row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(note));
         }
     }
 }

@@ -8,18 +8,18 @@ use std::{
 };
 
 use moim_raft::{
-    Config, Feeds, Play, Secret, Store,
+    StoreConfig, Feeds, Play, Secret, Store,
     cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::{Limits, NodeInfo},
 };
 use tokio::net::TcpListener;
 
-use crate::load::{self, GapWriter};
+use crate::load::{self, WriteGapProbe};
 
 /// Environment variables of a child: its data folder, the address at which to listen, and the secret of the cluster.
-pub const DATA_VARIABLE: &str = "MOIM_BENCH_DATA";
-pub const LISTEN_VARIABLE: &str = "MOIM_BENCH_LISTEN";
-pub const SECRET_VARIABLE: &str = "MOIM_BENCH_SECRET";
+pub const DATA_DIR_VAR: &str = "MOIM_BENCH_DATA";
+pub const LISTEN_ADDR_VAR: &str = "MOIM_BENCH_LISTEN";
+pub const CLUSTER_SECRET_VAR: &str = "MOIM_BENCH_SECRET";
 
 /// Number of entries after which a snapshot is due. It is smaller than in the server, so that a run has some snapshots.
 const ENTRIES_PER_SNAPSHOT: u64 = 20_000;
@@ -27,14 +27,14 @@ const ENTRIES_PER_SNAPSHOT: u64 = 20_000;
 /// Runs until standard input ends.
 pub fn main(data: PathBuf) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let listen = std::env::var(LISTEN_VARIABLE).expect("an address to listen at");
+    let listen = std::env::var(LISTEN_ADDR_VAR).expect("an address to listen at");
     let listener = runtime.block_on(TcpListener::bind(listen)).expect("the address is free");
     write_line(&listener.local_addr().expect("it is bound").to_string());
     let mut lines = std::io::stdin().lock().lines();
     let mut line = move || lines.next().and_then(Result::ok);
     let Some(addresses) = line() else { return };
     let (peer, peers) = addresses.split_once(' ').expect("where it is for the others, and where they are");
-    let config = config(data, peer.to_owned(), peers.split(',').map(str::to_owned).collect());
+    let config = store_config(data, peer.to_owned(), peers.split(',').map(str::to_owned).collect());
     let (store, feeds) = runtime.block_on(Store::open(config, listener)).expect("the store opens");
     runtime.spawn(run_player(feeds));
     let mut writer = None;
@@ -51,13 +51,13 @@ fn write_line(line: &str) {
     _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-fn config(data: PathBuf, peer: String, join: Vec<String>) -> Config {
-    Config {
+fn store_config(data: PathBuf, peer: String, join: Vec<String>) -> StoreConfig {
+    StoreConfig {
         data,
         info: NodeInfo { name: peer.clone(), peer, ..NodeInfo::default() },
         expect: join.len(),
         join,
-        secret: Secret::new(std::env::var(SECRET_VARIABLE).unwrap_or_default()),
+        secret: Secret::new(std::env::var(CLUSTER_SECRET_VAR).unwrap_or_default()),
         certificates: Default::default(),
         limits: Limits::default(),
         node_timeout: Duration::from_secs(5),
@@ -82,7 +82,7 @@ async fn run_player(mut feeds: Feeds) {
     }
 }
 
-async fn handle_request(store: &Store, writer: &mut Option<GapWriter>, line: &str) -> String {
+async fn handle_request(store: &Store, writer: &mut Option<WriteGapProbe>, line: &str) -> String {
     let mut words = line.split(' ');
     let verb = words.next().unwrap_or_default();
     let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
@@ -100,7 +100,7 @@ async fn handle_request(store: &Store, writer: &mut Option<GapWriter>, line: &st
             load::measure_joins(store, *from..from + count, *proposers, Duration::from_millis(*ms)).await.to_string()
         }
         ("write", [session]) => {
-            *writer = Some(GapWriter::start(store.clone(), *session));
+            *writer = Some(WriteGapProbe::start(store.clone(), *session));
             String::new()
         }
         ("written", []) => match writer.take() {

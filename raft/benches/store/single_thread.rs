@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use moim_raft::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Batch, Command, NodeInfo},
     state::State,
 };
@@ -11,7 +11,7 @@ use moim_raft::{
 use crate::load;
 
 /// Number of commands in a batch, about as many as 256 proposers make.
-const BATCH_COMMANDS: u64 = 128;
+const COMMANDS_PER_BATCH: u64 = 128;
 
 /// Microseconds per command.
 pub struct CommandCost {
@@ -35,16 +35,16 @@ pub fn measure_joins(batches: u64) -> CommandCost {
     let mut cost = CommandCost { encode: 0.0, decode: 0.0, apply: 0.0 };
     for nth in 0..batches {
         let one = |n: u64| load::join_command(n % 8192, n / 8192);
-        let commands = batch((nth * BATCH_COMMANDS..(nth + 1) * BATCH_COMMANDS).map(one).collect());
-        let encoded = timed(&mut cost.encode, || codec::encode(Kind::Batch, &commands).expect("it is plain data"));
-        let decoded: Batch = timed(&mut cost.decode, || codec::decode(Kind::Batch, &encoded).expect("as it was"));
-        timed(&mut cost.apply, || state.apply(&decoded));
+        let commands = batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(one).collect());
+        let encoded = add_elapsed_us(&mut cost.encode, || codec::encode(EnvelopeKind::Batch, &commands).expect("it is plain data"));
+        let decoded: Batch = add_elapsed_us(&mut cost.decode, || codec::decode(EnvelopeKind::Batch, &encoded).expect("as it was"));
+        add_elapsed_us(&mut cost.apply, || state.apply(&decoded));
     }
-    let commands = (batches * BATCH_COMMANDS) as f64;
+    let commands = (batches * COMMANDS_PER_BATCH) as f64;
     CommandCost { encode: cost.encode / commands, decode: cost.decode / commands, apply: cost.apply / commands }
 }
 
-fn timed<T>(sum: &mut f64, work: impl FnOnce() -> T) -> T {
+fn add_elapsed_us<T>(sum: &mut f64, work: impl FnOnce() -> T) -> T {
     let begun = Instant::now();
     let done = work();
     *sum += begun.elapsed().as_secs_f64() * 1e6;

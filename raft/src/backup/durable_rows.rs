@@ -49,10 +49,10 @@ const EXCLUDED_TABLES: [Table; 22] = [
     Table::AudienceIndex,
 ];
 /// Tables whose keys begin with a user, and whose rows end with the session of a guest.
-const USER_TABLES: [Table; 5] =
+const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
 /// Tables with one record for each room.
-const ROOM_TABLES: [Table; 3] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges];
+const PER_ROOM_TABLES: [Table; 3] = [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges];
 /// Rows of the table `meta` that are about nodes and their sessions.
 const NODE_META_KEYS: [&str; 3] = ["drain", "expected", "broadcasts"];
 
@@ -72,14 +72,14 @@ pub struct BackupCounts {
 /// The durable rows of a state, as a first pass over the state has found them.
 #[derive(Debug, Default)]
 pub struct DurableRows {
-    meta: BTreeMap<KeyBytes, ValueBytes>,
+    read_meta: BTreeMap<KeyBytes, ValueBytes>,
     /// Guests, as `ns\0user\0`. Their memberships end with their sessions.
     guests: BTreeSet<Vec<u8>>,
     /// Number of guests in each room, by `ns\0room\0`.
     guests_per_room: BTreeMap<Vec<u8>, u64>,
     /// Rooms in which nothing is left without sessions and guests.
     empty_rooms: EmptyRooms,
-    sum: KvChecksum,
+    checksum: KvChecksum,
     pub counts: BackupCounts,
 }
 
@@ -106,7 +106,7 @@ impl DurableRows {
 
     /// Copies the durable rows of the same snapshot, in key order: the second pass.
     pub fn copy_to(&self, snapshot: SnapshotReader, to: &mut dyn PairSink) -> Result<()> {
-        self.meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
+        self.read_meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
         snapshot.for_each(|key, value| match self.kept_value(key, value)? {
             Some(value) => to.push(key, &value),
             None => Ok(()),
@@ -114,41 +114,41 @@ impl DurableRows {
     }
 
     /// Checksum of the rows that [`DurableRows::copy_to`] copies.
-    pub fn sum(&self) -> KvChecksum {
-        let mut sum = self.sum;
-        self.meta.iter().for_each(|(key, value)| sum.add(key, value));
+    pub fn checksum(&self) -> KvChecksum {
+        let mut sum = self.checksum;
+        self.read_meta.iter().for_each(|(key, value)| sum.add(key, value));
         sum
     }
 
     pub fn position(&self) -> Result<Position> {
-        Ok(self.meta("position")?.unwrap_or_default())
+        Ok(self.read_meta("position")?.unwrap_or_default())
     }
 
     /// Time of day of the last command.
     pub fn last_command_time(&self) -> Result<Stamp> {
-        let (clock, shifts): (Option<Stamp>, Option<Shifts>) = (self.meta("clock")?, self.meta("shifts")?);
+        let (clock, shifts): (Option<Stamp>, Option<Shifts>) = (self.read_meta("clock")?, self.read_meta("shifts")?);
         Ok(clock.unwrap_or_default().saturating_add_signed(shifts.unwrap_or_default().last().ms))
     }
 
     pub fn level(&self) -> Result<Option<Level>> {
-        self.meta("level")
+        self.read_meta("level")
     }
 
     /// Makes this the first state of a new cluster.
     pub fn add_predecessor(&mut self, predecessor: Predecessor) -> Result<()> {
         self.put_meta("position", &predecessor.skipped);
-        let mut predecessors: Vec<Predecessor> = self.meta("predecessors")?.unwrap_or_default();
+        let mut predecessors: Vec<Predecessor> = self.read_meta("predecessors")?.unwrap_or_default();
         predecessors.push(predecessor);
         self.put_meta("predecessors", &predecessors);
         Ok(())
     }
 
-    fn meta<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
-        self.meta.get(&keys::meta(name)).map(|value| decode_value(value)).transpose()
+    fn read_meta<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        self.read_meta.get(&keys::meta(name)).map(|value| decode_value(value)).transpose()
     }
 
     fn put_meta<T: Serialize>(&mut self, name: &str, value: &T) {
-        self.meta.insert(keys::meta(name), encode_value(value));
+        self.read_meta.insert(keys::meta(name), encode_value(value));
     }
 
     /// Processes a row of the first pass. The rows that it depends on are in tables before its own, except for empty
@@ -156,7 +156,7 @@ impl DurableRows {
     fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         if is_in_table(key, Table::Meta) {
             if !NODE_META_KEYS.iter().any(|name| *keys::meta(name) == *key) {
-                self.meta.insert(key.into(), value.into());
+                self.read_meta.insert(key.into(), value.into());
             }
             return Ok(());
         }
@@ -164,16 +164,16 @@ impl DurableRows {
             let session: Session = decode_value(value)?;
             self.counts.sessions += 1;
             if session.guest {
-                self.guests.insert(join_names([session.ns.as_str(), session.user.as_str()]));
+                self.guests.insert(names_as_key([session.ns.as_str(), session.user.as_str()]));
             }
         }
         let Some(kept) = self.kept_value(key, value)? else {
             if is_in_table(key, Table::Members) {
-                *self.guests_per_room.entry(scope_prefix(key)).or_default() += 1;
+                *self.guests_per_room.entry(room_or_user_prefix(key)).or_default() += 1;
             }
             return Ok(());
         };
-        self.sum.add(key, &kept);
+        self.checksum.add(key, &kept);
         self.count_row(key, &kept, maybe_empty)
     }
 
@@ -191,13 +191,13 @@ impl DurableRows {
             if record.members + record.entries == 0 {
                 let mut empty = EmptyRoom { floor: record.floor, rows: KvChecksum::default() };
                 empty.rows.add(key, value);
-                maybe_empty.insert(scope_prefix(key), empty);
+                maybe_empty.insert(room_or_user_prefix(key), empty);
             }
         } else if is_in_table(key, Table::Conversations) {
             // A sweep deletes an empty conversation, together with its pair.
-            maybe_empty.remove(&scope_prefix(key));
-        } else if ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
-            && let Some(empty) = maybe_empty.get_mut(&scope_prefix(key))
+            maybe_empty.remove(&room_or_user_prefix(key));
+        } else if PER_ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
+            && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
         {
             let entries = match is_in_table(key, Table::RoomChanges) {
                 true => decode_value::<RoomChanges>(value)?.deletions,
@@ -205,7 +205,7 @@ impl DurableRows {
             };
             match entries {
                 0 => empty.rows.add(key, value),
-                _ => _ = maybe_empty.remove(&scope_prefix(key)),
+                _ => _ = maybe_empty.remove(&room_or_user_prefix(key)),
             }
         }
         Ok(())
@@ -214,10 +214,10 @@ impl DurableRows {
     /// Excludes empty rooms, as the state deletes a room when the last one has left it: the end of their history is
     /// remembered in one value.
     fn exclude_empty_rooms(&mut self, empty: EmptyRooms) -> Result<()> {
-        let mut swept: Position = self.meta("swept")?.unwrap_or_default();
+        let mut swept: Position = self.read_meta("swept")?.unwrap_or_default();
         for empty in empty.values() {
-            self.sum.pairs = self.sum.pairs.wrapping_sub(empty.rows.pairs);
-            self.sum.hash = self.sum.hash.wrapping_sub(empty.rows.hash);
+            self.checksum.pairs = self.checksum.pairs.wrapping_sub(empty.rows.pairs);
+            self.checksum.hash = self.checksum.hash.wrapping_sub(empty.rows.hash);
             self.counts.rooms -= 1;
             swept = swept.max(empty.floor);
         }
@@ -233,8 +233,8 @@ impl DurableRows {
         let is_excluded = is_in_table(key, Table::Meta)
             || EXCLUDED_TABLES.iter().any(|table| is_in_table(key, *table))
             || self.is_guest_row(key)
-            || (ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
-                && self.empty_rooms.contains_key(&scope_prefix(key)));
+            || (PER_ROOM_TABLES.iter().any(|table| is_in_table(key, *table))
+                && self.empty_rooms.contains_key(&room_or_user_prefix(key)));
         if is_excluded {
             return Ok(None);
         }
@@ -242,7 +242,7 @@ impl DurableRows {
             return Ok(Some(value.into()));
         }
         let mut record: RoomRecord = decode_value(value)?;
-        let guests = self.guests_per_room.get(&scope_prefix(key)).copied().unwrap_or(0);
+        let guests = self.guests_per_room.get(&room_or_user_prefix(key)).copied().unwrap_or(0);
         if record.entered + guests == 0 {
             return Ok(Some(value.into()));
         }
@@ -255,7 +255,7 @@ impl DurableRows {
     /// True if a row ends with the session of a guest.
     fn is_guest_row(&self, key: &[u8]) -> bool {
         let owner = match key.split_first() {
-            Some(_) if USER_TABLES.iter().any(|table| is_in_table(key, *table)) => scope_prefix(key),
+            Some(_) if PER_USER_TABLES.iter().any(|table| is_in_table(key, *table)) => room_or_user_prefix(key),
             Some((&table, names)) if table == Table::Members as u8 => {
                 let mut texts = names.split_inclusive(|byte| *byte == 0);
                 [texts.next(), texts.nth(1)].into_iter().flatten().collect::<Vec<_>>().concat()
@@ -271,10 +271,10 @@ fn is_in_table(key: &[u8], table: Table) -> bool {
 }
 
 /// The first two names of a key: a room or a user, with its namespace.
-fn scope_prefix(key: &[u8]) -> Vec<u8> {
+fn room_or_user_prefix(key: &[u8]) -> Vec<u8> {
     key.get(1..).unwrap_or_default().split_inclusive(|byte| *byte == 0).take(2).collect::<Vec<_>>().concat()
 }
 
-fn join_names(names: [&str; 2]) -> Vec<u8> {
+fn names_as_key(names: [&str; 2]) -> Vec<u8> {
     names.iter().flat_map(|name| [name.as_bytes(), &[0]]).collect::<Vec<_>>().concat()
 }

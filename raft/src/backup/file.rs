@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::durable_rows::{BackupCounts, DurableRows};
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Position, Stamp},
     disk::{
         checkpoint::AppliedPoint,
@@ -33,12 +33,12 @@ use crate::{
 };
 
 /// Start of the first line, before the number of the format.
-const MAGIC_PREFIX: &str = "moim backup ";
-const FORMAT_VERSION: u32 = 1;
+const BACKUP_MAGIC_PREFIX: &str = "moim backup ";
+const BACKUP_FORMAT_VERSION: u32 = 1;
 /// Bytes of the longest first line.
-const FIRST_LINE_BYTES_MAX: u64 = 32;
+const MAGIC_LINE_BYTES_MAX: u64 = 32;
 /// Bytes of the longest [`BackupHeader`].
-const HEADER_BYTES_MAX: u32 = 4096;
+const BACKUP_HEADER_BYTES_MAX: u32 = 4096;
 
 /// Origin and contents of a backup. They are stored, so a change needs a new format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,12 +57,12 @@ pub struct BackupHeader {
 }
 
 /// Suffix of the version in a backup that one node has written without contacting the others.
-pub const STALE_SUFFIX: &str = " (stale)";
+pub const STALE_BACKUP_SUFFIX: &str = " (stale)";
 
 impl BackupHeader {
     /// True if the newest data may be missing, because the backup was taken without a quorum.
     pub fn is_stale(&self) -> bool {
-        self.version.ends_with(STALE_SUFFIX)
+        self.version.ends_with(STALE_BACKUP_SUFFIX)
     }
 }
 
@@ -73,19 +73,19 @@ pub(super) fn write_backup<W: Write>(
     durable: &DurableRows,
     snapshot: SnapshotReader,
 ) -> Result<W> {
-    let about = codec::encode(Kind::Backup, about)?;
+    let about = codec::encode(EnvelopeKind::Backup, about)?;
     let length = (about.len() as u32).to_be_bytes();
-    let parts = [format!("{MAGIC_PREFIX}{FORMAT_VERSION}\n").as_bytes(), &length, &about].concat();
+    let parts = [format!("{BACKUP_MAGIC_PREFIX}{BACKUP_FORMAT_VERSION}\n").as_bytes(), &length, &about].concat();
     out.write_all(&parts).map_err(|e| Error::unavailable(format!("the receiver of the backup has gone: {e}")))?;
-    let mut writer = SnapshotWriter::begin(out, &rows_only_point(durable), Path::new("the backup"))?;
+    let mut writer = SnapshotWriter::begin(out, &backup_applied_point(durable), Path::new("the backup"))?;
     durable.copy_to(snapshot, &mut writer)?;
     writer.finish()
 }
 
 /// Point of a snapshot that has rows alone, because a backup contains no log and no nodes.
-fn rows_only_point(durable: &DurableRows) -> AppliedPoint {
+fn backup_applied_point(durable: &DurableRows) -> AppliedPoint {
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
-    AppliedPoint { applied: None, membership, hash: durable.sum().hash, pairs: durable.sum().pairs }
+    AppliedPoint { applied: None, membership, hash: durable.checksum().hash, pairs: durable.checksum().pairs }
 }
 
 /// A backup whose header was read.
@@ -105,21 +105,21 @@ impl Backup {
     pub fn open(path: &Path) -> Result<Self> {
         let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", path.display()));
         let mut input = BufReader::new(File::open(path).map_err(failed)?);
-        let line = read_first_line(&mut input).map_err(failed)?;
-        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(MAGIC_PREFIX)?.parse::<u32>().ok()) else {
+        let line = read_magic_line(&mut input).map_err(failed)?;
+        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok()) else {
             return Err(Error::refused(format!(
                 "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
                 path.display()
             )));
         };
-        if format != FORMAT_VERSION {
+        if format != BACKUP_FORMAT_VERSION {
             return Err(newer_version_error(
                 path,
-                &format!("its format is {format}, and this version reads {FORMAT_VERSION}"),
+                &format!("its format is {format}, and this version reads {BACKUP_FORMAT_VERSION}"),
             ));
         }
         let about: BackupHeader =
-            read_header(&mut input).map_err(|why| damaged_error(&format!("{} {why}", path.display())))?;
+            read_backup_header(&mut input).map_err(|why| damaged_backup_error(&format!("{} {why}", path.display())))?;
         if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
             return Err(newer_version_error(
                 path,
@@ -140,11 +140,11 @@ impl Backup {
 
     /// Reads the whole file, and returns a summary of its rows.
     pub(super) fn scan_rows(&self) -> Result<DurableRows> {
-        let found = self.open_rows().and_then(DurableRows::scan).map_err(|e| damaged_error(e.why()))?;
+        let found = self.open_rows().and_then(DurableRows::scan).map_err(|e| damaged_backup_error(e.why()))?;
         // The header has a checksum of its own, so this only fails if two backups were mixed.
         match found.position()? == self.about.position {
             true => Ok(found),
-            false => Err(damaged_error(&format!("{} has the header of another backup", self.path.display()))),
+            false => Err(damaged_backup_error(&format!("{} has the header of another backup", self.path.display()))),
         }
     }
 
@@ -157,25 +157,25 @@ impl Backup {
 }
 
 /// Reads the first line without its line feed; `None` if there is no short one.
-fn read_first_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
+fn read_magic_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
-    input.take(FIRST_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+    input.take(MAGIC_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     Ok(line.strip_suffix(b"\n").and_then(|line| std::str::from_utf8(line).ok()).map(str::to_owned))
 }
 
-fn read_header(input: &mut impl Read) -> Result<BackupHeader, String> {
+fn read_backup_header(input: &mut impl Read) -> Result<BackupHeader, String> {
     let mut length = [0; 4];
     input.read_exact(&mut length).map_err(|_| "is cut short")?;
     let length = u32::from_be_bytes(length);
-    if length > HEADER_BYTES_MAX {
+    if length > BACKUP_HEADER_BYTES_MAX {
         return Err("is damaged: its header is too long".to_owned());
     }
     let mut bytes = vec![0; length as usize];
     input.read_exact(&mut bytes).map_err(|_| "is cut short")?;
-    codec::decode(Kind::Backup, &bytes).map_err(|e| format!("is damaged: {}", e.why()))
+    codec::decode(EnvelopeKind::Backup, &bytes).map_err(|e| format!("is damaged: {}", e.why()))
 }
 
-fn damaged_error(why: &str) -> Error {
+fn damaged_backup_error(why: &str) -> Error {
     Error::refused(format!("{why}. Copy the backup again from where it was made, or take an earlier one"))
 }
 

@@ -7,7 +7,7 @@ use openraft::storage::RaftLogStorage;
 
 use super::durable_rows::DurableRows;
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     disk::{
         self,
         checkpoint::{AppliedPoint, Checkpoints},
@@ -26,7 +26,7 @@ use crate::{
 const FIRST_LOG_ID: WireLogId = WireLogId { term: 1, node: 0, index: 1 };
 /// Size of the new node's files, as a multiple of its snapshot's size. They are the snapshot and the checkpoint built
 /// from it.
-const DISK_SPACE_FACTOR: u64 = 3;
+const NODE_TO_SNAPSHOT_SIZE_RATIO: u64 = 3;
 
 /// Prepares the first node of a new cluster, with these rows, and installs it. The folder is unchanged until the
 /// installation commits. Returns the new cluster's id.
@@ -42,7 +42,7 @@ pub(super) async fn create_cluster(
     let cluster = new_cluster_id()?;
     let stored = StoredIdentity::new_in_cluster(cluster.clone())?;
     let snapshots = Snapshots::open(&dir.join("snapshots"))?;
-    snapshots.write_with(&initial_point(stored.node, peer, durable), |file| durable.copy_to(rows, file))?;
+    snapshots.write_with(&initial_applied_point(stored.node, peer, durable), |file| durable.copy_to(rows, file))?;
     // The checkpoint is built on another thread, because opening sled needs most of a stack. Otherwise the first start
     // would have to build it, which takes as long.
     let state = dir.join("state");
@@ -54,7 +54,7 @@ pub(super) async fn create_cluster(
     };
     tokio::task::spawn_blocking(build).await.map_err(Error::fatal)??;
     write_initial_log(&dir.join("log"), stored.node).await?;
-    disk::write_atomically(&dir.join(identity::IDENTITY_FILE), &codec::encode(Kind::Identity, &stored)?)?;
+    disk::write_atomically(&dir.join(identity::IDENTITY_FILE), &codec::encode(EnvelopeKind::Identity, &stored)?)?;
     successor.install()?;
     Ok(cluster)
 }
@@ -62,19 +62,19 @@ pub(super) async fn create_cluster(
 /// Fails when the disk has no free space for the files of a state of this size.
 pub(super) fn check_space_for_node(dir: &Path, bytes: u64) -> Result<()> {
     let nearest = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
-    disk::check_free_space(nearest, bytes.saturating_mul(DISK_SPACE_FACTOR))
+    disk::check_free_space(nearest, bytes.saturating_mul(NODE_TO_SNAPSHOT_SIZE_RATIO))
 }
 
-fn initial_point(node: NodeId, peer: Peer, durable: &DurableRows) -> AppliedPoint {
+fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> AppliedPoint {
     let membership = WireMembership { voters: vec![vec![node]], nodes: vec![(node, peer)] };
     let membership = WireStoredMembership { id: Some(FIRST_LOG_ID), membership };
-    AppliedPoint { applied: Some(FIRST_LOG_ID), membership, hash: durable.sum().hash, pairs: durable.sum().pairs }
+    AppliedPoint { applied: Some(FIRST_LOG_ID), membership, hash: durable.checksum().hash, pairs: durable.checksum().pairs }
 }
 
 /// Writes a log that continues after the snapshot. The vote is that of the term in which the snapshot was "written", so
 /// the node leads in a later one.
 async fn write_initial_log(dir: &Path, node: NodeId) -> Result<()> {
-    let mut log = Log::open(dir, wal::Options::default())?;
+    let mut log = Log::open(dir, wal::WalOptions::default())?;
     let vote = WireVote { term: FIRST_LOG_ID.term, node, committed: true };
     log.save_vote(&Vote::from(vote)).await.map_err(Error::fatal)?;
     log.purge(FIRST_LOG_ID.into()).await.map_err(Error::fatal)?;

@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
     durable_rows::DurableRows,
-    file::{BackupHeader, STALE_SUFFIX, write_backup},
+    file::{BackupHeader, STALE_BACKUP_SUFFIX, write_backup},
 };
 use crate::{
     cluster::clock::wall_clock,
@@ -64,7 +64,7 @@ impl Store {
     /// # Errors
     /// `Unavailable` without free space for one more snapshot.
     pub fn stale_backup<'a>(&'a self, version: &'a str) -> BoxFuture<'a, Result<TakenBackup>> {
-        self.backup_of_this_node(format!("{version}{STALE_SUFFIX}")).boxed()
+        self.backup_of_this_node(format!("{version}{STALE_BACKUP_SUFFIX}")).boxed()
     }
 
     fn backup_of_this_node(&self, version: String) -> BoxFuture<'_, Result<TakenBackup>> {

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     cluster::clock::wall_clock,
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Batch, Command, Stamp},
     disk::{
         checkpoint::Checkpoints,
@@ -43,13 +43,13 @@ use crate::{
     error::{Error, Result},
     keys,
     level::KNOWN,
-    machine::Machine,
-    net::connect::handshake::{Occupant, identify_occupant},
+    machine::StateMachine,
+    net::connect::handshake::{AddressOccupant, identify_occupant},
     observe::ObserverHandle,
     propose::Proposals,
-    raft::{LogId, NodeId, Payload, Peer, StoredMembership},
+    raft::{LogId, NodeId, BatchPayload, Peer, StoredMembership},
     state::{Predecessor, Shifts, decode_value},
-    store::files::NodeFiles,
+    store::node_files::NodeFiles,
 };
 
 /// A stopped node whose cluster may have lost its majority. Its folder is locked.
@@ -112,8 +112,8 @@ impl SurvivingNode {
                 index = entry.log_id.index;
                 match entry.payload {
                     EntryPayload::Membership(newer) => members = newer,
-                    EntryPayload::Normal(Payload(batch)) => {
-                        let batch: Batch = codec::decode(Kind::Batch, &batch)?;
+                    EntryPayload::Normal(BatchPayload(batch)) => {
+                        let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
                         clock = clock.max(batch.stamp);
                         for command in &batch.commands {
                             if let Command::Shift { ms, .. } = command {
@@ -149,9 +149,9 @@ impl SurvivingNode {
             let probes = join_all(self.others.iter().map(|other| async move {
                 // Another node may run at that address by now.
                 let is_up = match identify_occupant(&other.peer.addr).await {
-                    Occupant::Node(there) => there.node == other.id,
-                    Occupant::Silent => true,
-                    Occupant::Nobody | Occupant::Unreachable => false,
+                    AddressOccupant::Node(there) => there.node == other.id,
+                    AddressOccupant::Silent => true,
+                    AddressOccupant::Nobody | AddressOccupant::Unreachable => false,
                 };
                 is_up.then(|| other.clone())
             }));
@@ -219,7 +219,7 @@ async fn apply_whole_log(
     stop.cancel();
     let written = Snapshots::open(&scratch.join("snapshots"))?;
     let (mut machine, gone) =
-        Machine::open(0, KNOWN, checkpoints, found, written, Arc::new(Proposals::default()), feed, stop)?;
+        StateMachine::open(0, KNOWN, checkpoints, found, written, Arc::new(Proposals::default()), feed, stop)?;
     let mut log = log.clone();
     let entries = log.entries_stream(applied.map_or(0, |id| id.index + 1)..).await;
     machine.apply(pin!(entries.map_ok(|entry| (entry, None)))).await.map_err(Error::fatal)?;

@@ -16,14 +16,14 @@ use crate::{
     disk::{
         identity::{
             ClusterId,
-            folder::{DataFolder, check_empty},
+            folder::{DataFolder, check_folder_empty},
         },
         successor_node::SuccessorNode,
     },
     error::{Error, Result},
     net::{
-        Remote,
-        connect::handshake::{Occupant, identify_occupant},
+        RemoteNode,
+        connect::handshake::{AddressOccupant, identify_occupant},
     },
     raft::Peer,
     state::Predecessor,
@@ -46,7 +46,7 @@ pub struct RestoredBackup {
 /// folder is unchanged after any error.
 pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
     async move {
-        check_empty(data)?;
+        check_folder_empty(data)?;
         let backup = Backup::open(file)?;
         check_old_nodes_down(old).await?;
         let mut durable = backup.scan_rows()?;
@@ -55,7 +55,7 @@ pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFutu
         durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
         let folder = DataFolder::acquire(data)?;
         // Somebody may have started a node there meanwhile.
-        check_empty(&folder.path)?;
+        check_folder_empty(&folder.path)?;
         // The node sets its own name and address when it starts.
         let cluster =
             create_cluster(SuccessorNode::prepare(&folder)?, &durable, backup.open_rows()?, Peer::default()).await?;
@@ -69,19 +69,19 @@ pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFutu
 async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
     for (addr, greeted) in join_all(addrs.iter().map(async |addr| (addr, identify_occupant(addr).await))).await {
         match greeted {
-            Occupant::Node(Remote { name, cluster: Some(cluster), .. }) => {
+            AddressOccupant::Node(RemoteNode { name, cluster: Some(cluster), .. }) => {
                 return Err(Error::refused(format!(
                     "{name} ({addr}) is up and belongs to cluster {cluster}: there would be two chats. Stop its nodes first, or \
                      let this one join them with an empty folder"
                 )));
             }
-            Occupant::Silent => {
+            AddressOccupant::Silent => {
                 return Err(Error::refused(format!(
                     "{addr} takes connections and does not answer. If a node hangs there, it may resume later, and there would be \
                      two chats: stop it first"
                 )));
             }
-            Occupant::Node(_) | Occupant::Nobody | Occupant::Unreachable => {}
+            AddressOccupant::Node(_) | AddressOccupant::Nobody | AddressOccupant::Unreachable => {}
         }
     }
     Ok(())

@@ -8,36 +8,36 @@ use tokio::sync::watch;
 
 use super::{
     clock::Clock,
-    consensus::{Consensus, map_write_error},
+    consensus::{RaftHandle, map_write_error},
     leader_client::LeaderClient,
 };
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Batch, Command},
     error::{Error, Result},
     machine::Replica,
-    net::{CallRequest, CallResponse, ForwardResult, FromLeader, Local, REMOVED_MESSAGE},
+    net::{CallRequest, CallResponse, ForwardResult, FromLeader, LocalNode, NODE_REMOVED_MESSAGE},
     propose::{BatchProgress, Proposals, Ticket},
-    raft::Payload,
+    raft::BatchPayload,
 };
 
 /// Timeout for the leader to append, commit and respond. The batch is retried after it.
-const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+const BATCH_SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed batch is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const BATCH_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Delay between the end of an incarnation and the start of the next one.
-const RESTART_DELAY: Duration = Duration::from_millis(200);
+const NEXT_INCARNATION_DELAY: Duration = Duration::from_millis(200);
 
 /// Interval between two rounds of probes of a removed node, and the timeout of each probe.
 const REMOVAL_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct BatchSender {
-    pub local: Arc<Local>,
+    pub local: Arc<LocalNode>,
     pub leader: LeaderClient,
     pub clock: Arc<Clock>,
     pub proposals: Arc<Proposals>,
     pub replica: Arc<Replica>,
-    pub info: crate::command::NodeInfo,
+    pub node_info: crate::command::NodeInfo,
     /// True while an incarnation of this node is live.
     pub started: watch::Sender<bool>,
 }
@@ -57,7 +57,7 @@ impl BatchSender {
             }
             self.started.send_replace(false);
             self.proposals.refuse("this node was declared down, or has fallen behind the log, and is starting again");
-            tokio::time::sleep(RESTART_DELAY).await;
+            tokio::time::sleep(NEXT_INCARNATION_DELAY).await;
         }
     }
 
@@ -79,7 +79,7 @@ impl BatchSender {
             _ = expelled.wait_for(|expelled| *expelled) => {}
             () = probing => {}
         }
-        Error::refused(REMOVED_MESSAGE)
+        Error::refused(NODE_REMOVED_MESSAGE)
     }
 
     /// Runs one incarnation, from its first command to its end.
@@ -89,7 +89,7 @@ impl BatchSender {
         let incarnation = self.local.identity().next_incarnation(known)?;
         self.proposals.begin_incarnation(incarnation);
         tracing::info!(incarnation, "this node starts in its cluster");
-        let started = vec![Command::Started(self.info.clone())];
+        let started = vec![Command::Started(self.node_info.clone())];
         let mut batch =
             self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::detached()]);
         let mut progress = self.proposals.progress();
@@ -127,13 +127,13 @@ impl BatchSender {
                         self.proposals.mark_committed();
                         match self.wait_for_index(index, progress()).await {
                             Some(last) => return last,
-                            None => tokio::time::sleep(RETRY_DELAY).await,
+                            None => tokio::time::sleep(BATCH_RETRY_DELAY).await,
                         }
                     }
                     Err(Error::Fatal(why)) => return Err(Error::Fatal(why)),
                     Err(why) => {
                         tracing::debug!("a batch was not accepted, and is retried: {why}");
-                        tokio::time::sleep(RETRY_DELAY).await;
+                        tokio::time::sleep(BATCH_RETRY_DELAY).await;
                     }
                 },
                 // Stops a call to a leader that is gone as soon as another one is elected.
@@ -168,13 +168,13 @@ impl BatchSender {
     async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
         let here =
             async { append_batch(&self.leader.consensus, &self.clock, batch.clone()).await.map(FromLeader::Leader) };
-        let request = || Ok(CallRequest::Forward { batch: codec::encode(Kind::Batch, batch)?.into() });
+        let request = || Ok(CallRequest::Forward { batch: codec::encode(EnvelopeKind::Batch, batch)?.into() });
         let read = |response| match response {
             CallResponse::Forwarded(ForwardResult::Accepted { index }) => Some(FromLeader::Leader(index)),
             CallResponse::Forwarded(ForwardResult::NotLeader { .. }) => Some(FromLeader::not_leader()),
             _ => None,
         };
-        self.leader.request(SEND_TIMEOUT, here, request, read).await
+        self.leader.request(BATCH_SEND_TIMEOUT, here, request, read).await
     }
 }
 
@@ -183,10 +183,10 @@ impl BatchSender {
 /// # Errors
 /// `Unavailable` when this node does not lead, stops leading meanwhile, or has a full disk. `Fatal` when Raft has
 /// stopped.
-pub(crate) async fn append_batch(consensus: &Consensus, clock: &Clock, mut batch: Batch) -> Result<u64> {
+pub(crate) async fn append_batch(consensus: &RaftHandle, clock: &Clock, mut batch: Batch) -> Result<u64> {
     consensus.space.check_not_full()?;
-    batch.stamp = clock.stamp();
-    let payload = Payload(Bytes::from(codec::encode(Kind::Batch, &batch)?));
+    batch.stamp = clock.batch_stamp();
+    let payload = BatchPayload(Bytes::from(codec::encode(EnvelopeKind::Batch, &batch)?));
     match consensus.raft.client_write(payload).await {
         Ok(written) => Ok(written.log_id.index),
         Err(e) => Err(map_write_error(e)),

@@ -19,10 +19,10 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use timekeeper::{LEAP_DEBOUNCE, LogTime, Timekeeper};
+use timekeeper::{CLOCK_LEAP_DEBOUNCE, ReplicatedTime, Timekeeper};
 use tokio::time::{Instant, sleep};
 
-use super::{consensus::Consensus, limits::CLOCK_CHECK_INTERVAL, majority};
+use super::{consensus::RaftHandle, limits::CLOCK_CHECK_INTERVAL, majority};
 use crate::{
     command::{Command, NodeId, Stamp},
     machine::Replica,
@@ -33,9 +33,9 @@ use crate::{
 /// Largest skew of a right clock from the median of the voters, in milliseconds.
 pub const SKEW_MAX_MS: i64 = 5000;
 /// Interval between two comparisons until one has a result; later it is [`CLOCK_CHECK_INTERVAL`].
-const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const FIRST_CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of one probe. A comparison can be wrong by half of it, so it must be small compared with [`SKEW_MAX_MS`].
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time for which the time of day is extrapolated from a cached value. Each event of a client may need it, and the
 /// state that it is computed from is locked while commands are applied.
@@ -49,11 +49,11 @@ pub fn wall_clock() -> Stamp {
 /// Compares this node's clock with those of the voters, and keeps the cluster's time.
 pub(crate) struct Clock {
     node: NodeId,
-    consensus: Consensus,
+    consensus: RaftHandle,
     peers: Arc<Peers>,
     replica: Arc<Replica>,
     verdict: Mutex<Option<ClockVerdict>>,
-    time: Mutex<Timekeeper>,
+    time_of_day: Mutex<Timekeeper>,
     /// The time of day as it was last computed, and when that was.
     cached_time: Mutex<Option<(Stamp, Instant)>>,
 }
@@ -68,9 +68,9 @@ struct ClockVerdict {
 }
 
 impl Clock {
-    pub fn new(node: NodeId, consensus: Consensus, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
+    pub fn new(node: NodeId, consensus: RaftHandle, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
         let time = Mutex::new(Timekeeper::new(Instant::now()));
-        Self { node, consensus, peers, replica, verdict: Mutex::default(), time, cached_time: Mutex::default() }
+        Self { node, consensus, peers, replica, verdict: Mutex::default(), time_of_day: time, cached_time: Mutex::default() }
     }
 
     /// Difference between this node's clock and the median of the voters, positive if this clock is ahead. `None`
@@ -85,22 +85,22 @@ impl Clock {
     }
 
     /// Time stamp for a batch.
-    pub fn stamp(&self) -> Stamp {
-        match self.with_timekeeper(Timekeeper::clock) {
+    pub fn batch_stamp(&self) -> Stamp {
+        match self.with_timekeeper(Timekeeper::state_clock) {
             0 => wall_clock(),
             clock => clock,
         }
     }
 
     /// The time of day, on which all nodes agree. It follows a leap of the wall clocks only once that is accepted.
-    pub fn time(&self) -> Stamp {
+    pub fn time_of_day(&self) -> Stamp {
         let now = Instant::now();
         let elapsed = |at: Instant| now.saturating_duration_since(at);
         let cached = *self.cached_time.lock();
         if let Some((time, at)) = cached.filter(|(_, at)| elapsed(*at) < TIME_CACHE_TTL) {
-            return time + millis(elapsed(at));
+            return time + saturating_millis(elapsed(at));
         }
-        let time = self.with_timekeeper(Timekeeper::time).unwrap_or_else(wall_clock);
+        let time = self.with_timekeeper(Timekeeper::time_of_day).unwrap_or_else(wall_clock);
         *self.cached_time.lock() = Some((time, now));
         time
     }
@@ -119,23 +119,23 @@ impl Clock {
 
     /// Warning about a leap of all wall clocks that is not accepted yet.
     pub fn leap_warning(&self) -> Option<String> {
-        self.time.lock().leap_ms().map(describe_leap)
+        self.time_of_day.lock().leap_ms().map(describe_clock_leap)
     }
 
-    fn log_time(&self) -> LogTime {
-        self.replica.read(LogTime::of)
+    fn replicated_time(&self) -> ReplicatedTime {
+        self.replica.read(ReplicatedTime::of)
     }
 
-    fn with_timekeeper<T>(&self, f: impl FnOnce(&mut Timekeeper, LogTime, Instant) -> T) -> T {
-        let log = self.log_time();
-        f(&mut self.time.lock(), log, Instant::now())
+    fn with_timekeeper<T>(&self, f: impl FnOnce(&mut Timekeeper, ReplicatedTime, Instant) -> T) -> T {
+        let log = self.replicated_time();
+        f(&mut self.time_of_day.lock(), log, Instant::now())
     }
 
     /// Compares the clocks periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.compare_clocks().await;
-            sleep(if self.skew_ms().is_some() { CLOCK_CHECK_INTERVAL } else { FIRST_CHECK_INTERVAL }).await;
+            sleep(if self.skew_ms().is_some() { CLOCK_CHECK_INTERVAL } else { FIRST_CLOCK_CHECK_INTERVAL }).await;
         }
     }
 
@@ -149,7 +149,7 @@ impl Clock {
         if voters.iter().any(|(id, _)| *id == self.node) {
             clocks.push((self.node, signed_stamp(local_clock)));
         }
-        let Some(median) = median(voters.len(), clocks.iter().map(|(_, clock)| *clock).collect()) else { return };
+        let Some(median) = median_clock(voters.len(), clocks.iter().map(|(_, clock)| *clock).collect()) else { return };
         let is_wrong = |clock: i64| clock.saturating_sub(median).abs() > SKEW_MAX_MS;
         let verdict = ClockVerdict {
             skew_ms: signed_stamp(local_clock).saturating_sub(median),
@@ -158,18 +158,18 @@ impl Clock {
         self.log_verdict(&verdict);
         *self.verdict.lock() = Some(verdict);
         let right = if is_wrong(signed_stamp(local_clock)) { median.unsigned_abs() } else { local_clock };
-        let log = self.log_time();
-        if let Some(leap_ms) = self.time.lock().observe_wall_clock(log, right, at) {
-            tracing::warn!("{}", describe_leap(leap_ms));
+        let log = self.replicated_time();
+        if let Some(leap_ms) = self.time_of_day.lock().observe_wall_clock(log, right, at) {
+            tracing::warn!("{}", describe_clock_leap(leap_ms));
         }
     }
 
     /// Clock of a voter as it was at `since`; `None` if it does not respond.
     async fn fetch_clock(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
-        match self.peers.call(voter, &peer.addr, &CallRequest::Probe, PROBE_TIMEOUT).await {
+        match self.peers.call(voter, &peer.addr, &CallRequest::Probe, CLOCK_PROBE_TIMEOUT).await {
             // The voter read its clock about half-way between request and response.
             Ok(CallResponse::Probe(probed)) => {
-                Some((voter, signed_stamp(probed.clock_ms.saturating_sub(millis(since.elapsed() / 2)))))
+                Some((voter, signed_stamp(probed.clock_ms.saturating_sub(saturating_millis(since.elapsed() / 2)))))
             }
             _ => None,
         }
@@ -186,18 +186,18 @@ impl Clock {
 }
 
 /// Describes a leap of all wall clocks.
-fn describe_leap(ms: i64) -> String {
+fn describe_clock_leap(ms: i64) -> String {
     let (seconds, side) = (ms.unsigned_abs() / 1000, if ms > 0 { "ahead" } else { "back" });
     format!(
         "the wall clocks of all nodes went {seconds} s {side} at once. Messages keep the old time until that has lasted for {} s, \
          and nothing is deleted because of it",
-        LEAP_DEBOUNCE.as_secs()
+        CLOCK_LEAP_DEBOUNCE.as_secs()
     )
 }
 
 /// Median of the clocks that were received. `None` if they are no majority of the voters, or if two halves disagree so
 /// much that neither can be trusted.
-fn median(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
+fn median_clock(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     if clocks.len() < majority(voters) {
         return None;
     }
@@ -207,7 +207,7 @@ fn median(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     (apart <= SKEW_MAX_MS).then_some(low + apart / 2)
 }
 
-fn millis(duration: Duration) -> u64 {
+fn saturating_millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
@@ -219,37 +219,37 @@ fn signed_stamp(stamp: Stamp) -> i64 {
 mod tests {
     use super::*;
 
-    const HOUR: i64 = 3_600_000;
+    const HOUR_MS: i64 = 3_600_000;
 
     #[test]
     fn one_wrong_clock_of_three_is_the_only_one_off_the_median() {
-        for wrong in [HOUR, -HOUR, 24 * HOUR, -180_000, i64::MAX / 2] {
-            let now = 50 * HOUR;
-            assert_eq!(median(3, vec![now + wrong, now, now + 40]), Some(if wrong > 0 { now + 40 } else { now }));
+        for wrong in [HOUR_MS, -HOUR_MS, 24 * HOUR_MS, -180_000, i64::MAX / 2] {
+            let now = 50 * HOUR_MS;
+            assert_eq!(median_clock(3, vec![now + wrong, now, now + 40]), Some(if wrong > 0 { now + 40 } else { now }));
         }
     }
 
     #[test]
     fn median_needs_a_majority_of_the_voters() {
-        assert_eq!(median(0, vec![]), None);
-        assert_eq!(median(3, vec![7]), None);
-        assert_eq!(median(4, vec![7, 7]), None);
-        assert_eq!(median(1, vec![7]), Some(7));
-        assert_eq!(median(3, vec![7, 8]), Some(7));
+        assert_eq!(median_clock(0, vec![]), None);
+        assert_eq!(median_clock(3, vec![7]), None);
+        assert_eq!(median_clock(4, vec![7, 7]), None);
+        assert_eq!(median_clock(1, vec![7]), Some(7));
+        assert_eq!(median_clock(3, vec![7, 8]), Some(7));
     }
 
     #[test]
     fn two_halves_that_disagree_have_no_median() {
-        assert_eq!(median(3, vec![0, HOUR]), None);
-        assert_eq!(median(5, vec![0, 0, HOUR, HOUR]), None);
-        assert_eq!(median(5, vec![0, 0, 10, HOUR]), Some(5));
+        assert_eq!(median_clock(3, vec![0, HOUR_MS]), None);
+        assert_eq!(median_clock(5, vec![0, 0, HOUR_MS, HOUR_MS]), None);
+        assert_eq!(median_clock(5, vec![0, 0, 10, HOUR_MS]), Some(5));
         // Two right clocks can be this far apart: each is within the limit of the middle.
-        assert_eq!(median(2, vec![0, SKEW_MAX_MS]), Some(SKEW_MAX_MS / 2));
+        assert_eq!(median_clock(2, vec![0, SKEW_MAX_MS]), Some(SKEW_MAX_MS / 2));
     }
 
     #[test]
     fn extreme_clocks_do_not_overflow() {
-        assert_eq!(median(3, vec![0, i64::MAX]), None);
-        assert_eq!(median(3, vec![i64::MAX, i64::MAX]), Some(i64::MAX));
+        assert_eq!(median_clock(3, vec![0, i64::MAX]), None);
+        assert_eq!(median_clock(3, vec![i64::MAX, i64::MAX]), Some(i64::MAX));
     }
 }

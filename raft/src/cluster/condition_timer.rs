@@ -47,8 +47,8 @@ impl<T> Default for ConditionTimer<T> {
 
 /// Time since the last contact with a node. It counts from this leader's election at the earliest, because only a
 /// leader tracks the other nodes.
-pub fn silence_duration(heard: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
-    now.saturating_duration_since(heard.map_or(leads_since, |at| at.max(leads_since)))
+pub fn silence_duration(last_response: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
+    now.saturating_duration_since(last_response.map_or(leads_since, |at| at.max(leads_since)))
 }
 
 #[cfg(test)]
@@ -76,10 +76,10 @@ mod tests {
     fn a_new_leader_counts_silence_from_its_election() {
         let begin = Instant::now();
         let leads_since = begin + 10 * SECOND;
-        for (heard, silent) in
+        for (last_response, silent) in
             [(None, 5), (Some(begin), 5), (Some(begin + 12 * SECOND), 3), (Some(begin + 20 * SECOND), 0)]
         {
-            assert_eq!(silence_duration(heard, leads_since, begin + 15 * SECOND), silent * SECOND, "{heard:?}");
+            assert_eq!(silence_duration(last_response, leads_since, begin + 15 * SECOND), silent * SECOND, "{last_response:?}");
         }
     }
 }

@@ -25,15 +25,15 @@ use crate::{
     command::NodeId,
     disk::space::SpaceMonitor,
     error::{Error, Result},
-    machine::Machine,
+    machine::StateMachine,
     net::LeaderContact,
     raft::{LogId, Peer, TypeConfig},
 };
 
 /// Handle on Raft. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Consensus {
-    pub raft: Raft<TypeConfig, Machine>,
+pub(crate) struct RaftHandle {
+    pub raft: Raft<TypeConfig, StateMachine>,
     /// Free space on the disk. Nothing is appended while the disk is full.
     pub space: SpaceMonitor,
     leader_contact: LeaderContact,
@@ -44,9 +44,9 @@ pub(crate) struct Consensus {
 
 type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
-impl Consensus {
+impl RaftHandle {
     pub fn new(
-        raft: Raft<TypeConfig, Machine>,
+        raft: Raft<TypeConfig, StateMachine>,
         leader_contact: LeaderContact,
         node: NodeId,
         space: SpaceMonitor,
@@ -81,7 +81,7 @@ impl Consensus {
 
     /// True if `id` is not in the *committed* configuration. The newest one does not count: committing it may still
     /// need the vote of `id`.
-    pub fn is_committed_out(&self, id: NodeId) -> bool {
+    pub fn is_outside_committed_config(&self, id: NodeId) -> bool {
         let metrics = self.metrics();
         let mut members = metrics.committed_membership_config.membership().nodes().peekable();
         members.peek().is_some() && members.all(|(member, _)| *member != id)
@@ -123,7 +123,7 @@ impl Consensus {
     }
 
     /// Number of entries that each other member lacks, as far as this leader knows them.
-    pub fn lags(&self) -> BTreeMap<NodeId, u64> {
+    pub fn replication_lags(&self) -> BTreeMap<NodeId, u64> {
         let metrics = self.metrics();
         let last = metrics.last_log_index.unwrap_or(0);
         let known = metrics.replication.unwrap_or_default().into_iter();
@@ -160,7 +160,7 @@ impl Consensus {
                 Some(_) => self.last_contact().map_or(last_ack, |at| at.max(last_ack)),
                 None => Instant::now(),
             };
-            let quiet = is_quiet(last_ack.elapsed());
+            let quiet = should_pause_heartbeats(last_ack.elapsed());
             self.quiet.store(quiet, Ordering::Relaxed);
             // Does nothing on a node that does not lead.
             if !quiet && self.raft.trigger().heartbeat().await.is_err() {
@@ -197,7 +197,7 @@ pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<Type
 }
 
 /// True if a leader pauses its heartbeats after this time without a response from a quorum.
-fn is_quiet(since_ack: Duration) -> bool {
+fn should_pause_heartbeats(since_ack: Duration) -> bool {
     since_ack
         .checked_sub(QUIET_LEADER_TIMEOUT)
         .is_some_and(|time| (time.as_millis() / QUIET_LEADER_PERIOD.as_millis()).is_multiple_of(2))
@@ -235,7 +235,7 @@ pub fn raft_config(election: Duration) -> Result<openraft::Config> {
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
         // openraft uses this as the timeout of a heartbeat, and a late response does not count for the quorum. So it is
-        // as long as openraft allows; the heartbeats themselves are sent by [`Consensus::send_heartbeats`].
+        // as long as openraft allows; the heartbeats themselves are sent by [`RaftHandle::send_heartbeats`].
         heartbeat_interval: election * 9 / 10,
         enable_heartbeat: false,
         election_timeout_min: election,
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_quorum_pauses_its_heartbeats_periodically() {
-        let quiet = [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| is_quiet(Duration::from_secs(seconds)));
+        let quiet = [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| should_pause_heartbeats(Duration::from_secs(seconds)));
         assert_eq!(quiet, [false, false, true, true, false, false, true, true, false]);
     }
 

@@ -17,7 +17,7 @@ use std::{
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
-use super::{consensus::Consensus, majority};
+use super::{consensus::RaftHandle, majority};
 use crate::{
     command::NodeId,
     machine::Replica,
@@ -25,10 +25,10 @@ use crate::{
 };
 
 /// Interval between two comparisons. The second constant applies while no comparison is possible.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
-const FIRST_COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+const HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+const FIRST_HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one request for hashes. A node that takes longer is left out of the comparison.
-const HASHES_TIMEOUT: Duration = Duration::from_secs(1);
+const HASH_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Advice for a node that the majority contradicts. The majority may be the wrong side, if it was restored from an old
 /// copy.
@@ -52,14 +52,14 @@ pub struct Divergence {
 /// Compares this node's state with those of the others.
 pub(crate) struct DivergenceChecker {
     node: NodeId,
-    consensus: Consensus,
+    consensus: RaftHandle,
     peers: Arc<Peers>,
     replica: Arc<Replica>,
     current: watch::Sender<Option<Divergence>>,
 }
 
 impl DivergenceChecker {
-    pub fn new(node: NodeId, consensus: Consensus, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
+    pub fn new(node: NodeId, consensus: RaftHandle, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
         Self { node, consensus, peers, replica, current: watch::Sender::new(None) }
     }
 
@@ -77,7 +77,7 @@ impl DivergenceChecker {
     pub async fn run(self: Arc<Self>) {
         loop {
             let compared = self.compare_states().await;
-            sleep(if compared { COMPARE_INTERVAL } else { FIRST_COMPARE_INTERVAL }).await;
+            sleep(if compared { HASH_COMPARE_INTERVAL } else { FIRST_HASH_COMPARE_INTERVAL }).await;
         }
     }
 
@@ -85,7 +85,7 @@ impl DivergenceChecker {
     async fn compare_states(&self) -> bool {
         let members = self.consensus.members();
         let requests = members.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| async move {
-            match self.peers.call(*id, &peer.addr, &CallRequest::Hashes, HASHES_TIMEOUT).await {
+            match self.peers.call(*id, &peer.addr, &CallRequest::Hashes, HASH_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Hashes(hashes)) => Some((*id, hashes)),
                 _ => None,
             }
@@ -93,7 +93,7 @@ impl DivergenceChecker {
         let mut known: BTreeMap<NodeId, StateHashes> = join_all(requests).await.into_iter().flatten().collect();
         // Read last, because this node may have applied meanwhile what the others have just applied.
         known.insert(self.node, self.replica.hashes());
-        let Some((index, hashes)) = common_index(&known) else { return false };
+        let Some((index, hashes)) = hashes_at_common_index(&known) else { return false };
         let verdict = compare_hashes(index, hashes, self.current().as_ref());
         self.set_divergence(verdict);
         true
@@ -117,7 +117,7 @@ impl DivergenceChecker {
 
 /// The index at which to compare, with the hashes there: known by as many nodes as possible, and the highest of those.
 /// `None` if no two nodes know the same index.
-fn common_index(known: &BTreeMap<NodeId, StateHashes>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
+fn hashes_at_common_index(known: &BTreeMap<NodeId, StateHashes>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
     let mut at: BTreeMap<u64, BTreeMap<NodeId, u128>> = BTreeMap::new();
     for (node, hashes) in known {
         for (index, hash) in hashes {
@@ -162,29 +162,29 @@ fn describe_divergence(found: &Divergence, name: impl Fn(NodeId) -> String) -> S
 mod tests {
     use super::*;
 
-    fn verdict(known: &[(NodeId, &[(u64, u128)])], before: Option<&Divergence>) -> Option<Option<Divergence>> {
+    fn find_divergence(known: &[(NodeId, &[(u64, u128)])], before: Option<&Divergence>) -> Option<Option<Divergence>> {
         let known = known.iter().map(|(id, hashes)| (*id, hashes.to_vec())).collect();
-        common_index(&known).map(|(index, hashes)| compare_hashes(index, hashes, before))
+        hashes_at_common_index(&known).map(|(index, hashes)| compare_hashes(index, hashes, before))
     }
 
-    fn wrong_nodes(known: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
-        let found = verdict(known, None).expect("comparable").expect("they differ");
+    fn diverged_nodes(known: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
+        let found = find_divergence(known, None).expect("comparable").expect("they differ");
         found.wrong.into_iter().collect()
     }
 
     #[test]
     fn nodes_that_differ_from_the_majority_are_wrong() {
-        assert_eq!(wrong_nodes(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])]), [3]);
-        assert_eq!(wrong_nodes(&[(1, &[(7, 99)]), (2, &[(7, 10)]), (3, &[(7, 10)])]), [1]);
+        assert_eq!(diverged_nodes(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])]), [3]);
+        assert_eq!(diverged_nodes(&[(1, &[(7, 99)]), (2, &[(7, 10)]), (3, &[(7, 10)])]), [1]);
         assert_eq!(
-            wrong_nodes(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 1)]), (4, &[(7, 2)]), (5, &[(7, 3)])]),
+            diverged_nodes(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 1)]), (4, &[(7, 2)]), (5, &[(7, 3)])]),
             [4, 5]
         );
     }
 
     #[test]
     fn the_advice_for_a_wrong_node_begins_with_keeping_its_folder() {
-        let found = verdict(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
+        let found = find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
         let text = describe_divergence(&found, |id| format!("n{id}"));
         assert!(text.starts_with("the state of n3 differs from that of the majority: stop it and keep"), "{text}");
         assert!(text.find("do not delete").unwrap() < text.find("empty folder").unwrap(), "{text}");
@@ -192,22 +192,22 @@ mod tests {
 
     #[test]
     fn divergence_without_a_majority_marks_no_further_node_as_wrong() {
-        assert!(wrong_nodes(&[(1, &[(7, 10)]), (2, &[(7, 99)])]).is_empty());
-        assert!(wrong_nodes(&[(1, &[(7, 1)]), (2, &[(7, 2)]), (3, &[(7, 3)])]).is_empty());
+        assert!(diverged_nodes(&[(1, &[(7, 10)]), (2, &[(7, 99)])]).is_empty());
+        assert!(diverged_nodes(&[(1, &[(7, 1)]), (2, &[(7, 2)]), (3, &[(7, 3)])]).is_empty());
         // A node that was wrong stays so while one of the majority is away.
-        let before = verdict(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 2)])], None).unwrap();
-        let later = verdict(&[(1, &[(8, 1)]), (3, &[(8, 2)])], before.as_ref()).unwrap().unwrap();
+        let before = find_divergence(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 2)])], None).unwrap();
+        let later = find_divergence(&[(1, &[(8, 1)]), (3, &[(8, 2)])], before.as_ref()).unwrap().unwrap();
         assert_eq!(later.wrong, BTreeSet::from([3]));
     }
 
     #[test]
     fn equal_or_incomparable_states_are_no_divergence() {
-        assert_eq!(verdict(&[(1, &[(7, 10)]), (2, &[(7, 10)])], None), Some(None));
-        assert_eq!(verdict(&[(1, &[(7, 10)]), (2, &[(8, 11)])], None), None);
-        assert_eq!(verdict(&[(1, &[(7, 10)])], None), None);
+        assert_eq!(find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)])], None), Some(None));
+        assert_eq!(find_divergence(&[(1, &[(7, 10)]), (2, &[(8, 11)])], None), None);
+        assert_eq!(find_divergence(&[(1, &[(7, 10)])], None), None);
         // The highest index that most nodes know is 6: all know it, and only two know 8.
         let known: [(NodeId, &[(u64, u128)]); 3] =
             [(1, &[(6, 1), (7, 2), (8, 3)]), (2, &[(6, 1), (8, 3)]), (3, &[(5, 0), (6, 9)])];
-        assert_eq!(verdict(&known, None).unwrap().unwrap().index, 6);
+        assert_eq!(find_divergence(&known, None).unwrap().unwrap().index, 6);
     }
 }

@@ -26,26 +26,26 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
-    consensus::Consensus,
+    consensus::RaftHandle,
     leadership::{Leadership, succession_order},
     limits::CANDIDATE_STAGGER,
     majority,
 };
 use crate::{
     error::Error,
-    net::{CallRequest, CallResponse, Lane, Local, Peers, dial},
+    net::{CallRequest, CallResponse, Lane, LocalNode, Peers, dial},
     raft::{NodeId, Peer, Vote},
 };
 
 /// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
 const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout of a new connection to the leader. Another voter gets twice as long for its response.
-const DIAL_TIMEOUT: Duration = Duration::from_millis(200);
+const LEADER_DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Watches the leader's connections, and responds to other voters that have seen them end.
 pub(crate) struct Failover {
-    pub local: Arc<Local>,
-    pub consensus: Consensus,
+    pub local: Arc<LocalNode>,
+    pub consensus: RaftHandle,
     pub leadership: Arc<Leadership>,
     pub peers: Arc<Peers>,
 }
@@ -73,8 +73,8 @@ impl Failover {
             let Some(leader) = self.suspected_leader() else { continue };
             let mut leaders = self.consensus.watch_leader();
             tokio::select! {
-                () = self.stand_with_a_majority(&leader) => {}
-                () = self.stand_after_the_lease(&leader) => {}
+                () = self.campaign_if_majority_agrees(&leader) => {}
+                () = self.campaign_after_lease(&leader) => {}
                 () = leaders.wait_for(|now| *now != Some(leader.id)) => {}
             }
         }
@@ -98,7 +98,7 @@ impl Failover {
     }
 
     async fn dial(&self, leader: &SuspectedLeader) -> DialOutcome {
-        match timeout(DIAL_TIMEOUT, dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
+        match timeout(LEADER_DIAL_TIMEOUT, dial(&self.local, &leader.peer.addr, Lane::Call, Some(leader.id))).await {
             Ok(Ok(_)) => DialOutcome::Alive,
             Ok(Err(Error::Unavailable(_))) => DialOutcome::Lost,
             Ok(Err(_)) | Err(_) => DialOutcome::Unknown,
@@ -106,7 +106,7 @@ impl Failover {
     }
 
     /// Stands for election once a majority has lost the leader. Returns early if the leader is alive.
-    async fn stand_with_a_majority(&self, leader: &SuspectedLeader) {
+    async fn campaign_if_majority_agrees(&self, leader: &SuspectedLeader) {
         let rank = loop {
             match self.dial(leader).await {
                 DialOutcome::Alive => return,
@@ -120,7 +120,7 @@ impl Failover {
             sleep(VOTER_POLL_INTERVAL).await;
         };
         sleep(CANDIDATE_STAGGER * rank).await;
-        if self.may_stand(leader) {
+        if self.may_campaign(leader) {
             tracing::info!("a majority has lost the leader {}. This node stands for election", leader.peer.name);
             // Voters grant a transfer in spite of the lease. openraft ignores it if this node has voted since.
             let transfer = TransferLeaderRequest::new(leader.vote, self.local.node(), None);
@@ -135,7 +135,7 @@ impl Failover {
         let (me, voters) = (self.local.node(), self.consensus.voters());
         let request = CallRequest::HasLost { term: leader.vote.leader_id().term };
         let poll = async |(id, peer): &(NodeId, Peer)| {
-            let response = self.peers.call(*id, &peer.addr, &request, DIAL_TIMEOUT * 2).await;
+            let response = self.peers.call(*id, &peer.addr, &request, LEADER_DIAL_TIMEOUT * 2).await;
             let Ok(CallResponse::Lost(last)) = response else { return None };
             Some((*id, last?))
         };
@@ -150,20 +150,20 @@ impl Failover {
 
     /// Stands for election when the lease has ended. This never disturbs a leader that is alive: it begins with a
     /// pre-vote, which each voter refuses while its own lease lasts.
-    async fn stand_after_the_lease(&self, leader: &SuspectedLeader) {
+    async fn campaign_after_lease(&self, leader: &SuspectedLeader) {
         let lease = Duration::from_millis(self.consensus.raft.config().election_timeout_max);
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != leader.id);
         let rank =
             candidate_rank(leader.id, (self.local.node(), 0), &others.map(|(id, _)| (id, 0)).collect::<Vec<_>>());
-        let heard = self.consensus.last_contact().unwrap_or_else(Instant::now);
+        let last_contact = self.consensus.last_contact().unwrap_or_else(Instant::now);
         // Half a stagger more, because the others may have had their last contact with the leader a moment later.
-        sleep_until(heard + lease + CANDIDATE_STAGGER / 2 + CANDIDATE_STAGGER * rank).await;
-        if self.may_stand(leader) {
+        sleep_until(last_contact + lease + CANDIDATE_STAGGER / 2 + CANDIDATE_STAGGER * rank).await;
+        if self.may_campaign(leader) {
             _ = self.consensus.raft.trigger().elect(true).await;
         }
     }
 
-    fn may_stand(&self, leader: &SuspectedLeader) -> bool {
+    fn may_campaign(&self, leader: &SuspectedLeader) -> bool {
         self.consensus.metrics().vote == leader.vote && self.leadership.unfit_reason(self.local.node()).is_none()
     }
 
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_log_stands_first_and_no_two_voters_have_the_same_rank() {
+    fn the_longest_log_campaigns_first_and_ranks_are_unique() {
         let ranks = |voters: [(NodeId, u64); 4]| voters.map(|me| candidate_rank(5, me, &voters));
         assert_eq!(ranks([(2, 9), (4, 9), (6, 9), (NodeId::MAX, 9)]), [2, 3, 0, 1]);
         assert_eq!(ranks([(2, 9), (4, 10), (6, 8), (NodeId::MAX, 9)]), [2, 0, 3, 1]);

@@ -38,19 +38,19 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 pub use self::foreign_cluster::{ForeignCluster, LocalCluster};
-use self::next_step::{FormationStep, ProbeResults, bound_message, next_step};
+use self::next_step::{FormationStep, ProbeResults, waiting_for_founder_message, next_formation_step};
 use super::clock::wall_clock;
 use crate::{
     disk::identity::{ClusterBinding, ClusterId, FoundingMembers, Identity, new_cluster_id},
     error::{Error, Result},
-    net::{CallRequest, CallResponse, Consensus, FromLeader, Local, Peers, ProbeResponse, Remote},
+    net::{CallRequest, CallResponse, Consensus, FromLeader, LocalNode, Peers, ProbeResponse, RemoteNode},
     raft::NodeId,
 };
 
 /// Timeout of each request. A node that takes longer counts as absent in this round.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const FORMATION_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two rounds.
-const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+const FORMATION_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Result of forming, for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,19 +64,19 @@ pub enum FormationOutcome {
 
 /// This node's part in forming a cluster. It sends requests to other nodes (`run`) and handles theirs (`respond`).
 pub struct Formation {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     peers: Arc<Peers>,
     consensus: Arc<dyn Consensus>,
-    expect: usize,
+    expected_voters: usize,
     waiting: watch::Sender<String>,
-    elsewhere: watch::Sender<ForeignCluster>,
+    foreign_cluster: watch::Sender<ForeignCluster>,
 }
 
 impl Formation {
     /// `expect` is the number of voters with which a cluster is formed.
-    pub fn new(local: Arc<Local>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
-        let (waiting, elsewhere) = (watch::Sender::default(), watch::Sender::default());
-        Self { local, peers, consensus, expect: expect.max(1), waiting, elsewhere }
+    pub fn new(local: Arc<LocalNode>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
+        let (waiting, foreign_cluster) = (watch::Sender::default(), watch::Sender::default());
+        Self { local, peers, consensus, expected_voters: expect.max(1), waiting, foreign_cluster }
     }
 
     /// Reason why the node waits; empty once it is in a cluster.
@@ -86,7 +86,7 @@ impl Formation {
 
     /// Set while this node is alone in its cluster and `--join` leads to a node of another one; empty otherwise.
     pub fn foreign_cluster(&self) -> watch::Receiver<ForeignCluster> {
-        self.elsewhere.subscribe()
+        self.foreign_cluster.subscribe()
     }
 
     /// Runs until this node is in a cluster. May be dropped at any point and run again.
@@ -108,7 +108,7 @@ impl Formation {
                 Err(Error::Unavailable(why)) => self.set_wait_reason(why),
                 Err(e) => return Err(e),
             }
-            sleep(ROUND_INTERVAL).await;
+            sleep(FORMATION_ROUND_INTERVAL).await;
         }
     }
 
@@ -116,7 +116,7 @@ impl Formation {
         if let Some(outcome) = self.existing_cluster().await? {
             return Ok(Some(outcome));
         }
-        let before = self.affiliation();
+        let before = self.cluster_binding();
         let seen = self.probe(join, &before).await;
         if let ClusterBinding::Proposed { cluster, founder, .. } = &before
             && *founder != self.local.node()
@@ -125,13 +125,13 @@ impl Formation {
             if seen.nodes.get(founder).is_some_and(|founder| founder.cluster.as_ref() != Some(cluster)) {
                 // The founder held this proposal before this node accepted it, and this node probed it later. So the
                 // founder gave it up.
-                self.compare_and_swap(&before, ClusterBinding::Nowhere)?;
+                self.compare_and_swap_binding(&before, ClusterBinding::Nowhere)?;
             } else {
-                self.set_wait_reason(bound_message(cluster, *founder, &seen));
+                self.set_wait_reason(waiting_for_founder_message(cluster, *founder, &seen));
             }
             return Ok(None);
         }
-        match next_step(&self.probe_response(), &seen) {
+        match next_formation_step(&self.probe_response(), &seen) {
             FormationStep::Join { cluster } => self.join(&before, cluster, &seen).await,
             FormationStep::Propose { members } => self.found_cluster(members).await,
             FormationStep::Wait(why) => {
@@ -145,14 +145,14 @@ impl Formation {
     /// before Raft was initialised.
     async fn existing_cluster(&self) -> Result<Option<FormationOutcome>> {
         let initialized = self.consensus.initialized().await?;
-        let belongs = self.affiliation();
+        let belongs = self.cluster_binding();
         match belongs.clone() {
             ClusterBinding::Nowhere if initialized => Err(Error::refused(format!(
                 "the data folder {} has a Raft log but belongs to no cluster: its identity file was replaced. Restore it",
                 self.local.dir().display()
             ))),
             ClusterBinding::Proposed { cluster, .. } if initialized => {
-                let settled = self.compare_and_swap(&belongs, settled_in(cluster.clone()))?;
+                let settled = self.compare_and_swap_binding(&belongs, settled_binding(cluster.clone()))?;
                 Ok(settled.then_some(FormationOutcome::Member { cluster }))
             }
             ClusterBinding::Settled { cluster, .. } if initialized => Ok(Some(FormationOutcome::Member { cluster })),
@@ -171,7 +171,7 @@ impl Formation {
             addrs.extend(others.map(|(_, peer)| peer.addr.clone()));
         }
         let responses = join_all(addrs.iter().map(|addr| async move {
-            match self.peers.call_addr(addr, &CallRequest::Probe, REQUEST_TIMEOUT).await {
+            match self.peers.call_addr(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Probe(probed)) => Ok(probed),
                 Ok(_) => Err(format!("{addr} responds to another request")),
                 Err(Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) => Err(why),
@@ -199,14 +199,14 @@ impl Formation {
             tracing::warn!("{why}. This node joins cluster {cluster} as a new one");
         }
         if !matches!(before, ClusterBinding::Settled { .. })
-            && !self.compare_and_swap(before, settled_in(cluster.clone()))?
+            && !self.compare_and_swap_binding(before, settled_binding(cluster.clone()))?
         {
             return Ok(None);
         }
         let request = CallRequest::Join { id: self.local.node(), peer: self.local.peer.clone() };
         let mut why = format!("cluster {cluster} has no leader now");
         for node in seen.nodes.values().filter(|node| node.formed) {
-            match self.peers.call(node.node, &node.peer.addr, &request, REQUEST_TIMEOUT).await {
+            match self.peers.call(node.node, &node.peer.addr, &request, FORMATION_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Join(FromLeader::Leader(Ok(())))) => {
                     return Ok(Some(FormationOutcome::Member { cluster }));
                 }
@@ -226,7 +226,7 @@ impl Formation {
         let request = &CallRequest::Form { cluster: cluster.clone(), members: members.clone() };
         let others = members.iter().filter(|(id, _)| *id != self.local.node());
         let responses = join_all(others.map(|(id, peer)| async move {
-            match self.peers.call(*id, &peer.addr, request, REQUEST_TIMEOUT).await {
+            match self.peers.call(*id, &peer.addr, request, FORMATION_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Form(response)) => response.map_err(|why| format!("{peer}: {why}")),
                 Ok(_) => Err(format!("{peer} responds to another request")),
                 Err(e) => Err(format!("{peer}: {e}")),
@@ -245,7 +245,7 @@ impl Formation {
         let founder = self.local.node();
         let held = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
         let exists = self
-            .compare_and_swap(&held, ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() })?;
+            .compare_and_swap_binding(&held, ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() })?;
         Ok(exists.then_some(FormationOutcome::Found { cluster, members }))
     }
 
@@ -269,7 +269,7 @@ impl Formation {
 
     /// Responds to requests about forming a cluster, and returns `None` for all others. `Join` is one of the others,
     /// because only Raft's leader can serve it.
-    pub async fn respond(&self, from: &Remote, request: &CallRequest) -> Option<CallResponse> {
+    pub async fn respond(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> {
         match request {
             CallRequest::Probe => Some(CallResponse::Probe(self.probe_response())),
             CallRequest::Form { cluster, members } => Some(CallResponse::Form(
@@ -284,8 +284,8 @@ impl Formation {
         if self.consensus.initialized().await? {
             return Err(Error::refused("this node is in a cluster"));
         }
-        if members.len() != self.expect {
-            return Err(Error::refused(format!("{} members; this node expects {}", members.len(), self.expect)));
+        if members.len() != self.expected_voters {
+            return Err(Error::refused(format!("{} members; this node expects {}", members.len(), self.expected_voters)));
         }
         let ids: Vec<NodeId> = members.iter().map(|(id, _)| *id).collect();
         if !ids.is_sorted_by(|a, b| a < b) || ids.first() != Some(&from) || !ids.contains(&me) {
@@ -323,19 +323,19 @@ impl Formation {
             peer: self.local.peer.clone(),
             cluster: identity.cluster().cloned(),
             formed: identity.is_settled(),
-            expect: self.expect as u64,
+            expect: self.expected_voters as u64,
             barred: self.check_may_form(&identity).err().map(|e| e.to_string()),
             clock_ms: wall_clock(),
         }
     }
 
-    fn affiliation(&self) -> ClusterBinding {
+    fn cluster_binding(&self) -> ClusterBinding {
         self.local.identity().binding().clone()
     }
 
     /// Changes `before` to `after`; false if the identity has changed since `before` was read, because a proposal was
     /// accepted meanwhile. Every decision that is based on earlier observations is stored this way.
-    fn compare_and_swap(&self, before: &ClusterBinding, after: ClusterBinding) -> Result<bool> {
+    fn compare_and_swap_binding(&self, before: &ClusterBinding, after: ClusterBinding) -> Result<bool> {
         let mut identity = self.local.identity();
         if identity.binding() != before {
             return Ok(false);
@@ -356,6 +356,6 @@ impl Formation {
     }
 }
 
-fn settled_in(cluster: ClusterId) -> ClusterBinding {
+fn settled_binding(cluster: ClusterId) -> ClusterBinding {
     ClusterBinding::Settled { cluster, founding: Vec::new() }
 }

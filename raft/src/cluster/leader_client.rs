@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::consensus::Consensus;
+use super::consensus::RaftHandle;
 use crate::{
     error::{Error, Result},
     net::{CallRequest, CallResponse, FromLeader, Peers},
@@ -11,7 +11,7 @@ use crate::{
 /// Sends requests to whichever node leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LeaderClient {
-    pub consensus: Consensus,
+    pub consensus: RaftHandle,
     pub peers: Arc<Peers>,
 }
 

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     clock::Clock,
-    consensus::Consensus,
+    consensus::RaftHandle,
     divergence::DivergenceChecker,
     limits::{LEADERLESS_TIMEOUT, NODE_UP_TIMEOUT},
 };
@@ -31,37 +31,37 @@ use crate::{
     command::NodeId,
     error::{Error, Result},
     machine::Replica,
-    net::Local,
+    net::LocalNode,
 };
 
 /// Interval between two checks of whether this node may lead.
-const FITNESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
-const UNFIT_RETRY_DELAY: Duration = Duration::from_secs(2);
+const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The same delay for a leader whose disk is full. It is long, because all others may be as full.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Timeout for a new leader to find a voter that can take over.
-const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
+const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for another node to take over in a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a node must not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UnfitReason {
+pub(crate) enum UnfitToLead {
     Removed,
     Diverged,
     WrongClock,
 }
 
-impl UnfitReason {
+impl UnfitToLead {
     /// True if the node may stand for election all the same. `leaderless` is true if the cluster had no leader for a
     /// while.
-    fn may_stand(self, leaderless: bool) -> bool {
+    fn may_campaign(self, leaderless: bool) -> bool {
         self == Self::WrongClock && leaderless
     }
 }
 
-impl fmt::Display for UnfitReason {
+impl fmt::Display for UnfitToLead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Removed => "it was removed from the cluster",
@@ -73,8 +73,8 @@ impl fmt::Display for UnfitReason {
 
 /// Decides which nodes may lead, and transfers leadership between them.
 pub(crate) struct Leadership {
-    pub local: Arc<Local>,
-    pub consensus: Consensus,
+    pub local: Arc<LocalNode>,
+    pub consensus: RaftHandle,
     pub clock: Arc<Clock>,
     pub divergence: Arc<DivergenceChecker>,
     pub replica: Arc<Replica>,
@@ -82,14 +82,14 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     /// Reason why that node must not lead, as far as this node knows; `None` when it may.
-    pub fn unfit_reason(&self, node: NodeId) -> Option<UnfitReason> {
+    pub fn unfit_reason(&self, node: NodeId) -> Option<UnfitToLead> {
         if self.is_removed(node) {
-            return Some(UnfitReason::Removed);
+            return Some(UnfitToLead::Removed);
         }
         if self.divergence.is_wrong(node) {
-            return Some(UnfitReason::Diverged);
+            return Some(UnfitToLead::Diverged);
         }
-        self.clock.is_wrong(node).then_some(UnfitReason::WrongClock)
+        self.clock.is_wrong(node).then_some(UnfitToLead::WrongClock)
     }
 
     /// True if that node was permanently removed from the cluster, as far as this node knows.
@@ -106,9 +106,9 @@ impl Leadership {
         loop {
             let unfit = self.unfit_reason(self.local.node());
             let leaderless = self.consensus.last_contact().unwrap_or(began).elapsed() >= LEADERLESS_TIMEOUT;
-            self.consensus.raft.runtime_config().elect(unfit.is_none_or(|why| why.may_stand(leaderless)));
+            self.consensus.raft.runtime_config().elect(unfit.is_none_or(|why| why.may_campaign(leaderless)));
             let (why, pause) = match unfit {
-                Some(why) => (Some(why.to_string()), UNFIT_RETRY_DELAY),
+                Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
                 None => (self.consensus.space.full_reason(), DISK_FULL_RETRY_DELAY),
             };
             if let Some(why) = why
@@ -119,7 +119,7 @@ impl Leadership {
                 tracing::warn!("this node is the leader but should not be: {why}. It transfers leadership");
                 self.transfer_leadership().await;
             }
-            sleep(FITNESS_CHECK_INTERVAL).await;
+            sleep(LEADER_FITNESS_INTERVAL).await;
         }
     }
 
@@ -129,7 +129,7 @@ impl Leadership {
         if self.consensus.voters().len() <= 1 {
             return;
         }
-        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+        let deadline = Instant::now() + FIND_SUCCESSOR_TIMEOUT;
         let to = loop {
             match self.successor() {
                 Some(to) => break to,
@@ -172,17 +172,17 @@ impl Leadership {
         }
         let (me, mut leaders) = (self.local.node(), self.consensus.watch_leader());
         let moved = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
-        if timeout(TRANSFER_TIMEOUT, moved).await.is_err() {
+        if timeout(LEADERSHIP_TRANSFER_TIMEOUT, moved).await.is_err() {
             tracing::warn!("the leadership transfer timed out: no other node took over");
         }
     }
 
     /// The fit voter that can best take over. If several are equally good, it is the one with the next higher id.
     fn successor(&self) -> Option<NodeId> {
-        let (me, lags) = (self.local.node(), self.consensus.lags());
-        let heard = |id| self.consensus.last_response_of(id).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT);
+        let (me, lags) = (self.local.node(), self.consensus.replication_lags());
+        let is_up = |id| self.consensus.last_response_of(id).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT);
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        let able = voters.filter(|id| *id != me && heard(*id) && self.unfit_reason(*id).is_none());
+        let able = voters.filter(|id| *id != me && is_up(*id) && self.unfit_reason(*id).is_none());
         next_leader(me, able.map(|id| (id, lags.get(&id).copied())))
     }
 }
@@ -214,9 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn an_unfit_node_stands_only_if_its_clock_is_the_reason_and_nobody_leads() {
-        let stands = |why: UnfitReason| [false, true].map(|leaderless| why.may_stand(leaderless));
-        assert_eq!(stands(UnfitReason::WrongClock), [false, true]);
-        assert_eq!([UnfitReason::Removed, UnfitReason::Diverged].map(stands), [[false; 2]; 2]);
+    fn an_unfit_node_campaigns_only_if_its_clock_is_the_reason_and_nobody_leads() {
+        let stands = |why: UnfitToLead| [false, true].map(|leaderless| why.may_campaign(leaderless));
+        assert_eq!(stands(UnfitToLead::WrongClock), [false, true]);
+        assert_eq!([UnfitToLead::Removed, UnfitToLead::Diverged].map(stands), [[false; 2]; 2]);
     }
 }

@@ -58,7 +58,7 @@ pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node that lacks fewer entries than this is near the end of the log: a heartbeat or two of a busy cluster. Commits
 /// would have to wait for the vote of one that lacks more.
-pub const LAG_MAX: u64 = 1000;
+pub const CAUGHT_UP_LAG_MAX: u64 = 1000;
 /// A learner has to stay near the end of the log for this long before it is promoted: catching up briefly between two
 /// bursts is not enough.
 pub const PROMOTION_DELAY: Duration = Duration::from_secs(3);
@@ -68,17 +68,17 @@ const ELECTION_DELAY_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(4);
 
 const _: () = {
     assert!(
-        is_shorter(HEARTBEAT_INTERVAL.saturating_mul(2), ELECTION_TIMEOUT),
+        is_shorter_duration(HEARTBEAT_INTERVAL.saturating_mul(2), ELECTION_TIMEOUT),
         "one lost heartbeat is no reason for an election"
     );
-    assert!(is_shorter(ELECTION_DELAY_MAX, READINESS_TIMEOUT), "a node stays ready through an election");
-    assert!(is_shorter(READINESS_TIMEOUT, NO_QUORUM_TIMEOUT), "a node that refuses proposals gets no clients");
-    assert!(is_shorter(ELECTION_DELAY_MAX, QUIET_LEADER_PERIOD), "a quiet leader can be replaced");
-    assert!(is_shorter(CLOCK_CHECK_INTERVAL, DEAD_NODE_TIMEOUT), "a node is probed before it is considered dead");
-    assert!(is_shorter(ELECTION_DELAY_MAX.saturating_mul(3), LEADERLESS_TIMEOUT), "nodes with right clocks come first");
-    assert!(is_shorter(NODE_UP_TIMEOUT, LOG_HOLD_TIMEOUT), "the log is kept for every node that is up");
+    assert!(is_shorter_duration(ELECTION_DELAY_MAX, READINESS_TIMEOUT), "a node stays ready through an election");
+    assert!(is_shorter_duration(READINESS_TIMEOUT, NO_QUORUM_TIMEOUT), "a node that refuses proposals gets no clients");
+    assert!(is_shorter_duration(ELECTION_DELAY_MAX, QUIET_LEADER_PERIOD), "a quiet leader can be replaced");
+    assert!(is_shorter_duration(CLOCK_CHECK_INTERVAL, DEAD_NODE_TIMEOUT), "a node is probed before it is considered dead");
+    assert!(is_shorter_duration(ELECTION_DELAY_MAX.saturating_mul(3), LEADERLESS_TIMEOUT), "nodes with right clocks come first");
+    assert!(is_shorter_duration(NODE_UP_TIMEOUT, LOG_HOLD_TIMEOUT), "the log is kept for every node that is up");
 };
 
-const fn is_shorter(a: Duration, b: Duration) -> bool {
+const fn is_shorter_duration(a: Duration, b: Duration) -> bool {
     a.as_nanos() < b.as_nanos()
 }

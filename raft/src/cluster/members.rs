@@ -26,41 +26,41 @@ use tokio::{
 };
 
 use self::next_step::{
-    MemberStatus, MembershipStep, MembershipView, check_name_free, log_reverted_note, member_note, next_step,
-    plan_change,
+    MemberStatus, MembershipStep, MembershipView, check_node_name_free, lost_entry_note, member_note, next_membership_step,
+    plan_membership_change,
 };
 use super::{
     condition_timer::{ConditionTimer, silence_duration},
-    consensus::{Consensus, map_write_error},
+    consensus::{RaftHandle, map_write_error},
     leader_client::LeaderClient,
     leadership::Leadership,
-    limits::{LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
+    limits::{CAUGHT_UP_LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
 };
 use crate::{
     command::{Command, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{CallRequest, CallResponse, Change, FollowerAcks, FromLeader, Member, REMOVED_MESSAGE},
+    net::{CallRequest, CallResponse, MembershipChange, FollowerAcks, FromLeader, Member, NODE_REMOVED_MESSAGE},
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
 };
 
 /// Interval at which a leader checks the nodes.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which a learner polls the leader for the reason why it has no vote yet.
-const NOTE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+const LEARNER_NOTE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one step: two log entries, each committed by a quorum.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for an operator's change to wait for another one that is being made.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed step is retried.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Changes the cluster's nodes if this node leads; otherwise sends the request to the leader.
 pub(crate) struct MembershipManager {
     pub node: NodeId,
-    pub consensus: Consensus,
+    pub consensus: RaftHandle,
     pub leadership: Arc<Leadership>,
     pub replica: Arc<Replica>,
     pub proposals: Arc<Proposals>,
@@ -69,12 +69,12 @@ pub(crate) struct MembershipManager {
     pub replace_after: Duration,
     /// Number of voters that this node is configured to expect. `None` if it only joins.
     pub expect: Option<u64>,
-    pub state: ChangeState,
+    pub state: MembershipChangeState,
 }
 
 /// State that all changes on this node share.
 #[derive(Default)]
-pub(crate) struct ChangeState {
+pub(crate) struct MembershipChangeState {
     /// Held while a change is made.
     pub lock: tokio::sync::Mutex<()>,
     leading: Mutex<Option<LeaderState>>,
@@ -92,14 +92,14 @@ struct LeaderState {
 
 impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
-        let mut tick = interval(CHECK_INTERVAL);
+        let mut tick = interval(MEMBERSHIP_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut polled, mut failed) = (None::<Instant>, None::<(Instant, String)>);
         loop {
             let now = tick.tick().await;
             self.track_lag(now);
             let leads = self.consensus.leading_term().is_some();
-            if polled.is_none_or(|at| now.duration_since(at) >= NOTE_POLL_INTERVAL) {
+            if polled.is_none_or(|at| now.duration_since(at) >= LEARNER_NOTE_POLL_INTERVAL) {
                 self.raise_expected_voters();
                 if !leads {
                     self.fetch_learner_note().await;
@@ -110,7 +110,7 @@ impl MembershipManager {
                 continue;
             }
             self.set_learner_note("");
-            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < RETRY_DELAY) {
+            if failed.as_ref().is_some_and(|(at, _)| now.duration_since(*at) < STEP_RETRY_DELAY) {
                 continue;
             }
             if let Err(e) = self.run_next_step().await {
@@ -129,7 +129,7 @@ impl MembershipManager {
     async fn run_next_step(&self) -> Result<()> {
         let Ok(_guard) = self.state.lock.try_lock() else { return Ok(()) };
         let Some((view, config_id)) = self.view() else { return Ok(()) };
-        match next_step(&view) {
+        match next_membership_step(&view) {
             Some(step) => self.execute_step(&view, config_id, step).await,
             None => Ok(()),
         }
@@ -139,14 +139,14 @@ impl MembershipManager {
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
-    pub async fn change(&self, change: &Change) -> Result<FromLeader<std::result::Result<(), String>>> {
-        let Ok(_guard) = timeout(LOCK_TIMEOUT, self.state.lock.lock()).await else {
+    pub async fn execute_change(&self, change: &MembershipChange) -> Result<FromLeader<std::result::Result<(), String>>> {
+        let Ok(_guard) = timeout(CHANGE_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
         self.track_lag(Instant::now());
         let Some(since) = self.leading_since() else { return Ok(FromLeader::not_leader()) };
         // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
-        let gives_a_vote = !matches!(change, Change::Remove { .. });
+        let gives_a_vote = !matches!(change, MembershipChange::Remove { .. });
         let knows_after = if gives_a_vote { PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
         tokio::time::sleep_until(since + knows_after).await;
         self.track_lag(Instant::now());
@@ -155,7 +155,7 @@ impl MembershipManager {
             // The expected number must be stored before the first change, which could alter it.
             self.execute_step(&view, config_id, MembershipStep::SetExpected(view.voters().len() as u64)).await?;
         }
-        let step = match plan_change(&view, change) {
+        let step = match plan_membership_change(&view, change) {
             Ok(Some(step)) => step,
             Ok(None) => return Ok(FromLeader::Leader(Ok(()))),
             Err(why) => return Ok(FromLeader::Leader(Err(why))),
@@ -173,14 +173,14 @@ impl MembershipManager {
 
     /// Adds an empty node as a learner if this node leads. A node that is a member already keeps its role, and gets the
     /// name and address that it now has.
-    pub async fn admit(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+    pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         if self.consensus.leading_term().is_none() {
             return FromLeader::not_leader();
         }
         if self.replica.read(|state| state.is_removed(id)) {
-            return FromLeader::Leader(Err(REMOVED_MESSAGE.to_owned()));
+            return FromLeader::Leader(Err(NODE_REMOVED_MESSAGE.to_owned()));
         }
-        let Ok(_guard) = timeout(LOCK_TIMEOUT, self.state.lock.lock()).await else {
+        let Ok(_guard) = timeout(CHANGE_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return FromLeader::Leader(Err("another change is under way".to_owned()));
         };
         self.track_lag(Instant::now());
@@ -192,7 +192,7 @@ impl MembershipManager {
             return FromLeader::Leader(Ok(()));
         }
         if known.as_ref().is_none_or(|known| known.name != peer.name)
-            && let Err(why) = check_name_free(&view, id, &peer.name)
+            && let Err(why) = check_node_name_free(&view, id, &peer.name)
         {
             return FromLeader::Leader(Err(why));
         }
@@ -206,13 +206,13 @@ impl MembershipManager {
         FromLeader::Leader(admitted.map_err(|e| e.why().to_owned()))
     }
 
-    /// Like [`Members::change`], whichever node leads.
-    pub async fn request_change(&self, change: &Change, within: Duration) -> Result<std::result::Result<(), String>> {
+    /// Like [`Members::execute_change`], whichever node leads.
+    pub async fn request_change(&self, change: &MembershipChange, within: Duration) -> Result<std::result::Result<(), String>> {
         let read = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
             _ => None,
         };
-        self.leader.request(within, self.change(change), || Ok(CallRequest::Change(change.clone())), read).await
+        self.leader.request(within, self.execute_change(change), || Ok(CallRequest::Change(change.clone())), read).await
     }
 
     /// Like [`Members::list`], whichever node leads.
@@ -238,7 +238,7 @@ impl MembershipManager {
                 voter: view.is_voter(node),
                 lag: seen.lag,
                 silent_ms: seen.silent_for.as_millis().try_into().unwrap_or(u64::MAX),
-                note: self.acked.lost_index(node).map(log_reverted_note).or_else(|| member_note(&view, node)),
+                note: self.acked.lost_index(node).map(lost_entry_note).or_else(|| member_note(&view, node)),
             })
         };
         FromLeader::Leader(self.consensus.members().into_iter().filter_map(member).collect())
@@ -254,7 +254,7 @@ impl MembershipManager {
         let before = leading.take().filter(|leading| leading.term == term);
         let now_leading =
             leading.insert(before.unwrap_or(LeaderState { term, since: now, near_log_end: ConditionTimer::default() }));
-        let near = self.consensus.lags().into_iter().filter(|(_, lag)| *lag < LAG_MAX);
+        let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
         now_leading.near_log_end.observe(near.map(|(id, _)| id), now);
     }
 
@@ -271,17 +271,17 @@ impl MembershipManager {
             let live: BTreeSet<NodeId> = state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect();
             (live, state.removed_nodes(), state.expected_voters(), state.drain_token().map(|held| held.node))
         });
-        let lags = self.consensus.lags();
+        let lags = self.consensus.replication_lags();
         let seen = |(id, peer): (NodeId, Peer)| {
             let me = id == self.node;
-            let heard = self.consensus.last_response_of(id);
+            let last_response = self.consensus.last_response_of(id);
             let seen = MemberStatus {
                 name: peer.name,
                 lag: if me { Some(0) } else { lags.get(&id).copied() },
                 caught_up: me || leading.near_log_end.has_lasted(&id, PROMOTION_DELAY, now),
                 // A node that has not responded to this leader yet may have been dead for long.
-                up: me || heard.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT),
-                silent_for: if me { Duration::ZERO } else { silence_duration(heard, leading.since, now) },
+                up: me || last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT),
+                silent_for: if me { Duration::ZERO } else { silence_duration(last_response, leading.since, now) },
                 started: live.contains(&id),
             };
             (id, seen)
@@ -330,7 +330,7 @@ impl MembershipManager {
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
         // `false`: a voter that is removed also leaves the cluster. Learners are not affected.
         let changed = self.consensus.raft.change_membership_if(change, false, [unchanged]);
-        match timeout(STEP_TIMEOUT, changed).await {
+        match timeout(MEMBERSHIP_STEP_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(map_write_error(e)),
             Err(_) => Err(Error::unavailable("no quorum committed the change in time; it may still")),
@@ -361,7 +361,7 @@ impl MembershipManager {
         if self.consensus.voters().iter().any(|(id, _)| *id == self.node) {
             return self.set_learner_note("");
         }
-        if let Ok(members) = self.request_list(LIST_TIMEOUT).await {
+        if let Ok(members) = self.request_list(MEMBER_LIST_TIMEOUT).await {
             let me = members.into_iter().find(|member| member.node == self.node);
             self.set_learner_note(&me.and_then(|me| me.note).unwrap_or_default());
         }

@@ -28,7 +28,7 @@ pub(crate) mod leader_client;
 pub(crate) mod leadership;
 pub mod limits;
 pub(crate) mod members;
-pub(crate) mod responder;
+pub(crate) mod call_handler;
 pub(crate) mod retention;
 pub(crate) mod timers;
 

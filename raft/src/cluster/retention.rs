@@ -29,8 +29,8 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-use self::policy::{HELD_BYTES_MAX, LogStats, RetentionPolicy, TRAILING_BYTES};
-use super::{consensus::Consensus, limits::LOG_HOLD_TIMEOUT};
+use self::policy::{HELD_LOG_BYTES_MAX, LogStats, RetentionPolicy, TRAILING_LOG_BYTES};
+use super::{consensus::RaftHandle, limits::LOG_HOLD_TIMEOUT};
 use crate::{
     command::NodeId,
     disk::{
@@ -44,18 +44,18 @@ use crate::{
 };
 
 /// The log is not held for a snapshot transfer that takes longer than this.
-const TRANSFER_HOLD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const TRANSFER_LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const RETENTION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a snapshot is requested again if the first request had no result.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Interval before the same snapshot file is verified again. The node that did not accept it may be at fault.
-const VERIFY_INTERVAL: Duration = Duration::from_secs(60);
+const SNAPSHOT_VERIFY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between two warnings about a lack of free space.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const SPACE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) struct Retention {
+pub(crate) struct LogRetention {
     pub node: NodeId,
-    pub consensus: Consensus,
+    pub consensus: RaftHandle,
     pub log: Log,
     pub snapshots: Snapshots,
     pub transfers: Arc<OutgoingSnapshots>,
@@ -86,10 +86,10 @@ struct RetentionState {
     last_warning: Option<Instant>,
 }
 
-impl Retention {
+impl LogRetention {
     pub async fn run(self) {
         let policy = RetentionPolicy { snapshot_every: self.snapshot_every };
-        let mut tick = interval(CHECK_INTERVAL);
+        let mut tick = interval(RETENTION_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut state = RetentionState::default();
         loop {
@@ -122,7 +122,7 @@ impl Retention {
                 state.last_request = Some((stats.applied, Instant::now()));
                 _ = self.consensus.raft.trigger().snapshot().await;
             }
-            Err(why) if state.last_warning.is_none_or(|when| when.elapsed() >= WARNING_INTERVAL) => {
+            Err(why) if state.last_warning.is_none_or(|when| when.elapsed() >= SPACE_WARNING_INTERVAL) => {
                 state.last_warning = Some(Instant::now());
                 tracing::warn!("a snapshot is due but cannot be written, so the log grows: {}", why.why());
             }
@@ -132,7 +132,7 @@ impl Retention {
 
     /// Checks the snapshot with this last index, because another node did not accept it.
     async fn verify_snapshot(&self, index: u64, state: &mut RetentionState) {
-        if state.last_verified.is_some_and(|(at, when)| at == index && when.elapsed() < VERIFY_INTERVAL) {
+        if state.last_verified.is_some_and(|(at, when)| at == index && when.elapsed() < SNAPSHOT_VERIFY_INTERVAL) {
             return;
         }
         state.last_verified = Some((index, Instant::now()));
@@ -168,7 +168,7 @@ impl Retention {
         }
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
-        let sending = self.transfers.oldest_index(TRANSFER_HOLD_TIMEOUT);
+        let sending = self.transfers.oldest_index(TRANSFER_LOG_HOLD_TIMEOUT);
         let behind = metrics.replication.iter().flatten().filter(|(node, _)| {
             **node != self.node
                 && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < LOG_HOLD_TIMEOUT)
@@ -186,8 +186,8 @@ impl Retention {
             snapshot_bytes: files.map_or(0, |files| files.bytes),
             purged,
             bytes_since_snapshot: snapshot.map_or_else(|| self.log.entry_bytes(), |index| self.log.bytes_after(index)),
-            keep_from: snapshot.map_or(0, |index| self.log.first_index_within(index, TRAILING_BYTES)),
-            held_from: held.filter(|first| self.log.bytes_after(first.saturating_sub(1)) < HELD_BYTES_MAX).min(),
+            keep_from: snapshot.map_or(0, |index| self.log.first_index_within(index, TRAILING_LOG_BYTES)),
+            held_from: held.filter(|first| self.log.bytes_after(first.saturating_sub(1)) < HELD_LOG_BYTES_MAX).min(),
             is_sending: sending.is_some(),
             node_rank: (rank as u64, members.len() as u64),
         }

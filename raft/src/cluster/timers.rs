@@ -16,43 +16,43 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval},
 };
 
-use self::{expiry::ExpiryQueue, table_scan::TableScan};
+use self::{expiry::SessionExpiryQueue, table_scan::TableScan};
 use super::{
     clock::Clock,
     condition_timer::{ConditionTimer, silence_duration},
-    consensus::Consensus,
+    consensus::RaftHandle,
     limits::NO_QUORUM_TIMEOUT,
 };
 use crate::{
     command::{AwayUser, Command, Limits, NodeId, SessionEpoch, User},
     level,
     machine::Replica,
-    net::{Local, Network, Peers},
+    net::{LocalNode, PeerClientFactory, Peers},
     propose::{Proposals, Ticket},
     state::RoomName,
 };
 
-const TICK_INTERVAL: Duration = Duration::from_millis(100);
+const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a leader checks the nodes and the lost sessions.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Divisor of the timeout for a node whose connections have ended, because a process that is gone cannot merely be
 /// slow. So its sessions end no more than 5 s after their lifetime, even with an election in between.
-const GONE_TIMEOUT_DIVISOR: u32 = 3;
+const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
 /// Number of lost sessions whose users one check scans, in batches that each take the state's lock once.
-const AWAY_SCAN_MAX: usize = 4 * AWAY_SCAN_BATCH;
-const AWAY_SCAN_BATCH: usize = 1000;
+const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;
+const AWAY_USER_SCAN_BATCH: usize = 1000;
 /// Number of users that one check declares offline. The rest follow at later checks, so that rooms do not get all of
 /// these events at once.
 const OFFLINE_USERS_MAX: usize = 1000;
 
-pub(crate) struct Timers {
-    pub local: Arc<Local>,
-    pub consensus: Consensus,
+pub(crate) struct ClusterTimers {
+    pub local: Arc<LocalNode>,
+    pub consensus: RaftHandle,
     pub clock: Arc<Clock>,
     pub replica: Arc<Replica>,
     pub proposals: Arc<Proposals>,
     pub peers: Arc<Peers>,
-    pub network: Network,
+    pub network: PeerClientFactory,
     pub started: watch::Receiver<bool>,
     /// Time at which a leader was last known to have a quorum, as far as this node can tell.
     pub last_contact: watch::Sender<Option<Instant>>,
@@ -71,15 +71,15 @@ struct LeaderTimers {
     last_check: Instant,
     /// Last session that was scanned for absent users. The next check continues after it.
     away_cursor: Option<SessionEpoch>,
-    expiry: ExpiryQueue,
+    expiry: SessionExpiryQueue,
     /// Scans for rooms with old entries, and for users with old `mid`s.
     room_scan: TableScan<RoomName>,
     mid_scan: TableScan<User>,
 }
 
-impl Timers {
+impl ClusterTimers {
     pub async fn run(mut self) {
-        let mut tick = interval(TICK_INTERVAL);
+        let mut tick = interval(TIMER_TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leading: Option<LeaderTimers> = None;
         let mut refusing = true;
@@ -135,13 +135,13 @@ impl Timers {
 
     /// Makes the leader's decisions. A proposal that gets lost is retried at the next check.
     fn run_leader_timers(&self, leading: &mut LeaderTimers, now: Instant) {
-        if now.duration_since(leading.last_check) >= CHECK_INTERVAL {
+        if now.duration_since(leading.last_check) >= LEADER_CHECK_INTERVAL {
             leading.last_check = now;
             self.propose_limits();
             self.raise_level();
-            self.declare_down(leading, now);
+            self.declare_nodes_down(leading, now);
             let lost = self.replica.read(|state| state.lost_sessions());
-            self.declare_offline(leading, &lost, now);
+            self.declare_users_offline(leading, &lost, now);
             leading.lost_sessions.observe(lost, now);
             if leading.expiry.is_done() {
                 leading.expiry.set_due(leading.lost_sessions.older_than(self.session_ttl, now));
@@ -179,14 +179,14 @@ impl Timers {
         }
     }
 
-    fn declare_down(&self, leading: &LeaderTimers, now: Instant) {
+    fn declare_nodes_down(&self, leading: &LeaderTimers, now: Instant) {
         for node in self.replica.read(|state| state.nodes()) {
             if node.id == self.local.node() || !node.live {
                 continue;
             }
-            let heard = self.consensus.last_response_of(node.id);
-            let timeout = self.node_timeout / if self.is_gone(node.id, heard, now) { GONE_TIMEOUT_DIVISOR } else { 1 };
-            if silence_duration(heard, leading.since, now) >= timeout {
+            let last_response = self.consensus.last_response_of(node.id);
+            let timeout = self.node_timeout / if self.is_node_gone(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
+            if silence_duration(last_response, leading.since, now) >= timeout {
                 tracing::warn!(
                     node = %node.info.name,
                     incarnation = node.incarnation,
@@ -200,19 +200,19 @@ impl Timers {
 
     /// True if a node's connections ended after its last response. Then it was killed or is restarting, and is not
     /// merely slow.
-    fn is_gone(&self, node: NodeId, heard: Option<Instant>, now: Instant) -> bool {
+    fn is_node_gone(&self, node: NodeId, last_response: Option<Instant>, now: Instant) -> bool {
         let liveness = self.local.liveness(node);
-        liveness.is_gone() && heard.is_none_or(|at| liveness.gone <= Some(now.saturating_duration_since(at)))
+        liveness.is_gone() && last_response.is_none_or(|at| liveness.gone <= Some(now.saturating_duration_since(at)))
     }
 
     /// Declares users offline whose sessions are all lost for long enough. Checking a user costs several reads, so each
     /// call scans some of the lost sessions and the next one continues. The time counts from when a user was first
     /// found absent, and the user is checked once more at its end.
-    fn declare_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
+    fn declare_users_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
         let begin = lost.partition_point(|epoch| leading.away_cursor.as_ref().is_some_and(|checked| epoch <= checked));
-        let checked = &lost[begin..lost.len().min(begin + AWAY_SCAN_MAX)];
+        let checked = &lost[begin..lost.len().min(begin + AWAY_USER_SCAN_MAX)];
         leading.away_cursor = checked.last().filter(|last| lost.last() != Some(last)).cloned();
-        for batch in checked.chunks(AWAY_SCAN_BATCH) {
+        for batch in checked.chunks(AWAY_USER_SCAN_BATCH) {
             let away = self.replica.read(|state| state.away_users(batch));
             away.into_iter().for_each(|away| leading.away_users.add(away, now));
         }
@@ -238,12 +238,12 @@ impl Timers {
     /// when the next one comes; this finds the rooms and users that are idle.
     fn sweep_old_data(&self, leading: &mut LeaderTimers) {
         leading.room_scan.advance(
-            |after| self.replica.read(|state| state.stale_rooms(after, table_scan::SCAN_BATCH)),
+            |after| self.replica.read(|state| state.stale_rooms(after, table_scan::SCAN_BATCH_ROWS)),
             |rooms, ticket| self.proposals.push(Command::Sweep(rooms), ticket),
         );
         if self.proposals.supports(level::MID_EXPIRY) {
             leading.mid_scan.advance(
-                |after| self.replica.read(|state| state.users_with_old_mids(after, table_scan::SCAN_BATCH)),
+                |after| self.replica.read(|state| state.users_with_old_mids(after, table_scan::SCAN_BATCH_ROWS)),
                 |users, ticket| self.proposals.push(Command::ForgetMids(users), ticket),
             );
         }
@@ -261,7 +261,7 @@ async fn wait_for_expiry_batch(leading: Option<&LeaderTimers>) {
 impl LeaderTimers {
     fn new(term: u64, now: Instant) -> Self {
         // The first check is made at once, so that the cluster gets its limits immediately.
-        let last_check = now.checked_sub(CHECK_INTERVAL).unwrap_or(now);
+        let last_check = now.checked_sub(LEADER_CHECK_INTERVAL).unwrap_or(now);
         Self {
             term,
             since: now,
@@ -269,7 +269,7 @@ impl LeaderTimers {
             away_users: ConditionTimer::default(),
             last_check,
             away_cursor: None,
-            expiry: ExpiryQueue::default(),
+            expiry: SessionExpiryQueue::default(),
             room_scan: TableScan::default(),
             mid_scan: TableScan::default(),
         }

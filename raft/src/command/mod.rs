@@ -10,7 +10,7 @@ mod message_change;
 mod names;
 mod reply;
 mod room_entry;
-mod socket;
+mod socket_change;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub use self::{
     names::{MID_CHARS_MAX, NAME_BYTES_MAX, Namespace, Position, Room, Sid, User, normalize_name, url_safe_text},
     reply::{Refusal, Reply},
     room_entry::{DirectMessage, EntryBody, EntryHead, MessageContent, RoomEntry},
-    socket::{Broadcast, SocketChange},
+    socket_change::{Broadcast, SocketChange},
 };
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
@@ -220,7 +220,7 @@ pub enum QueueLane {
 /// Approximate size of a command in a batch, without its payload.
 pub(crate) const COMMAND_BASE_BYTES: usize = 96;
 
-struct Declaration {
+struct CommandProperties {
     level: Level,
     lane: QueueLane,
     /// Size of the parts that have no small bound, such as texts and lists.
@@ -230,25 +230,25 @@ struct Declaration {
 impl Command {
     /// Lowest level of the cluster at which this command may be proposed.
     pub fn level(&self) -> Level {
-        self.declaration().level
+        self.properties().level
     }
 
     /// Lane in which this command waits for a batch.
     pub fn lane(&self) -> QueueLane {
-        self.declaration().lane
+        self.properties().lane
     }
 
     /// Size of this command in a batch, roughly.
     pub fn size(&self) -> usize {
-        COMMAND_BASE_BYTES + self.declaration().payload_bytes
+        COMMAND_BASE_BYTES + self.properties().payload_bytes
     }
 
     /// The table of commands. It has no wildcard, so a command without a row does not compile.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    fn declaration(&self) -> Declaration {
+    fn properties(&self) -> CommandProperties {
         use level::*;
-        let priority = |level, payload_bytes| Declaration { level, lane: QueueLane::Priority, payload_bytes };
-        let normal = |level, payload_bytes| Declaration { level, lane: QueueLane::Normal, payload_bytes };
+        let priority = |level, payload_bytes| CommandProperties { level, lane: QueueLane::Priority, payload_bytes };
+        let normal = |level, payload_bytes| CommandProperties { level, lane: QueueLane::Normal, payload_bytes };
         match self {
             // The cluster.
             Self::Started(_) | Self::Down { .. } | Self::Removed { .. } => priority(BASE, 0),

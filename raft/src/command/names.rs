@@ -142,8 +142,8 @@ impl fmt::Display for Sid {
 
 /// Makes one URL-safe character of each byte, from its low 6 bits.
 pub fn url_safe_text(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    bytes.iter().map(|b| char::from(ALPHABET[usize::from(b & 63)])).collect()
+    const BASE64_URL_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    bytes.iter().map(|b| char::from(BASE64_URL_ALPHABET[usize::from(b & 63)])).collect()
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@
 
 mod bulk_load;
 mod cpu_wait;
-mod directory;
+mod sled_directory;
 mod reader;
 mod verifier;
 mod watchdog;
@@ -40,7 +40,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch as latest};
 
-pub use directory::LEAF_PAIRS;
+pub use sled_directory::LEAF_PAIRS;
 pub use reader::{CheckpointReader, SledBytes};
 pub use watchdog::SledTimeouts;
 
@@ -54,8 +54,8 @@ use crate::{
     wire::{WireLogId, WireStoredMembership},
 };
 use cpu_wait::CpuWait;
-use directory::SledDirectory;
-use watchdog::CallHeartbeat;
+use sled_directory::SledDirectory;
+use watchdog::SledCallHeartbeat;
 use writer::{CheckpointJob, CheckpointWriter};
 
 /// A point of the log at which a checkpoint or snapshot was taken, and the checksum of its pairs. The value is stored,
@@ -92,8 +92,8 @@ struct CheckpointProgress {
 #[derive(Clone, Debug)]
 pub struct SledHealth {
     progress: Arc<latest::Sender<CheckpointProgress>>,
-    read_heartbeat: CallHeartbeat,
-    write_heartbeat: CallHeartbeat,
+    read_heartbeat: SledCallHeartbeat,
+    write_heartbeat: SledCallHeartbeat,
     /// Time that the writing thread has waited for a processor.
     cpu_wait: CpuWait,
 }
@@ -103,8 +103,8 @@ impl SledHealth {
         let progress = Arc::new(latest::channel(CheckpointProgress::default()).0);
         Self {
             progress,
-            read_heartbeat: CallHeartbeat::default(),
-            write_heartbeat: CallHeartbeat::default(),
+            read_heartbeat: SledCallHeartbeat::default(),
+            write_heartbeat: SledCallHeartbeat::default(),
             cpu_wait: CpuWait::default(),
         }
     }
@@ -140,7 +140,7 @@ impl SledHealth {
 
     /// Reports damage. The directory is never used again.
     fn report_damage(&self, path: &Path, what: &str) {
-        directory::mark_unusable(path);
+        sled_directory::mark_directory_unusable(path);
         self.fail(&format!(
             "the checkpoint in {} is damaged: {what}; the next start of this node rebuilds it by itself",
             path.display()
@@ -182,7 +182,7 @@ impl Checkpoints {
         timeouts: SledTimeouts,
     ) -> Result<(Self, LoadedState)> {
         let health = SledHealth::new();
-        let found = directory::open(dir, snapshots)?;
+        let found = sled_directory::open_or_rebuild(dir, snapshots)?;
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);
         let kv = Kv::on_checkpoint(reader, found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
@@ -212,42 +212,42 @@ impl Checkpoints {
     /// Queues a checkpoint of these changes.
     pub fn checkpoint(&mut self, changes: Arc<Overlay>, point: AppliedPoint) {
         self.requested += 1;
-        self.send(CheckpointJob::Checkpoint(changes, point));
+        self.send_job(CheckpointJob::Checkpoint(changes, point));
     }
 
     /// Drops changes on the writer thread, because that takes time and the thread is off the critical path.
     pub fn discard(&self, changes: Arc<Overlay>) {
-        self.send(CheckpointJob::Discard(changes));
+        self.send_job(CheckpointJob::Discard(changes));
     }
 
     /// Writes a snapshot of the checkpoint that was requested last. The next checkpoint waits until it is complete.
     pub fn snapshot(&self) -> oneshot::Receiver<Result<(PathBuf, AppliedPoint)>> {
-        self.request(CheckpointJob::Snapshot)
+        self.request_job(CheckpointJob::Snapshot)
     }
 
     /// Replaces the state by a received snapshot, which becomes one of the node's own. `Refused` when the file is
     /// damaged or of another point than `expected`; nothing has changed then.
     pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<LoadedState>> {
         let (file, expected) = (file.to_path_buf(), expected.as_ref().map(WireLogId::from));
-        self.request(|respond| CheckpointJob::Install { file, expected, respond })
+        self.request_job(|respond| CheckpointJob::Install { file, expected, respond })
     }
 
     /// Drops the view that an installation has replaced, and deletes its directory. The old pairs can be read until
     /// then.
     pub fn retire(&self, before: Kv) {
-        self.send(CheckpointJob::Retire(Box::new(before)));
+        self.send_job(CheckpointJob::Retire(Box::new(before)));
     }
 
-    fn request<T>(
+    fn request_job<T>(
         &self,
         job: impl FnOnce(oneshot::Sender<Result<T>>) -> CheckpointJob,
     ) -> oneshot::Receiver<Result<T>> {
         let (respond, response) = oneshot::channel();
-        self.send(job(respond));
+        self.send_job(job(respond));
         response
     }
 
-    fn send(&self, job: CheckpointJob) {
+    fn send_job(&self, job: CheckpointJob) {
         if let Some(jobs) = &self.jobs {
             // If the thread is gone, it has reported the reason.
             _ = jobs.send(job);
@@ -289,7 +289,7 @@ fn spawn_watchdog(dir: &Path, health: &SledHealth, timeouts: SledTimeouts) -> Re
     let (dir, health) = (dir.to_path_buf(), health.clone());
     let thread = std::thread::Builder::new()
         .name("checkpoint watch".to_owned())
-        .spawn(move || watchdog::run(&dir, &health, timeouts, &closed))
+        .spawn(move || watchdog::run_watchdog(&dir, &health, timeouts, &closed))
         .map_err(|e| Error::fatal(format!("cannot start the thread that watches checkpoints: {e}")))?;
     Ok((open, thread))
 }

@@ -22,9 +22,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use self::folder::{DataFolder, discard_unfinished_successor};
-use super::marker::{self, FolderMarker};
+use super::folder_marker::{self, FolderMarker};
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     disk,
     error::{Error, Result},
     raft::{NodeId, Peer},
@@ -34,7 +34,7 @@ use crate::{
 pub const IDENTITY_FILE: &str = "identity";
 
 /// Name of an empty file in the data folder: see [`Identity::has_served`]. Versions before 0.2 ignore it.
-const SERVED_FILE: &str = "identity.served";
+const SERVED_MARKER_FILE: &str = "identity.served";
 
 /// Id of a cluster: 16 random lower-case base-32 characters.
 pub type ClusterId = String;
@@ -92,11 +92,11 @@ impl Identity {
         let folder = DataFolder::acquire(dir)?;
         let (dir, marker) = (&folder.path, &folder.marker);
         let found =
-            read_if_exists(&dir.join(IDENTITY_FILE)).map_err(|e| folder_error(dir, "read the identity in", &e))?;
+            read_if_exists(&dir.join(IDENTITY_FILE)).map_err(|e| data_folder_error(dir, "read the identity in", &e))?;
         let new = found.is_none();
         discard_unfinished_successor(dir, !new)?;
         let stored: StoredIdentity = match found {
-            Some(bytes) => codec::decode(Kind::Identity, &bytes).map_err(|e| damaged_error(dir, &e))?,
+            Some(bytes) => codec::decode(EnvelopeKind::Identity, &bytes).map_err(|e| damaged_identity_error(dir, &e))?,
             None => StoredIdentity { node: random_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
         // Decided by the contents and not by whether the folder is new, so that the second start still knows that the
@@ -146,12 +146,12 @@ impl Identity {
 
     /// True if this node has served clients while `--join` named other nodes and none of them refused it.
     pub(crate) fn has_served(&self) -> bool {
-        self.dir().join(SERVED_FILE).exists()
+        self.dir().join(SERVED_MARKER_FILE).exists()
     }
 
     /// Records for later starts that this node has served: see [`Identity::has_served`].
     pub(crate) fn set_served(&self) -> Result<()> {
-        disk::write_atomically(&self.dir().join(SERVED_FILE), b"")
+        disk::write_atomically(&self.dir().join(SERVED_MARKER_FILE), b"")
     }
 
     pub fn is_settled(&self) -> bool {
@@ -194,7 +194,7 @@ impl Identity {
         if self.is_settled()
             && let Err(e) = self.folder.marker.record_start(self.stored.node, incarnation)
         {
-            marker::warn_update_failed(&e);
+            folder_marker::warn_marker_not_updated(&e);
         }
         Ok(incarnation)
     }
@@ -235,7 +235,7 @@ impl Identity {
     }
 
     fn store(&mut self, stored: StoredIdentity) -> Result<()> {
-        let bytes = codec::encode(Kind::Identity, &stored)?;
+        let bytes = codec::encode(EnvelopeKind::Identity, &stored)?;
         disk::write_atomically(&self.folder.path.join(IDENTITY_FILE), &bytes)?;
         self.stored = stored;
         Ok(())
@@ -255,10 +255,10 @@ impl StoredIdentity {
 
 /// Makes a new cluster id.
 pub fn new_cluster_id() -> Result<ClusterId> {
-    const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+    const BASE32_ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let mut random = [0; 16];
     getrandom::fill(&mut random).map_err(Error::fatal)?;
-    Ok(random.iter().map(|byte| char::from(BASE32[usize::from(byte % 32)])).collect())
+    Ok(random.iter().map(|byte| char::from(BASE32_ALPHABET[usize::from(byte % 32)])).collect())
 }
 
 fn random_id() -> Result<NodeId> {
@@ -273,11 +273,11 @@ fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-fn folder_error(dir: &Path, what: &str, error: &io::Error) -> Error {
+fn data_folder_error(dir: &Path, what: &str, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} the data folder {}: {error}", dir.display()))
 }
 
-fn damaged_error(dir: &Path, error: &Error) -> Error {
+fn damaged_identity_error(dir: &Path, error: &Error) -> Error {
     Error::refused(format!(
         "{} cannot be used ({error}). Move the folder aside, keep it, and join the cluster as a new node",
         dir.join(IDENTITY_FILE).display()

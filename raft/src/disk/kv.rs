@@ -309,26 +309,26 @@ fn pair_hash(key: &[u8], value: &[u8]) -> u128 {
 mod tests {
     use super::*;
 
-    fn pairs(scan: Scan<'_>) -> Vec<(String, String)> {
+    fn scanned_pairs(scan: Scan<'_>) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         scan.map(|(key, value)| (text(&key), text(&value))).collect()
     }
 
-    fn keys(scan: Scan<'_>) -> Vec<String> {
-        pairs(scan).into_iter().map(|(key, _)| key).collect()
+    fn scanned_keys(scan: Scan<'_>) -> Vec<String> {
+        scanned_pairs(scan).into_iter().map(|(key, _)| key).collect()
     }
 
-    fn put(kv: &mut Kv, key: &str, value: &str) {
+    fn put_text(kv: &mut Kv, key: &str, value: &str) {
         kv.put(key.as_bytes().into(), value.as_bytes().into());
     }
 
     #[test]
     fn the_hash_depends_on_contents_alone() {
         let mut a = Kv::default();
-        put(&mut a, "x", "1");
-        put(&mut a, "y", "2");
-        put(&mut a, "x", "3");
-        put(&mut a, "z", "4");
+        put_text(&mut a, "x", "1");
+        put_text(&mut a, "y", "2");
+        put_text(&mut a, "x", "3");
+        put_text(&mut a, "z", "4");
         assert!(a.delete(b"z"));
         let b = Kv::load([(b"y".to_vec(), b"2".to_vec()), (b"x".to_vec(), b"3".to_vec())]);
         assert_eq!(a.sum(), b.sum());
@@ -339,10 +339,10 @@ mod tests {
     #[test]
     fn a_scan_stays_inside_its_prefix() {
         let kv = Kv::load(["a", "ab", "abc", "b"].map(|k| (k.as_bytes().to_vec(), vec![])));
-        assert_eq!(keys(kv.scan(b"ab")), ["ab", "abc"]);
-        assert_eq!(keys(kv.scan_from(b"a", Bound::Excluded(b"ab"))), ["abc"]);
-        assert_eq!(keys(kv.scan_back(b"a", b"abc")), ["ab", "a"]);
-        assert_eq!(keys(kv.scan_from(b"a", Bound::Included(b"b"))), [""; 0], "a start after the whole prefix");
+        assert_eq!(scanned_keys(kv.scan(b"ab")), ["ab", "abc"]);
+        assert_eq!(scanned_keys(kv.scan_from(b"a", Bound::Excluded(b"ab"))), ["abc"]);
+        assert_eq!(scanned_keys(kv.scan_back(b"a", b"abc")), ["ab", "a"]);
+        assert_eq!(scanned_keys(kv.scan_from(b"a", Bound::Included(b"b"))), [""; 0], "a start after the whole prefix");
         let high = Kv::load([(vec![0xff, 0xff], vec![]), (vec![0xff], vec![]), (vec![0xfe], vec![])]);
         assert_eq!(high.scan(&[0xff]).count(), 2, "a prefix that has nothing behind it");
     }
@@ -351,17 +351,17 @@ mod tests {
     fn a_read_sees_the_newest_layer_that_knows_the_key() {
         let mut kv = Kv::load(["a", "b", "c", "d"].map(|k| (k.as_bytes().to_vec(), b"old".to_vec())));
         kv.freeze();
-        put(&mut kv, "b", "frozen");
+        put_text(&mut kv, "b", "frozen");
         assert!(kv.delete(b"c"));
         kv.freeze();
-        put(&mut kv, "bb", "new");
-        put(&mut kv, "c", "again");
+        put_text(&mut kv, "bb", "new");
+        put_text(&mut kv, "c", "again");
         assert!(kv.delete(b"d") && !kv.delete(b"d"));
         let expected = [("a", "old"), ("b", "frozen"), ("bb", "new"), ("c", "again")];
         let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        assert_eq!(pairs(kv.iter()), expected);
-        assert!(pairs(kv.scan_back(b"", b"z")).iter().rev().eq(&expected));
-        assert_eq!(keys(kv.scan_from(b"b", Bound::Excluded(b"b"))), ["bb"]);
+        assert_eq!(scanned_pairs(kv.iter()), expected);
+        assert!(scanned_pairs(kv.scan_back(b"", b"z")).iter().rev().eq(&expected));
+        assert_eq!(scanned_keys(kv.scan_from(b"b", Bound::Excluded(b"b"))), ["bb"]);
         assert!(kv.get(b"d").is_none() && kv.get(b"c").is_some_and(|value| *value == *b"again"));
         assert_eq!(kv.sum(), Kv::load(expected.map(|(key, value)| (key.into_bytes(), value.into_bytes()))).sum());
     }
@@ -371,12 +371,12 @@ mod tests {
         let mut kv = Kv::load([(b"a".to_vec(), b"old".to_vec()), (b"b".to_vec(), b"gone".to_vec())]);
         kv.freeze();
         assert!(kv.changed_value(b"a").is_none(), "a checkpoint may be writing it");
-        put(&mut kv, "a", "new");
+        put_text(&mut kv, "a", "new");
         assert!(kv.delete(b"b") && kv.changed_value(b"b").is_none() && kv.changed_value(b"c").is_none());
         for value in ["own", "longer", ""] {
             let row = kv.changed_value(b"a").expect("it changed lately");
             row.replace(value.as_bytes());
-            assert_eq!(pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
+            assert_eq!(scanned_pairs(kv.iter()), [("a".to_owned(), value.to_owned())]);
             assert_eq!(kv.sum(), Kv::load([(b"a".to_vec(), value.as_bytes().to_vec())]).sum());
         }
         assert_eq!(kv.overlay.bytes, 2 * (1 + CHANGE_OVERHEAD_BYTES));
@@ -385,10 +385,10 @@ mod tests {
     #[test]
     fn frozen_changes_are_counted_until_they_are_popped() {
         let mut kv = Kv::default();
-        put(&mut kv, "key", "value");
+        put_text(&mut kv, "key", "value");
         let bytes = kv.changed_bytes();
         assert_eq!((bytes, kv.changed_keys()), (3 + 5 + CHANGE_OVERHEAD_BYTES, 1));
-        put(&mut kv, "key", "v");
+        put_text(&mut kv, "key", "v");
         assert_eq!(kv.changed_bytes(), bytes - 4);
         kv.freeze();
         assert_eq!((kv.changed_bytes(), kv.changed_keys()), (bytes - 4, 0));

@@ -10,7 +10,7 @@
 //!   the file, so a crash that undoes one of them also undoes everything that was built on it.
 //! * The purged id is the last id after a purge beyond the last entry.
 //!
-//! The newest entries are in memory, bounded by [`Options::cache_bytes`] and by the queue for the disk. Memory holds
+//! The newest entries are in memory, bounded by [`WalOptions::cache_bytes`] and by the queue for the disk. Memory holds
 //! only the position of an older entry, in 16 bytes. The entry itself is read from its file, and its checksum is
 //! verified. A wrong checksum is fatal, like a failed write.
 
@@ -32,17 +32,17 @@ use openraft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use self::tail::{LogTail, ReadPlan};
+use self::tail::{LogTail, LogReadPlan};
 use super::wal::{
     self, JobCallback, QueuePermit, Wal,
-    record::{Record, WalPosition},
+    record::{WalRecord, WalPosition},
 };
-pub use crate::disk::wal::Options;
+pub use crate::disk::wal::WalOptions;
 use crate::{
     codec,
     error::{Error, Result},
     fail,
-    raft::{Entry, LogId, TypeConfig, Vote},
+    raft::{LogEntry, LogId, TypeConfig, Vote},
     wire::{WireEntry, WireLogId, WireVote},
 };
 
@@ -61,17 +61,17 @@ struct LogInner {
 }
 
 /// Replays one record of the file. Entries are decoded, so that one of a later version is refused at the start.
-fn replay_record(tail: &mut LogTail, record: Record<'_>, position: WalPosition) -> Result<()> {
+fn replay_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
     match record {
-        Record::Entry { index, .. } => {
+        WalRecord::Entry { index, .. } => {
             decode_entry(&record)?;
             let too_many = |_| Error::refused("more segments than this version can count");
             tail.add_recovered(index, position, record.bytes()).map_err(too_many)?;
         }
-        Record::Vote(body) => tail.vote = Some(codec::from_body::<WireVote>(&body)?.into()),
-        Record::Truncate { next } => tail.truncate(next, None),
-        Record::Purge { body, .. } => drop(tail.purge(decode_log_id(&body)?)),
-        Record::Committed(body) => tail.committed = Some(decode_log_id(&body)?),
+        WalRecord::Vote(body) => tail.vote = Some(codec::from_body::<WireVote>(&body)?.into()),
+        WalRecord::Truncate { next } => tail.truncate(next, None),
+        WalRecord::Purge { body, .. } => drop(tail.purge(decode_log_id(&body)?)),
+        WalRecord::Committed(body) => tail.committed = Some(decode_log_id(&body)?),
     }
     Ok(())
 }
@@ -82,11 +82,11 @@ impl Log {
     ///
     /// Refused if the log is damaged, in use, or shorter than what was acknowledged. The message is one line and says
     /// what to do.
-    pub fn open(dir: &Path, options: Options) -> Result<Self> {
+    pub fn open(dir: &Path, options: WalOptions) -> Result<Self> {
         let mut tail = LogTail::new(options.cache_bytes);
         let wal = Wal::open(dir, options, |record, position| replay_record(&mut tail, record, position))?;
         let last =
-            tail.last_extent().map(|extent| wal::read(dir, &[extent], |record| decode_entry(&record))).transpose()?;
+            tail.last_extent().map(|extent| wal::read_records(dir, &[extent], |record| decode_entry(&record))).transpose()?;
         tail.set_last(last.iter().flatten().map(|entry| entry.log_id).next());
         Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail: Arc::new(Mutex::new(tail)) })))
     }
@@ -142,7 +142,7 @@ impl Log {
 
     /// Number of entries in memory, and number of all entries.
     pub fn counts(&self) -> (usize, usize) {
-        self.tail().counts()
+        self.tail().entry_counts()
     }
 
     fn tail(&self) -> MutexGuard<'_, LogTail> {
@@ -150,14 +150,14 @@ impl Log {
     }
 
     /// Reads the entries of `start..end` that the log holds: up to `limit` bytes, but at least one entry.
-    async fn read(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<Entry>> {
+    async fn read(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<LogEntry>> {
         loop {
-            let ReadPlan { first, stored, cached } = self.tail().plan_read(start, end, limit);
+            let LogReadPlan { first, stored, cached } = self.tail().plan_read(start, end, limit);
             if stored.is_empty() {
                 return Ok(cached);
             }
             let log = self.clone();
-            let read = move || wal::read(&log.0.dir, &stored, |record| decode_entry(&record));
+            let read = move || wal::read_records(&log.0.dir, &stored, |record| decode_entry(&record));
             match tokio::task::spawn_blocking(read).await.map_err(io::Error::other)? {
                 Ok(mut entries) => {
                     entries.extend(cached);
@@ -173,16 +173,16 @@ impl Log {
         }
     }
 
-    async fn reserve_queue(&self, records: &[Record<'static>]) -> Result<QueuePermit> {
+    async fn reserve_queue(&self, records: &[WalRecord<'static>]) -> Result<QueuePermit> {
         if let Some(why) = &*self.0.wal.failure().borrow() {
             return Err(Error::fatal(why));
         }
-        Ok(self.0.wal.reserve_queue(records.iter().map(Record::bytes).sum()).await)
+        Ok(self.0.wal.reserve_queue(records.iter().map(WalRecord::bytes).sum()).await)
     }
 }
 
 impl RaftLogReader<TypeConfig> for Log {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -190,12 +190,12 @@ impl RaftLogReader<TypeConfig> for Log {
         self.read(start, end, u64::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         self.read(start, end, READ_BYTES_MAX).await
     }
 
     /// Reads in parts, because apply may read all of the log after a start, and only a part of it may be in memory.
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -231,7 +231,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         fail::point("vote-before-save")?;
-        let records = vec![Record::Vote(codec::body(&WireVote::from(vote))?.into())];
+        let records = vec![WalRecord::Vote(codec::body(&WireVote::from(vote))?.into())];
         let permit = self.reserve_queue(&records).await?;
         let (done, synced) = oneshot::channel();
         {
@@ -247,7 +247,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        let record = Record::Committed(codec::body(&WireLogId::from(&committed))?.into());
+        let record = WalRecord::Committed(codec::body(&WireLogId::from(&committed))?.into());
         self.tail().committed = Some(committed);
         self.0.wal.hint_committed(committed.index, record).await;
         Ok(())
@@ -259,21 +259,21 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let entries: Vec<LogEntry> = entries.into_iter().collect();
         let records = entries.iter().map(encode_entry).collect::<Result<Vec<_>>>()?;
         let permit = self.reserve_queue(&records).await?;
         let mut tail = self.tail();
-        let follows = |next: Option<u64>, entry: &Entry| {
+        let follows = |next: Option<u64>, entry: &LogEntry| {
             let index = entry.log_id.index;
             next.is_none_or(|next| next == index).then_some(Some(index + 1))
         };
         if entries.iter().try_fold(tail.next_index(), follows).is_none() {
             return Err(io::Error::other(format!("a hole: entries after {:?} that do not follow it", tail.last())));
         }
-        let queued = tail.append(entries, records.iter().map(Record::bytes));
+        let queued = tail.append(entries, records.iter().map(WalRecord::bytes));
         let shared_tail = Arc::clone(&self.0.tail);
         let done = JobCallback::new(move |outcome| {
             let outcome = outcome.map(|position| shared_tail.lock().mark_written(queued, position));
@@ -285,7 +285,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let next = last.map_or(0, |id| id.index + 1);
-        let records = vec![Record::Truncate { next }];
+        let records = vec![WalRecord::Truncate { next }];
         let permit = self.reserve_queue(&records).await?;
         let mut tail = self.tail();
         if tail.purged.as_ref().is_some_and(|purged| next <= purged.index) {
@@ -301,7 +301,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         fail::point("purge")?;
         let first = upto.index + 1;
-        let records = vec![Record::Purge { first, body: codec::body(&WireLogId::from(&upto))?.into() }];
+        let records = vec![WalRecord::Purge { first, body: codec::body(&WireLogId::from(&upto))?.into() }];
         let permit = self.reserve_queue(&records).await?;
         // Dropped after the lock is released, because freeing many entries takes a while.
         let _purged = {
@@ -321,20 +321,20 @@ fn decode_log_id(body: &[u8]) -> Result<LogId> {
 }
 
 /// Refused if the entry is too long to be read back.
-fn encode_entry(entry: &Entry) -> Result<Record<'static>> {
+fn encode_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
     let body = codec::body(&WireEntry::from(entry))?;
-    if body.len() > codec::BODY_BYTES_MAX {
+    if body.len() > codec::ENVELOPE_BODY_BYTES_MAX {
         return Err(Error::refused(format!("entry {} has {} bytes, too many for the log", entry.log_id, body.len())));
     }
-    Ok(Record::Entry { index: entry.log_id.index, body: body.into() })
+    Ok(WalRecord::Entry { index: entry.log_id.index, body: body.into() })
 }
 
 /// The inverse of [`encode_entry`].
-fn decode_entry(record: &Record<'_>) -> Result<Entry> {
-    let Record::Entry { index, body } = record else {
+fn decode_entry(record: &WalRecord<'_>) -> Result<LogEntry> {
+    let WalRecord::Entry { index, body } = record else {
         return Err(Error::fatal(format!("{record:?} stands where an entry should")));
     };
-    let entry: Entry = codec::from_body::<WireEntry>(body)?.try_into()?;
+    let entry: LogEntry = codec::from_body::<WireEntry>(body)?.try_into()?;
     match entry.log_id.index == *index {
         true => Ok(entry),
         false => Err(Error::refused(format!("entry {} stands for index {index}", entry.log_id))),

@@ -14,14 +14,14 @@
 //! `cluster::retention` decides when a snapshot is written and how much of the log is kept behind it.
 
 pub mod checkpoint;
-mod files;
+mod file_helpers;
 pub mod identity;
 pub mod kv;
 pub mod log;
-pub mod marker;
+pub mod folder_marker;
 pub mod snapshot;
 pub mod space;
 pub(crate) mod successor_node;
 pub mod wal;
 
-pub(crate) use files::{DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically};
+pub(crate) use file_helpers::{DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically};

@@ -21,7 +21,7 @@ use std::{
 
 pub(crate) use self::file::SnapshotWriter;
 pub use self::file::{PairSink, SnapshotReader, verify_snapshot};
-use self::file::{write_error, write_file};
+use self::file::{snapshot_write_error, write_snapshot_file};
 use super::checkpoint::AppliedPoint;
 use crate::{disk, error::Result, fail};
 
@@ -79,8 +79,8 @@ impl Snapshots {
         let path = self.path_of(point);
         let temp_path = path.with_extension("tmp");
         let rename = || fail::io("snapshot-before-rename").and_then(|()| fs::rename(&temp_path, &path));
-        let written = write_file(&temp_path, point, fill)
-            .and_then(|()| rename().map_err(|e| write_error("rename", &temp_path, &e)));
+        let written = write_snapshot_file(&temp_path, point, fill)
+            .and_then(|()| rename().map_err(|e| snapshot_write_error("rename", &temp_path, &e)));
         if written.is_err() {
             // If this fails, the next snapshot of the same point overwrites the file, or the next start deletes it.
             _ = fs::remove_file(&temp_path);
@@ -155,19 +155,19 @@ fn list_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use super::{rows::PART_BYTES, *};
+    use super::{rows::SNAPSHOT_PART_BYTES, *};
     use crate::{
         disk::kv::KvChecksum,
         error::Error,
         wire::{WireMembership, WireStoredMembership},
     };
 
-    type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+    type KeyValuePairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-    fn sample_state() -> (Pairs, AppliedPoint) {
+    fn sample_state() -> (KeyValuePairs, AppliedPoint) {
         let key =
             |n: u32| [&b"a prefix that all of them share "[..], &(n / 3).to_be_bytes(), &[(n % 3) as u8]].concat();
-        let pairs: Pairs = (0..3000).map(|n| (key(n), vec![7; n as usize % 1500])).collect();
+        let pairs: KeyValuePairs = (0..3000).map(|n| (key(n), vec![7; n as usize % 1500])).collect();
         let mut sum = KvChecksum::default();
         pairs.iter().for_each(|(key, value)| sum.add(key, value));
         let membership =
@@ -175,11 +175,11 @@ mod tests {
         (pairs, AppliedPoint { applied: None, membership, hash: sum.hash, pairs: sum.pairs })
     }
 
-    fn write_snapshot(dir: &Path, pairs: &Pairs, point: &AppliedPoint) -> Result<PathBuf> {
+    fn write_snapshot(dir: &Path, pairs: &KeyValuePairs, point: &AppliedPoint) -> Result<PathBuf> {
         Snapshots::open(dir)?.write(pairs.iter().map(Ok::<_, Error>).map(|pair| pair.map(|(k, v)| (k, v))), point)
     }
 
-    fn read_snapshot(path: &Path) -> Result<(Pairs, AppliedPoint)> {
+    fn read_snapshot(path: &Path) -> Result<(KeyValuePairs, AppliedPoint)> {
         let reader = SnapshotReader::open(path)?;
         let (mut pairs, point) = (Vec::new(), reader.point().clone());
         reader.for_each(|key, value| {
@@ -194,7 +194,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (pairs, point) = sample_state();
         let path = write_snapshot(dir.path(), &pairs, &point).unwrap();
-        assert!(fs::metadata(&path).unwrap().len() > 2 * PART_BYTES as u64, "it has several parts");
+        assert!(fs::metadata(&path).unwrap().len() > 2 * SNAPSHOT_PART_BYTES as u64, "it has several parts");
         assert_eq!(read_snapshot(&path).unwrap(), (pairs, point));
     }
 

@@ -32,8 +32,8 @@ use crate::{
 /// Size of the file that is deleted when a node starts on a full disk.
 pub const RESERVE_BYTES: u64 = 4 << 20;
 
-const RESERVE_FILE: &str = "reserve";
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const SPACE_RESERVE_FILE: &str = "reserve";
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Usage in percent above which a file system counts as low on space, and as full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl SpaceMonitor {
         let usage = DiskUsage::of(dir, 0).map_err(|e| disk::io_error("read the free space in", dir, &e))?;
         let (used, scarcest) = usage.effective_percent();
         let free_space = thresholds.classify(FreeSpace::Enough, used);
-        if free_space == FreeSpace::None && fs::remove_file(dir.join(RESERVE_FILE)).is_ok() {
+        if free_space == FreeSpace::None && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
         // A disk that is low on space is reported by the first poll.
@@ -145,7 +145,7 @@ impl SpaceMonitor {
             if let Err(e) = tokio::task::spawn_blocking(move || space.poll_usage()).await {
                 tracing::error!("the free space on the disk cannot be read: {e}");
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(DISK_POLL_INTERVAL).await;
         }
     }
 
@@ -170,21 +170,21 @@ impl SpaceMonitor {
         let used_with_reserve = || DiskUsage::of(&self.0.dir, RESERVE_BYTES).map(|usage| usage.effective_percent().0);
         let reserve_fits = || used_with_reserve().is_ok_and(|used| used + HYSTERESIS_PERCENT < self.0.thresholds.stop);
         if free_space != FreeSpace::None
-            && !has_reserve(&self.0.dir)
+            && !has_reserve_file(&self.0.dir)
             && reserve_fits()
-            && let Err(e) = make_reserve(&self.0.dir.join(RESERVE_FILE))
+            && let Err(e) = create_reserve_file(&self.0.dir.join(SPACE_RESERVE_FILE))
         {
             tracing::warn!("the reserve file, with which a node can start on a full disk, could not be written: {e}");
         }
     }
 }
 
-fn has_reserve(dir: &Path) -> bool {
-    fs::metadata(dir.join(RESERVE_FILE)).is_ok_and(|found| found.len() == RESERVE_BYTES)
+fn has_reserve_file(dir: &Path) -> bool {
+    fs::metadata(dir.join(SPACE_RESERVE_FILE)).is_ok_and(|found| found.len() == RESERVE_BYTES)
 }
 
 /// Writes real zeros, because a file with holes reserves nothing.
-fn make_reserve(path: &Path) -> io::Result<()> {
+fn create_reserve_file(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     let made = file.write_all(&vec![0; RESERVE_BYTES as usize]).and_then(|()| file.sync_data());
     if made.is_err() {
@@ -213,11 +213,11 @@ mod tests {
     #[test]
     fn truncated_reserve_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(RESERVE_FILE);
+        let path = dir.path().join(SPACE_RESERVE_FILE);
         fs::write(&path, b"cut short").unwrap();
-        assert!(!has_reserve(dir.path()));
-        make_reserve(&path).unwrap();
-        assert!(has_reserve(dir.path()));
+        assert!(!has_reserve_file(dir.path()));
+        create_reserve_file(&path).unwrap();
+        assert!(has_reserve_file(dir.path()));
         let percent = |more| DiskUsage::of(dir.path(), more).unwrap().bytes_percent;
         assert!(percent(0) <= 100 && percent(1 << 50) > 100);
     }

@@ -19,20 +19,20 @@ use std::{
 
 use super::{
     identity::{self, ClusterBinding, StoredIdentity, folder::DataFolder},
-    marker::FolderMarker,
+    folder_marker::FolderMarker,
 };
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     disk,
     error::{Error, Result},
 };
 
 /// Folder of a complete successor.
-pub(crate) const READY_DIR: &str = "successor";
+pub(crate) const SUCCESSOR_READY_DIR: &str = "successor";
 /// Staging folder of a successor that is being prepared.
-pub(crate) const STAGING_DIR: &str = "successor.tmp";
+pub(crate) const SUCCESSOR_STAGING_DIR: &str = "successor.tmp";
 /// Folders of a successor, beside its identity file.
-const SUBFOLDERS: [&str; 3] = ["log", "snapshots", "state"];
+const SUCCESSOR_SUBFOLDERS: [&str; 3] = ["log", "snapshots", "state"];
 
 /// A successor that is being prepared. If it is dropped before it is installed, its files are deleted.
 pub(crate) struct SuccessorNode<'a> {
@@ -44,7 +44,7 @@ pub(crate) struct SuccessorNode<'a> {
 impl<'a> SuccessorNode<'a> {
     /// Makes an empty folder for its files. An unfinished successor is deleted.
     pub fn prepare(folder: &'a DataFolder) -> Result<Self> {
-        let dir = folder.path.join(STAGING_DIR);
+        let dir = folder.path.join(SUCCESSOR_STAGING_DIR);
         remove_if_exists(&dir)?;
         fs::create_dir(&dir).map_err(|e| disk::io_error("create", &dir, &e))?;
         Ok(Self { folder, dir })
@@ -52,11 +52,11 @@ impl<'a> SuccessorNode<'a> {
 
     /// Installs the successor as the node of the folder. The old files must not be in use any more.
     pub fn install(self) -> Result<()> {
-        let ready = self.folder.path.join(READY_DIR);
+        let ready = self.folder.path.join(SUCCESSOR_READY_DIR);
         disk::sync_parent(&self.dir.join(identity::IDENTITY_FILE))?;
-        rename(&self.dir, &ready)?;
+        rename_path(&self.dir, &ready)?;
         disk::sync_parent(&ready)?;
-        finish_install(&self.folder.path, &self.folder.marker)
+        finish_successor_install(&self.folder.path, &self.folder.marker)
     }
 }
 
@@ -68,13 +68,13 @@ impl Drop for SuccessorNode<'_> {
 }
 
 /// Deletes a successor that was not finished.
-pub(crate) fn discard_staging(dir: &Path) -> Result<()> {
-    remove_if_exists(&dir.join(STAGING_DIR))
+pub(crate) fn discard_staged_successor(dir: &Path) -> Result<()> {
+    remove_if_exists(&dir.join(SUCCESSOR_STAGING_DIR))
 }
 
 /// Completes what [`SuccessorNode::install`] has begun. Does nothing if there is no successor.
-pub(crate) fn finish_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
-    let (ready, old) = (dir.join(READY_DIR), dir.join(identity::IDENTITY_FILE));
+pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
+    let (ready, old) = (dir.join(SUCCESSOR_READY_DIR), dir.join(identity::IDENTITY_FILE));
     if !ready.exists() {
         return Ok(());
     }
@@ -87,12 +87,12 @@ pub(crate) fn finish_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
         // Versions that know nothing of a successor refuse a folder without an identity.
         ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::io_error("remove", &old, &e))?;
         disk::sync_parent(&old)?;
-        for part in SUBFOLDERS.iter().filter(|part| ready.join(part).exists()) {
+        for part in SUCCESSOR_SUBFOLDERS.iter().filter(|part| ready.join(part).exists()) {
             remove_if_exists(&dir.join(part))?;
-            rename(&ready.join(part), &dir.join(part))?;
+            rename_path(&ready.join(part), &dir.join(part))?;
         }
         disk::sync_parent(&old)?;
-        rename(&ready.join(identity::IDENTITY_FILE), &old)?;
+        rename_path(&ready.join(identity::IDENTITY_FILE), &old)?;
         disk::sync_parent(&old)?;
     }
     remove_if_exists(&ready)?;
@@ -101,13 +101,13 @@ pub(crate) fn finish_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
 
 fn read_identity(path: &Path) -> Result<Option<StoredIdentity>> {
     match fs::read(path) {
-        Ok(bytes) => codec::decode(Kind::Identity, &bytes).map(Some),
+        Ok(bytes) => codec::decode(EnvelopeKind::Identity, &bytes).map(Some),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(disk::io_error("read", path, &e)),
     }
 }
 
-fn rename(from: &Path, to: &Path) -> Result<()> {
+fn rename_path(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(|e| disk::io_error("rename", from, &e))
 }
 

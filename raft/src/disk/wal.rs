@@ -10,7 +10,7 @@
 //!   the entries that it covers.
 //! * The first error of a write or sync is fatal: that job and all later ones get it. Nothing is retried.
 //! * A segment is synced before the next one is created. The folder is synced when a file is created or removed.
-//! * The last segment may end with zeros ([`Options::ahead_bytes`]); no record consists of zeros. Older segments, and
+//! * The last segment may end with zeros ([`WalOptions::ahead_bytes`]); no record consists of zeros. Older segments, and
 //!   the last one of a log that was closed, end with their last record.
 //! * Each segment starts with the vote, the purge and the commit point of that time, and with the range of indexes in
 //!   the log. So a file can be removed as soon as its entries are purged, and a missing file is noticed.
@@ -24,11 +24,11 @@
 //!    bytes that have such a record after them were synced once.
 //! 2. Each segment names the length of the one before it.
 //! 3. The *mark*, a separate file, holds a position up to which the log was synced. It is moved and synced at each new
-//!    segment, at [`Wal::close`], at opening, and no later than [`Options::mark_every`] after a write. A log that is
+//!    segment, at [`Wal::close`], at opening, and no later than [`WalOptions::mark_every`] after a write. A log that is
 //!    shorter than that, or has lost its last segment, refuses to open.
 //!
 //! Some damage is *not* found if the process ended without [`Wal::close`]. It concerns what was written since the mark
-//! was last moved, so at most [`Options::mark_every`] (one second):
+//! was last moved, so at most [`WalOptions::mark_every`] (one second):
 //!
 //! * damage to the last group: it looks like a write that a crash has interrupted, and is dropped as one;
 //! * the loss of whole groups after the mark, because the file was truncated or its end overwritten with zeros: the log
@@ -66,15 +66,15 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-pub use self::reader::{Extent, read};
+pub use self::reader::{RecordExtent, read_records};
 use self::{
-    flusher::Flusher,
-    record::{Record, WalPosition},
+    flusher::WalFlusher,
+    record::{WalRecord, WalPosition},
 };
 use crate::error::{Error, Result};
 
 /// Bytes that may be queued for the disk. Beyond that, [`Wal::reserve_queue`] waits: backpressure on the writer.
-pub const QUEUE_BYTES_MAX: usize = 64 << 20;
+pub const WAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A group is closed once it has this many bytes. The remaining jobs form the next group.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
@@ -84,7 +84,7 @@ pub type LogFailure = Arc<str>;
 pub type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
-pub struct Options {
+pub struct WalOptions {
     /// A new segment begins when the last one has this many bytes. A segment can be longer by one group.
     pub segment_bytes: u64,
     /// Memory for the newest entries in [`crate::disk::log`], including its own overhead. Older entries are read from the
@@ -99,7 +99,7 @@ pub struct Options {
     pub sync: SyncFn,
 }
 
-impl Default for Options {
+impl Default for WalOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 64 << 20,
@@ -111,7 +111,7 @@ impl Default for Options {
     }
 }
 
-impl fmt::Debug for Options {
+impl fmt::Debug for WalOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "segments of {} bytes, mark every {:?}", self.segment_bytes, self.mark_every)
     }
@@ -120,12 +120,12 @@ impl fmt::Debug for Options {
 /// Reserved capacity in the queue. It is released when the job that holds it completes.
 pub struct QueuePermit(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
 
-type OnWritten = dyn FnOnce(io::Result<WalPosition>) + Send;
+type OnWrittenFn = dyn FnOnce(io::Result<WalPosition>) + Send;
 
 /// Callback that gets the outcome of a job exactly once. It runs on the flusher thread, so it must not block. The
 /// position is that of the job's first record; the others follow without a gap. The position has no meaning for a
 /// commit point. If the callback is dropped without a call, the job counts as failed because the log is closed.
-pub struct JobCallback(Option<Box<OnWritten>>);
+pub struct JobCallback(Option<Box<OnWrittenFn>>);
 
 impl JobCallback {
     pub fn new(call: impl FnOnce(io::Result<WalPosition>) + Send + 'static) -> Self {
@@ -153,17 +153,17 @@ impl Drop for JobCallback {
 }
 
 /// Records that are written together, in order.
-struct LogJob {
-    records: Vec<Record<'static>>,
+struct WalJob {
+    records: Vec<WalRecord<'static>>,
     /// Position of the first record, once it was written.
     position: WalPosition,
     callback: JobCallback,
     _permit: QueuePermit,
 }
 
-impl LogJob {
+impl WalJob {
     fn bytes(&self) -> usize {
-        self.records.iter().map(Record::bytes).sum()
+        self.records.iter().map(WalRecord::bytes).sum()
     }
 
     fn complete(self, failure: Option<&LogFailure>) {
@@ -192,30 +192,30 @@ impl WriteProgress {
 struct CommitHint {
     /// The commit point, and the progress that the file needs before the point may be written. A point that is written
     /// earlier would refer to other entries.
-    committed: Option<(WriteProgress, Record<'static>)>,
+    committed: Option<(WriteProgress, WalRecord<'static>)>,
     /// True while the flusher thread sleeps until a job arrives.
     flusher_idle: bool,
 }
 
 impl CommitHint {
     /// The commit point, if it may be written now.
-    fn writable(&self, file: WriteProgress) -> Option<&Record<'static>> {
+    fn writable(&self, file: WriteProgress) -> Option<&WalRecord<'static>> {
         self.committed.as_ref().filter(|(from, _)| file.covers(*from)).map(|(_, record)| record)
     }
 
-    fn take_writable(&mut self, file: WriteProgress) -> Option<Record<'static>> {
+    fn take_writable(&mut self, file: WriteProgress) -> Option<WalRecord<'static>> {
         self.committed.take_if(|(from, _)| file.covers(*from)).map(|(_, record)| record)
     }
 }
 
 /// An open log. See the module.
 pub struct Wal {
-    queue: Mutex<Option<Sender<LogJob>>>,
+    queue: Mutex<Option<Sender<WalJob>>>,
     hint: Arc<Mutex<CommitHint>>,
     /// Number of jobs since the log was opened. Changed under the lock of the queue.
     jobs: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
-    room: Arc<Semaphore>,
+    queue_capacity: Arc<Semaphore>,
     bytes: Arc<AtomicU64>,
     failure: Arc<watch::Sender<Option<LogFailure>>>,
 }
@@ -228,8 +228,8 @@ impl Wal {
     /// is.
     pub fn open(
         dir: &Path,
-        options: Options,
-        visit: impl FnMut(Record<'_>, WalPosition) -> Result<()>,
+        options: WalOptions,
+        visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
     ) -> Result<Self> {
         let fatal = |e: io::Error| Error::fatal(format!("cannot open the log in {}: {e}", dir.display()));
         if !dir.exists() {
@@ -237,12 +237,12 @@ impl Wal {
             let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             segment::sync_dir(parent).map_err(fatal)?;
         }
-        let recovered = recovery::recover(dir, visit)?;
+        let recovered = recovery::recover_log(dir, visit)?;
         let failure = Arc::new(watch::channel(None).0);
         let bytes = Arc::new(AtomicU64::new(0));
         let hint = Arc::<Mutex<CommitHint>>::default();
         let (hints, written, failed) = (Arc::clone(&hint), Arc::clone(&bytes), Arc::clone(&failure));
-        let flusher = Flusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
+        let flusher = WalFlusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
         let (queue, jobs) = mpsc::channel();
         let run = move || flusher.run(&jobs);
         let thread = thread::Builder::new().name("log".into()).spawn(run).map_err(fatal)?;
@@ -251,7 +251,7 @@ impl Wal {
             hint,
             jobs: AtomicU64::new(0),
             thread: Mutex::new(Some(thread)),
-            room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
+            queue_capacity: Arc::new(Semaphore::new(WAL_QUEUE_BYTES_MAX)),
             bytes,
             failure,
         })
@@ -259,16 +259,16 @@ impl Wal {
 
     /// Waits until `bytes` more may be queued. If that is more than the whole queue, it waits for the whole queue.
     pub async fn reserve_queue(&self, bytes: usize) -> QueuePermit {
-        let permits = bytes.clamp(1, QUEUE_BYTES_MAX) as u32;
-        QueuePermit(Arc::clone(&self.room).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
+        let permits = bytes.clamp(1, WAL_QUEUE_BYTES_MAX) as u32;
+        QueuePermit(Arc::clone(&self.queue_capacity).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
     }
 
     /// Queues records, to be written in this order after all earlier ones. Never blocks. A record must not be longer
     /// than [`record::BODY_BYTES_MAX`].
     ///
     /// A record that would leave a gap is a bug, and stops the log with an error.
-    pub fn submit(&self, records: Vec<Record<'static>>, permit: QueuePermit, done: JobCallback) {
-        let job = LogJob { records, position: WalPosition::default(), callback: done, _permit: permit };
+    pub fn submit(&self, records: Vec<WalRecord<'static>>, permit: QueuePermit, done: JobCallback) {
+        let job = WalJob { records, position: WalPosition::default(), callback: done, _permit: permit };
         if let Some(queue) = &*self.queue.lock() {
             self.jobs.fetch_add(1, Ordering::Relaxed);
             // If the thread is gone, the job is dropped, which fails it.
@@ -279,7 +279,7 @@ impl Wal {
     /// Records that all entries up to `index`, as submitted so far, are committed. The record `committed` is written to
     /// the file later. The thread is woken only if it would otherwise sleep forever, because waking it each time would
     /// cost as much as a message to a peer.
-    pub async fn hint_committed(&self, index: u64, committed: Record<'static>) {
+    pub async fn hint_committed(&self, index: u64, committed: WalRecord<'static>) {
         let woken = {
             let mut hint = self.hint.lock();
             let from = WriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
@@ -337,7 +337,7 @@ impl Drop for Wal {
 ///
 /// Fatal if the folder cannot be read.
 pub fn exists(dir: &Path) -> Result<bool> {
-    match segment::list(dir) {
+    match segment::list_segment_numbers(dir) {
         Ok(numbers) => Ok(!numbers.is_empty()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(e) => Err(Error::fatal(format!("cannot list {}: {e}", dir.display()))),
@@ -345,7 +345,7 @@ pub fn exists(dir: &Path) -> Result<bool> {
 }
 
 /// The error of a log that does not open: what is wrong, and what to do.
-fn refuse_damaged<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
+fn refuse_damaged_log<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
         "the log in {} is damaged: {what}. Restore this node's data folder as a whole, or start with an empty \
          one, so that it joins its cluster as a new node",
@@ -361,7 +361,7 @@ mod tests {
     fn commit_point_waits_for_its_entries_and_for_queued_truncations() {
         let progress = |next, jobs| WriteProgress { next_index: next, jobs };
         let mut hint =
-            CommitHint { committed: Some((progress(5, 3), Record::Committed(b"4".into()))), flusher_idle: false };
+            CommitHint { committed: Some((progress(5, 3), WalRecord::Committed(b"4".into()))), flusher_idle: false };
         // The second case: the file still has entries of an earlier term, which a queued job will truncate.
         for early in [progress(4, 3), progress(9, 2)] {
             assert!(hint.writable(early).is_none() && hint.take_writable(early).is_none());

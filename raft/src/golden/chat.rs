@@ -1,8 +1,8 @@
 //! Samples of the commands and values of level 6: changes of messages, read marks, direct conversations and profiles.
 
 use super::{
-    check_body,
-    storage::{message_fields, ns, room, session_epoch, user},
+    check_golden_body,
+    storage::{message_fields, sample_namespace, sample_room, session_epoch, sample_user},
 };
 use crate::{
     command::{Command, DirectMessage, Position, ReadMark},
@@ -15,17 +15,17 @@ pub fn chat_commands() -> Vec<Command> {
     let (text, message) = (|| "\"hi\"".to_owned(), MESSAGE_ID);
     let name = Some(Conversation::random_name([7; 16]));
     let direct =
-        DirectMessage { to: user(), name, text: text(), fields: message_fields(), mid: Some("3f2a".to_owned()) };
+        DirectMessage { to: sample_user(), name, text: text(), fields: message_fields(), mid: Some("3f2a".to_owned()) };
     vec![
-        Command::Edit { by: session_epoch(), room: room(), message, text: text(), fields: message_fields() },
-        Command::Delete { by: session_epoch(), room: room(), message },
-        Command::React { by: session_epoch(), room: room(), message, emoji: "👍".to_owned(), remove: true },
-        Command::DeleteReactions { ns: ns(), room: room(), messages: vec![message], user: user() },
-        Command::Read(vec![ReadMark { ns: ns(), user: user(), room: room(), message }]),
+        Command::Edit { by: session_epoch(), room: sample_room(), message, text: text(), fields: message_fields() },
+        Command::Delete { by: session_epoch(), room: sample_room(), message },
+        Command::React { by: session_epoch(), room: sample_room(), message, emoji: "👍".to_owned(), remove: true },
+        Command::DeleteReactions { ns: sample_namespace(), room: sample_room(), messages: vec![message], user: sample_user() },
+        Command::Read(vec![ReadMark { ns: sample_namespace(), user: sample_user(), room: sample_room(), message }]),
         Command::Direct { by: session_epoch(), message: Box::new(direct) },
-        Command::Block { by: session_epoch(), user: user(), remove: false },
+        Command::Block { by: session_epoch(), user: sample_user(), remove: false },
         Command::Describe { by: session_epoch(), info: Some(r#"{"name":"Ann"}"#.to_owned()) },
-        Command::Rejoin { by: session_epoch(), room: room() },
+        Command::Rejoin { by: session_epoch(), room: sample_room() },
     ]
 }
 
@@ -35,13 +35,13 @@ fn golden_chat() {
     let mut users = NameSet::default();
     users.insert("ann");
     let emojis = vec![EmojiTally { emoji: "👍".to_owned(), count: 1, users }];
-    check_body("state_message_changes", vec![MessageChanges { edited: later, reacted: Position(901), emojis }]);
-    check_body("state_change", vec![(later, MESSAGE_ID)]);
+    check_golden_body("state_message_changes", vec![MessageChanges { edited: later, reacted: Position(901), emojis }]);
+    check_golden_body("state_change", vec![(later, MESSAGE_ID)]);
     let (trimmed_edit, closed) = (Position(600), Position(700));
     let changes = RoomChanges { deletions: 2, bytes: 128, floor, oldest: time, trimmed_edit, names: 4, closed };
-    check_body("state_room_changes", vec![changes]);
-    check_body("state_mark", vec![StoredReadMark { message: MESSAGE_ID, position: later }]);
-    check_body("state_conversation", vec![Conversation { users: vec![user()], guests: vec![user()] }]);
-    check_body("state_conversations_of", vec![vec![room()]]);
-    check_body("state_profile", vec![Profile { info: r#"{"name":"Ann"}"#.to_owned(), seen: Some(time) }]);
+    check_golden_body("state_room_changes", vec![changes]);
+    check_golden_body("state_mark", vec![StoredReadMark { message: MESSAGE_ID, position: later }]);
+    check_golden_body("state_conversation", vec![Conversation { users: vec![sample_user()], guests: vec![sample_user()] }]);
+    check_golden_body("state_conversations_of", vec![vec![sample_room()]]);
+    check_golden_body("state_profile", vec![Profile { info: r#"{"name":"Ann"}"#.to_owned(), seen: Some(time) }]);
 }

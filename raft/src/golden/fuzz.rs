@@ -13,15 +13,15 @@ use super::GoldenCase;
 use crate::error::Result;
 
 /// Time budget and largest number of attempts for each type in an ordinary run.
-const DEFAULT_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000);
+const DEFAULT_FUZZ_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000);
 
 /// Bytes that start a multi-byte varint, and boundary values.
-const BOUNDARY_BYTES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
+const BOUNDARY_BYTE_VALUES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
 
 /// The generator xorshift64*: the same numbers for the same seed.
-struct Random(u64);
+struct XorShiftRng(u64);
 
-impl Random {
+impl XorShiftRng {
     fn below(&mut self, end: usize) -> usize {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -32,11 +32,11 @@ impl Random {
     fn mutate(&mut self, bytes: &mut Vec<u8>) {
         let (at, other) = (self.below(bytes.len()), self.below(bytes.len()));
         match self.below(6) {
-            _ if bytes.is_empty() => bytes.push(BOUNDARY_BYTES[self.below(BOUNDARY_BYTES.len())]),
+            _ if bytes.is_empty() => bytes.push(BOUNDARY_BYTE_VALUES[self.below(BOUNDARY_BYTE_VALUES.len())]),
             0 => bytes[at] ^= 1 << self.below(8),
-            1 => bytes[at] = BOUNDARY_BYTES[self.below(BOUNDARY_BYTES.len())],
+            1 => bytes[at] = BOUNDARY_BYTE_VALUES[self.below(BOUNDARY_BYTE_VALUES.len())],
             2 => bytes.truncate(at),
-            3 => bytes.insert(at, BOUNDARY_BYTES[self.below(BOUNDARY_BYTES.len())]),
+            3 => bytes.insert(at, BOUNDARY_BYTE_VALUES[self.below(BOUNDARY_BYTE_VALUES.len())]),
             4 => _ = bytes.drain(at.min(other)..at.max(other)),
             _ => {
                 let part = bytes[at.min(other)..at.max(other)].to_vec();
@@ -50,11 +50,11 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
     /// Decodes randomly mutated samples. A value that still decodes must survive a round trip.
     pub(super) fn fuzz_decoder(&self) {
         let seconds = env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-        let (time, tries) = seconds.map_or(DEFAULT_BUDGET, |seconds| (Duration::from_secs(seconds), u64::MAX));
+        let (time, tries) = seconds.map_or(DEFAULT_FUZZ_BUDGET, |seconds| (Duration::from_secs(seconds), u64::MAX));
         let samples: Vec<Vec<u8>> = self.samples.iter().map(&self.encode).collect();
         let begun = Instant::now();
         for seed in (1..=tries).take_while(|_| begun.elapsed() < time) {
-            let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            let mut random = XorShiftRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let mut bytes = samples[random.below(samples.len())].clone();
             for _ in 0..=random.below(4) {
                 random.mutate(&mut bytes);

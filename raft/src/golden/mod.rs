@@ -24,7 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{codec, error::Result, level};
 
 /// Number of bytes in one line of hex digits.
-const BYTES_PER_LINE: usize = 48;
+const HEX_BYTES_PER_LINE: usize = 48;
 /// Types that golden files print under the name that they were released with.
 const RELEASED_NAMES: &[(&str, &str)] = &[
     ("AppliedPoint", "Point"),
@@ -56,20 +56,20 @@ struct GoldenCase<T, E, D> {
 }
 
 /// Checks a type whose bytes are bare bincode. Its envelope, if any, is checked separately.
-fn check_body<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
+fn check_golden_body<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
     GoldenCase { name, samples, encode: encode_body::<T>, decode: codec::from_body::<T> }.check();
 }
 
-/// The same as [`check_body`], for an enum: each variant must have a sample.
-fn check_variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
+/// The same as [`check_golden_body`], for an enum: each variant must have a sample.
+fn check_golden_variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
     let seen: Vec<u8> = samples.iter().map(|sample| encode_body(sample)[0]).collect();
     let missing: Vec<u8> = (0..variant_count::<T>()).filter(|variant| !seen.contains(variant)).collect();
     assert!(
         missing.is_empty(),
         "{name}: variants {missing:?} have no sample: add them in raft/src/golden, then {}",
-        rewrite_hint()
+        golden_rewrite_hint()
     );
-    check_body(name, samples);
+    check_golden_body(name, samples);
 }
 
 fn encode_body<T: Serialize>(value: &T) -> Vec<u8> {
@@ -91,7 +91,7 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
             "{} is not written as before. What is stored or sent only grows at its end: make it a new variant. If no version \
              with these bytes was released yet, {}\n--- {}\n{written}\n+++ now\n{text}",
             self.name,
-            rewrite_hint(),
+            golden_rewrite_hint(),
             path.display(),
         );
         self.check_all_levels();
@@ -107,7 +107,7 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
                 let (debug_text, hex) = sample.split_once('\n').expect("a line of text above the bytes");
                 let bytes = parse_hex(hex);
                 let value = (self.decode)(&bytes).unwrap_or_else(|e| panic!("{}: {debug_text}: {e}", path.display()));
-                assert_eq!(describe(&value), debug_text, "{}", path.display());
+                assert_eq!(released_debug_text(&value), debug_text, "{}", path.display());
                 assert_eq!((self.encode)(&value), bytes, "{}: {debug_text}", path.display());
             }
         }
@@ -115,10 +115,10 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
 }
 
 fn read_golden_file(name: &str, path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_else(|_| panic!("{name} has no golden file: {}", rewrite_hint()))
+    fs::read_to_string(path).unwrap_or_else(|_| panic!("{name} has no golden file: {}", golden_rewrite_hint()))
 }
 
-fn rewrite_hint() -> &'static str {
+fn golden_rewrite_hint() -> &'static str {
     "write it with `MOIM_GOLDEN=write cargo test --lib golden`"
 }
 
@@ -127,8 +127,8 @@ fn golden_dir() -> PathBuf {
 }
 
 fn format_sample(sample: &impl Debug, bytes: &[u8]) -> String {
-    let lines = bytes.chunks(BYTES_PER_LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
-    format!("{}\n  {}\n\n", describe(sample), lines.collect::<Vec<String>>().join("\n  "))
+    let lines = bytes.chunks(HEX_BYTES_PER_LINE).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect());
+    format!("{}\n  {}\n\n", released_debug_text(sample), lines.collect::<Vec<String>>().join("\n  "))
 }
 
 fn parse_hex(hex: &str) -> Vec<u8> {
@@ -146,7 +146,7 @@ fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
 }
 
 /// Formats a value as golden files have it.
-fn describe(value: &impl Debug) -> String {
+fn released_debug_text(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     let words = text.split_inclusive(|c: char| !c.is_alphanumeric());
     let released = words.map(|word| {
@@ -164,7 +164,7 @@ fn a_forgotten_variant_is_noticed() {
         New(u8),
     }
     assert_eq!(variant_count::<ExtendedEnum>(), 2);
-    let Err(panic) = std::panic::catch_unwind(|| check_variants("grown", vec![ExtendedEnum::Old])) else {
+    let Err(panic) = std::panic::catch_unwind(|| check_golden_variants("grown", vec![ExtendedEnum::Old])) else {
         panic!("must be noticed")
     };
     let why = panic.downcast::<String>().expect("a text");

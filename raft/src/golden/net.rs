@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use super::{
-    GoldenCase, check_body, check_variants,
-    storage::{log_entries, log_id, peer, snapshot_meta, vote},
+    GoldenCase, check_golden_body, check_golden_variants,
+    storage::{log_entries, log_id, sample_peer, snapshot_meta, sample_vote},
 };
 use crate::{
     codec,
-    codec::Kind,
+    codec::EnvelopeKind,
     level::Levels,
     net::{
-        CallRequest, CallResponse, Change, ForwardResult, FromLeader, Lane, Member, ProbeResponse,
+        CallRequest, CallResponse, MembershipChange, ForwardResult, FromLeader, Lane, Member, ProbeResponse,
         protocol::{
             frame::{Frame, FrameBody},
             hello::{HandshakeStep, Hello},
@@ -23,7 +23,7 @@ use crate::{
 
 const CLUSTER_ID: &str = "abcdefghijklmnop";
 
-fn bytes(text: &'static str) -> Bytes {
+fn static_bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
@@ -41,7 +41,7 @@ fn golden_handshake() {
         level: Some(1),
         nonce: [0xab; 32],
     };
-    check_variants(
+    check_golden_variants(
         "handshake",
         vec![
             HandshakeStep::Hello(hello),
@@ -51,40 +51,40 @@ fn golden_handshake() {
             HandshakeStep::Heir { proof: [0xcf; 32], is_alone: true },
         ],
     );
-    check_variants("lane", lanes.to_vec());
+    check_golden_variants("lane", lanes.to_vec());
 }
 
 #[test]
 fn golden_frame() {
     let what = [
-        FrameBody::Request(bytes("ask")),
-        FrameBody::Reply(bytes("answer")),
+        FrameBody::Request(static_bytes("ask")),
+        FrameBody::Reply(static_bytes("answer")),
         FrameBody::Failed(true, "why".to_owned()),
-        FrameBody::OneWay(bytes("bus")),
+        FrameBody::OneWay(static_bytes("bus")),
     ];
-    check_variants("frame_what", what.to_vec());
+    check_golden_variants("frame_what", what.to_vec());
     let samples = what.map(|what| Frame { id: 812, what }).to_vec();
-    let encode = |frame: &Frame| codec::encode(Kind::Frame, frame).expect("plain data");
-    GoldenCase { name: "frame", samples, encode, decode: |bytes: &[u8]| codec::decode::<Frame>(Kind::Frame, bytes) }
+    let encode = |frame: &Frame| codec::encode(EnvelopeKind::Frame, frame).expect("plain data");
+    GoldenCase { name: "frame", samples, encode, decode: |bytes: &[u8]| codec::decode::<Frame>(EnvelopeKind::Frame, bytes) }
         .check();
 }
 
 #[test]
 fn golden_calls() {
-    let members = vec![(1, peer("n1")), (7, peer("n2"))];
-    check_variants(
+    let members = vec![(1, sample_peer("n1")), (7, sample_peer("n2"))];
+    check_golden_variants(
         "call_request",
         vec![
-            CallRequest::Forward { batch: bytes("a batch") },
+            CallRequest::Forward { batch: static_bytes("a batch") },
             CallRequest::ReadIndex,
             CallRequest::Probe,
             CallRequest::Form { cluster: CLUSTER_ID.to_owned(), members },
-            CallRequest::Join { id: 7, peer: peer("n2") },
-            CallRequest::Ask(bytes("ask")),
+            CallRequest::Join { id: 7, peer: sample_peer("n2") },
+            CallRequest::Ask(static_bytes("ask")),
             CallRequest::Hashes,
-            CallRequest::Change(Change::Promote { node: 4 }),
-            CallRequest::Change(Change::Replace { old: 3, new: 4 }),
-            CallRequest::Change(Change::Remove { node: 3 }),
+            CallRequest::Change(MembershipChange::Promote { node: 4 }),
+            CallRequest::Change(MembershipChange::Replace { old: 3, new: 4 }),
+            CallRequest::Change(MembershipChange::Remove { node: 3 }),
             CallRequest::Members,
             CallRequest::HasLost { term: 5 },
             CallRequest::ParkTunnels(vec![[0xab; 16]]),
@@ -92,7 +92,7 @@ fn golden_calls() {
     );
     let probed = ProbeResponse {
         node: 7,
-        peer: peer("n2"),
+        peer: sample_peer("n2"),
         cluster: Some(CLUSTER_ID.to_owned()),
         formed: true,
         expect: 3,
@@ -100,8 +100,8 @@ fn golden_calls() {
         clock_ms: 1_700_000_000_000,
     };
     let note = Some("why".to_owned());
-    let member = Member { node: 7, peer: peer("n2"), voter: false, lag: Some(12), silent_ms: 50, note };
-    check_variants(
+    let member = Member { node: 7, peer: sample_peer("n2"), voter: false, lag: Some(12), silent_ms: 50, note };
+    check_golden_variants(
         "call_response",
         vec![
             CallResponse::Forwarded(ForwardResult::Accepted { index: 812 }),
@@ -109,7 +109,7 @@ fn golden_calls() {
             CallResponse::Probe(probed),
             CallResponse::Form(Err("why".to_owned())),
             CallResponse::Join(FromLeader::Leader(Ok(()))),
-            CallResponse::Ask(bytes("answer")),
+            CallResponse::Ask(static_bytes("answer")),
             CallResponse::Hashes(vec![(811, 1), (812, u128::MAX / 3)]),
             CallResponse::Changed(FromLeader::Leader(Err("why".to_owned()))),
             CallResponse::Members(FromLeader::Leader(vec![member])),
@@ -117,36 +117,36 @@ fn golden_calls() {
             CallResponse::Parking,
         ],
     );
-    check_variants(
+    check_golden_variants(
         "forwarded",
         vec![ForwardResult::Accepted { index: 812 }, ForwardResult::NotLeader { leader: Some(1) }],
     );
-    check_variants("leadership", vec![FromLeader::Leader(812_u64), FromLeader::NotLeader { leader: None }]);
+    check_golden_variants("leadership", vec![FromLeader::Leader(812_u64), FromLeader::NotLeader { leader: None }]);
 }
 
 #[test]
 fn golden_raft() {
-    let request = WireVoteRequest { vote: vote(), last: Some(log_id(812)), transfer: false };
-    check_variants(
+    let request = WireVoteRequest { vote: sample_vote(), last: Some(log_id(812)), transfer: false };
+    check_golden_variants(
         "raft_request",
         vec![
             RaftRequest::Append {
-                vote: vote(),
+                vote: sample_vote(),
                 prev: Some(log_id(811)),
                 entries: log_entries(),
                 commit: Some(log_id(800)),
             },
             RaftRequest::Vote(request),
             RaftRequest::PreVote(request),
-            RaftRequest::Transfer { from: vote(), to: 1, last: Some(log_id(812)) },
+            RaftRequest::Transfer { from: sample_vote(), to: 1, last: Some(log_id(812)) },
         ],
     );
-    let (last, changed) = (Some(log_id(812)), WireTransferResponse::VoteChanged { expected: vote(), actual: vote() });
-    check_variants(
+    let (last, changed) = (Some(log_id(812)), WireTransferResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() });
+    check_golden_variants(
         "raft_reply",
         vec![
             RaftResponse::Append(WireAppendResponse::Partial(last)),
-            RaftResponse::Vote { vote: vote(), granted: true, last },
+            RaftResponse::Vote { vote: sample_vote(), granted: true, last },
             RaftResponse::Transfer(changed),
         ],
     );
@@ -154,27 +154,27 @@ fn golden_raft() {
         WireAppendResponse::Success,
         WireAppendResponse::Partial(last),
         WireAppendResponse::Conflict,
-        WireAppendResponse::HigherVote(vote()),
+        WireAppendResponse::HigherVote(sample_vote()),
     ];
-    check_variants("appended", appended.to_vec());
+    check_golden_variants("appended", appended.to_vec());
     let behind = WireTransferResponse::LogNotFlushed { expected: last, actual: None };
-    check_variants("transferred", vec![WireTransferResponse::Done, changed, behind]);
+    check_golden_variants("transferred", vec![WireTransferResponse::Done, changed, behind]);
 }
 
 #[test]
 fn golden_transfer() {
-    check_variants(
+    check_golden_variants(
         "transfer",
         vec![
-            SnapshotMessage::Offer { vote: vote(), meta: snapshot_meta(), len: 1 << 20 },
-            SnapshotMessage::Chunk(bytes("chunk")),
+            SnapshotMessage::Offer { vote: sample_vote(), meta: snapshot_meta(), len: 1 << 20 },
+            SnapshotMessage::Chunk(static_bytes("chunk")),
             SnapshotMessage::End { crc: 0xdead_beef },
-            SnapshotMessage::Installed { vote: vote() },
+            SnapshotMessage::Installed { vote: sample_vote() },
             SnapshotMessage::Failed("why".to_owned()),
             SnapshotMessage::Have { bytes: 1 << 19, crc: 0xdead_beef },
             SnapshotMessage::From { offset: 1 << 19 },
             SnapshotMessage::Installing,
         ],
     );
-    check_body("snapshot_meta", vec![snapshot_meta()]);
+    check_golden_body("snapshot_meta", vec![snapshot_meta()]);
 }

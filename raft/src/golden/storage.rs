@@ -5,10 +5,10 @@ use std::fs;
 
 use bytes::Bytes;
 
-use super::{GoldenCase, check_body, check_variants};
+use super::{GoldenCase, check_golden_body, check_golden_variants};
 use crate::{
     codec,
-    codec::Kind,
+    codec::EnvelopeKind,
     command::{
         AwayUser, Batch, Broadcast, Command, EntryBody, EntryHead, Limits, Namespace, NodeInfo, Position, Room,
         RoomEntry, SessionEpoch, Sid, SocketChange, UnseatReason, User,
@@ -18,7 +18,7 @@ use crate::{
         identity::{ClusterBinding, StoredIdentity},
         kv::KvChecksum,
         snapshot::{SnapshotReader, Snapshots},
-        wal::record::{Record, SaltedOffset, parse},
+        wal::record::{WalRecord, SaltedOffset, parse},
     },
     error::Error,
     level::Levels,
@@ -31,15 +31,15 @@ use crate::{
     wire::{WireEntry, WireLogId, WireMembership, WirePayload, WireSnapshotMeta, WireStoredMembership, WireVote},
 };
 
-pub fn ns() -> Namespace {
+pub fn sample_namespace() -> Namespace {
     Namespace::new("/").expect("a name")
 }
 
-pub fn room() -> Room {
+pub fn sample_room() -> Room {
     Room::new("모임").expect("a name")
 }
 
-pub fn user() -> User {
+pub fn sample_user() -> User {
     User::new("ann").expect("a name")
 }
 
@@ -59,7 +59,7 @@ fn node_info() -> NodeInfo {
     }
 }
 
-fn limits() -> Limits {
+fn sample_limits() -> Limits {
     Limits { history_size: 1000, history_ttl_ms: 604_800_000, history_bytes: 4 << 20, ..Limits::default() }
 }
 
@@ -67,55 +67,55 @@ pub fn message_fields() -> String {
     r#""replyTo":"00000000mk1""#.to_owned()
 }
 
-fn commands() -> Vec<Command> {
+fn sample_commands() -> Vec<Command> {
     let (mid, text) = (Some("3f2a".to_owned()), r#"{"hello":"안녕"}"#.to_owned());
     vec![
         Command::Started(node_info()),
         Command::Down { node: 7, incarnation: 3 },
-        Command::Open { sid: session_epoch().sid, ns: ns(), user: user(), guest: true, pid: [0xab; 32] },
-        Command::Resume { read: session_epoch(), ns: ns(), user: user(), pid: [0xab; 32] },
+        Command::Open { sid: session_epoch().sid, ns: sample_namespace(), user: sample_user(), guest: true, pid: [0xab; 32] },
+        Command::Resume { read: session_epoch(), ns: sample_namespace(), user: sample_user(), pid: [0xab; 32] },
         Command::Lost(vec![session_epoch()]),
         Command::Close(session_epoch()),
         Command::Expire(vec![session_epoch()]),
-        Command::Join { by: session_epoch(), room: room() },
-        Command::Leave { by: session_epoch(), room: room() },
-        Command::Enter { by: session_epoch(), room: room() },
-        Command::Exit { by: session_epoch(), room: room() },
-        Command::Publish { by: session_epoch(), room: room(), text, mid },
-        Command::SetLimits(limits()),
+        Command::Join { by: session_epoch(), room: sample_room() },
+        Command::Leave { by: session_epoch(), room: sample_room() },
+        Command::Enter { by: session_epoch(), room: sample_room() },
+        Command::Exit { by: session_epoch(), room: sample_room() },
+        Command::Publish { by: session_epoch(), room: sample_room(), text, mid },
+        Command::SetLimits(sample_limits()),
         Command::TakeDrain { force: true },
         Command::EndDrain { node: 7 },
         Command::Removed { node: 7 },
-        Command::Offline(vec![AwayUser { ns: ns(), user: user(), attached: Position(812) }]),
+        Command::Offline(vec![AwayUser { ns: sample_namespace(), user: sample_user(), attached: Position(812) }]),
         Command::SetLevel(2),
         Command::SetExpected { voters: 3 },
-        Command::Sweep(vec![(ns(), room())]),
-        Command::ForgetMids(vec![user()]),
+        Command::Sweep(vec![(sample_namespace(), sample_room())]),
+        Command::ForgetMids(vec![sample_user()]),
         Command::Undrain { node: 7, incarnation: 3 },
         Command::PublishObject {
             by: session_epoch(),
-            room: room(),
+            room: sample_room(),
             text: "\"hi\"".to_owned(),
             fields: message_fields(),
             mid: None,
         },
         Command::Note { by: session_epoch(), note: b"let in".to_vec() },
-        Command::Disconnect { user: user() },
-        Command::Ban { user: user(), for_ms: Some(3_600_000), reason: "spam".to_owned() },
-        Command::Unban { user: user() },
-        Command::Grant { ns: ns(), user: user(), room: room() },
-        Command::Revoke { ns: ns(), user: user(), room: room() },
+        Command::Disconnect { user: sample_user() },
+        Command::Ban { user: sample_user(), for_ms: Some(3_600_000), reason: "spam".to_owned() },
+        Command::Unban { user: sample_user() },
+        Command::Grant { ns: sample_namespace(), user: sample_user(), room: sample_room() },
+        Command::Revoke { ns: sample_namespace(), user: sample_user(), room: sample_room() },
         Command::Post {
-            ns: ns(),
-            room: room(),
+            ns: sample_namespace(),
+            room: sample_room(),
             user: User::SERVER,
             text: "\"hi\"".to_owned(),
             fields: message_fields(),
             mid: None,
         },
-        Command::DeleteEntries { ns: ns(), room: room(), entries: vec![Position(812)] },
-        Command::DeleteRoom { ns: ns(), room: room() },
-        Command::DeleteUser { user: user() },
+        Command::DeleteEntries { ns: sample_namespace(), room: sample_room(), entries: vec![Position(812)] },
+        Command::DeleteRoom { ns: sample_namespace(), room: sample_room() },
+        Command::DeleteUser { user: sample_user() },
         Command::AwaitEnd(session_epoch()),
         Command::TakeEnds(vec![session_epoch().sid]),
         Command::ForgetEnds(vec![session_epoch().sid]),
@@ -124,7 +124,7 @@ fn commands() -> Vec<Command> {
         Command::ChangeSocket { by: session_epoch(), change: SocketChange::Overflow },
         Command::Broadcast {
             ns: Namespace::new("/").expect("a name"),
-            broadcast: Box::new(broadcast()),
+            broadcast: Box::new(sample_broadcast()),
             keep_ms: 165_000,
         },
     ]
@@ -133,7 +133,7 @@ fn commands() -> Vec<Command> {
     .collect()
 }
 
-fn broadcast() -> Broadcast {
+fn sample_broadcast() -> Broadcast {
     let (rooms, except) = (vec!["table".to_owned()], vec!["muted".to_owned()]);
     Broadcast { rooms, except, json: r#"["moved",1]"#.to_owned(), attachments: vec![vec![7].into()] }
 }
@@ -142,35 +142,35 @@ fn broadcast() -> Broadcast {
 fn golden_sockets() {
     use SocketChange::{Data, Join, Leave, Overflow};
     let rooms = || vec!["table".to_owned()];
-    check_variants("socket_change", vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow]);
+    check_golden_variants("socket_change", vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow]);
     let (position, floor, until) = (Position(812), Position(300), 1_700_000_000_000);
-    check_body("state_socket_room", vec![("table".to_owned(), position)]);
-    check_body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
-    check_body(
+    check_golden_body("state_socket_room", vec![("table".to_owned(), position)]);
+    check_golden_body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
+    check_golden_body(
         "state_broadcast",
-        vec![StoredBroadcast { position, until, ns: Namespace::new("/").expect("a name"), broadcast: broadcast() }],
+        vec![StoredBroadcast { position, until, ns: Namespace::new("/").expect("a name"), broadcast: sample_broadcast() }],
     );
-    check_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
+    check_golden_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
 }
 
 pub fn log_id(index: u64) -> WireLogId {
     WireLogId { term: 3, node: 7, index }
 }
 
-pub fn vote() -> WireVote {
+pub fn sample_vote() -> WireVote {
     WireVote { term: 3, node: 7, committed: true }
 }
 
-pub fn peer(name: &str) -> Peer {
+pub fn sample_peer(name: &str) -> Peer {
     Peer { name: name.to_owned(), addr: "10.0.0.1:3200".to_owned() }
 }
 
-fn membership() -> WireMembership {
-    WireMembership { voters: vec![vec![1], vec![1, 2]], nodes: vec![(1, peer("n1")), (2, peer("n2")), (3, peer("n3"))] }
+fn sample_membership() -> WireMembership {
+    WireMembership { voters: vec![vec![1], vec![1, 2]], nodes: vec![(1, sample_peer("n1")), (2, sample_peer("n2")), (3, sample_peer("n3"))] }
 }
 
 fn stored_membership() -> WireStoredMembership {
-    WireStoredMembership { id: Some(log_id(5)), membership: membership() }
+    WireStoredMembership { id: Some(log_id(5)), membership: sample_membership() }
 }
 
 pub fn snapshot_meta() -> WireSnapshotMeta {
@@ -181,12 +181,12 @@ pub fn log_entries() -> Vec<WireEntry> {
     let payloads = [
         WirePayload::Blank,
         WirePayload::Normal(Bytes::from_static(b"a batch")),
-        WirePayload::Membership(membership()),
+        WirePayload::Membership(sample_membership()),
     ];
     (812..).zip(payloads).map(|(index, payload)| WireEntry { id: log_id(index), payload }).collect()
 }
 
-fn checkpoint_point(hash: u128, pairs: u64) -> AppliedPoint {
+fn sample_applied_point(hash: u128, pairs: u64) -> AppliedPoint {
     AppliedPoint { applied: Some(log_id(812)), membership: stored_membership(), hash, pairs }
 }
 
@@ -199,9 +199,9 @@ struct Snapshot {
 }
 
 /// Checks a type that has its own envelope.
-fn check_enveloped<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(
+fn check_golden_envelope<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(
     name: &'static str,
-    kind: Kind,
+    kind: EnvelopeKind,
     samples: Vec<T>,
 ) {
     let encode = |value: &T| codec::encode(kind, value).expect("plain data");
@@ -210,21 +210,21 @@ fn check_enveloped<T: serde::Serialize + serde::de::DeserializeOwned + std::fmt:
 
 #[test]
 fn golden_commands() {
-    check_variants("command", commands());
+    check_golden_variants("command", sample_commands());
 }
 
 #[test]
 fn golden_batch() {
-    let batch = Batch { node: 7, incarnation: 3, sequence: 41, stamp: 1_700_000_000_000, commands: commands() };
-    check_enveloped("batch", Kind::Batch, vec![batch]);
+    let batch = Batch { node: 7, incarnation: 3, sequence: 41, stamp: 1_700_000_000_000, commands: sample_commands() };
+    check_golden_envelope("batch", EnvelopeKind::Batch, vec![batch]);
 }
 
 #[test]
 fn golden_log() {
-    check_variants("payload", log_entries().into_iter().map(|entry| entry.payload).collect());
-    check_body("entry", log_entries());
-    check_body("vote", vec![vote()]);
-    check_body("log_id", vec![log_id(812)]);
+    check_golden_variants("payload", log_entries().into_iter().map(|entry| entry.payload).collect());
+    check_golden_body("entry", log_entries());
+    check_golden_body("vote", vec![sample_vote()]);
+    check_golden_body("log_id", vec![log_id(812)]);
 }
 
 /// All records are framed at one fixed offset, because their checksums depend on it.
@@ -232,13 +232,13 @@ fn golden_log() {
 fn golden_records() {
     const RECORD_LOCATION: SaltedOffset = SaltedOffset { salt: 0x5a17, offset: 4096 };
     let samples = vec![
-        Record::Entry { index: 812, body: b"entry".into() },
-        Record::Vote(b"vote".into()),
-        Record::Truncate { next: 800 },
-        Record::Purge { first: 700, body: b"id".into() },
-        Record::Committed(b"id".into()),
+        WalRecord::Entry { index: 812, body: b"entry".into() },
+        WalRecord::Vote(b"vote".into()),
+        WalRecord::Truncate { next: 800 },
+        WalRecord::Purge { first: 700, body: b"id".into() },
+        WalRecord::Committed(b"id".into()),
     ];
-    let encode = |record: &Record| {
+    let encode = |record: &WalRecord| {
         let mut out = Vec::new();
         record.frame(&mut out, RECORD_LOCATION);
         out
@@ -247,27 +247,27 @@ fn golden_records() {
         // A record borrows its bytes, so they are leaked. The test's process ends soon.
         let (kind, body) =
             parse(bytes.to_vec().leak(), RECORD_LOCATION).ok_or_else(|| Error::refused("not a whole record"))?;
-        Record::read(kind, body)?.ok_or_else(|| Error::refused("the record in front of a group"))
+        WalRecord::read(kind, body)?.ok_or_else(|| Error::refused("the record in front of a group"))
     };
     GoldenCase { name: "record", samples, encode, decode }.check();
 }
 
 #[test]
 fn golden_identity() {
-    let (cluster, members) = ("abcdefghijklmnop".to_owned(), vec![(1, peer("n1")), (7, peer("n2"))]);
+    let (cluster, members) = ("abcdefghijklmnop".to_owned(), vec![(1, sample_peer("n1")), (7, sample_peer("n2"))]);
     let belongs = [
         ClusterBinding::Nowhere,
         ClusterBinding::Proposed { cluster: cluster.clone(), founder: 1, members: members.clone() },
         ClusterBinding::Settled { cluster, founding: members },
     ];
-    check_variants("belongs", belongs.to_vec());
+    check_golden_variants("belongs", belongs.to_vec());
     let stored = belongs.map(|belongs| StoredIdentity { node: 7, incarnation: 3, belongs });
-    check_enveloped("identity", Kind::Identity, stored.to_vec());
+    check_golden_envelope("identity", EnvelopeKind::Identity, stored.to_vec());
 }
 
 #[test]
 fn golden_point() {
-    check_enveloped("point", Kind::Meta, vec![checkpoint_point(u128::MAX / 3, 812)]);
+    check_golden_envelope("point", EnvelopeKind::Meta, vec![sample_applied_point(u128::MAX / 3, 812)]);
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn golden_snapshot() {
     ];
     let mut sum = KvChecksum::default();
     pairs.iter().for_each(|(key, value)| sum.add(key, value));
-    let samples = vec![Snapshot { point: checkpoint_point(sum.hash, sum.pairs), pairs }];
+    let samples = vec![Snapshot { point: sample_applied_point(sum.hash, sum.pairs), pairs }];
     let dir = tempfile::tempdir().expect("a folder");
     let snapshots = Snapshots::open(dir.path()).expect("a folder");
     let encode = |snapshot: &Snapshot| {
@@ -314,13 +314,13 @@ fn golden_state() {
         edited: Some(1_700_000_060_000),
     };
     let what = vec![message, EntryBody::Joined, EntryBody::Left, object, deleted, changed];
-    let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: user(), what };
+    let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: sample_user(), what };
     for entry in what.iter().cloned().map(entry) {
         let head: EntryHead = codec::decode_prefix(&super::encode_body(&entry)).expect("each kind of entry has a head");
         assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
     }
-    check_body("state_entry", what.iter().cloned().map(entry).collect());
-    check_variants("state_what", what);
+    check_golden_body("state_entry", what.iter().cloned().map(entry).collect());
+    check_golden_variants("state_what", what);
     let incarnation = 3;
     let node = Node {
         id: 7,
@@ -331,15 +331,15 @@ fn golden_state() {
         ended: vec![(1, 1_600_000_000_000), (2, 1_700_000_000_000)],
         removed: false,
     };
-    check_body("state_node", vec![node]);
+    check_golden_body("state_node", vec![node]);
     let session = Session {
         sid: session_epoch().sid,
-        ns: ns(),
-        user: user(),
+        ns: sample_namespace(),
+        user: sample_user(),
         guest: false,
         pid: [0xab; 32],
-        entered: vec![(room(), Position(700))],
-        exited: vec![(room(), Position(610), Position(620))],
+        entered: vec![(sample_room(), Position(700))],
+        exited: vec![(sample_room(), Position(610), Position(620))],
         forgotten: Position(0),
         node: 7,
         incarnation,
@@ -347,43 +347,43 @@ fn golden_state() {
         first: Position(600),
         lost_at: Some(1_700_000_000_000),
     };
-    check_body("state_session", vec![session]);
+    check_golden_body("state_session", vec![session]);
     let end =
-        |why, taken| EndedSession { sid: session_epoch().sid, ns: ns(), user: user(), rooms: vec![room()], why, taken };
+        |why, taken| EndedSession { sid: session_epoch().sid, ns: sample_namespace(), user: sample_user(), rooms: vec![sample_room()], why, taken };
     let reasons = [UnseatReason::Closed, UnseatReason::Expired, UnseatReason::Evicted, UnseatReason::Disconnected];
-    check_body(
+    check_golden_body(
         "state_end",
         reasons.map(|why| end(why, Some((7, incarnation)))).into_iter().chain([end(reasons[0], None)]).collect(),
     );
-    check_body("state_taken", vec![vec![1_700_000_000_000_u64, 1_700_000_003_000]]);
+    check_golden_body("state_taken", vec![vec![1_700_000_000_000_u64, 1_700_000_003_000]]);
     let floor = Position(500);
-    check_body(
+    check_golden_body(
         "state_room",
         vec![RoomRecord { members: 2, entered: 1, entries: 3, bytes: 400, floor, oldest: 1_700_000_000_000 }],
     );
-    check_body(
+    check_golden_body(
         "state_member_events",
         vec![MemberEventCounts { entries: 3, bytes: 192, floor, oldest: 1_700_000_000_000 }],
     );
-    let silence = |until| SilencedRange { room: room(), since: Position(600), until };
-    check_body("state_silences", vec![vec![silence(Some(Position(700))), silence(None)]]);
+    let silence = |until| SilencedRange { room: sample_room(), since: Position(600), until };
+    check_golden_body("state_silences", vec![vec![silence(Some(Position(700))), silence(None)]]);
     let spans = vec![
         MembershipSpan { joined: Position(600), left: Some(Position(700)) },
         MembershipSpan { joined: Position(812), left: None },
     ];
-    check_body("state_spans", vec![MembershipSpans { spans, dropped: floor }]);
-    check_body("state_mid", vec![MidRecord { position: Position(812), at: 1_700_000_000_000, content: u64::MAX / 3 }]);
+    check_golden_body("state_spans", vec![MembershipSpans { spans, dropped: floor }]);
+    check_golden_body("state_mid", vec![MidRecord { position: Position(812), at: 1_700_000_000_000, content: u64::MAX / 3 }]);
     let summary = MidSummary { count: 3, oldest: Position(700), oldest_at: 1_700_000_000_000 };
-    check_body("state_mids_of", vec![summary]);
+    check_golden_body("state_mids_of", vec![summary]);
     let mut rooms = NameSet::default();
     ["lobby", "a", "방"].iter().for_each(|name| rooms.insert(name));
-    check_body("state_names", vec![rooms]);
+    check_golden_body("state_names", vec![rooms]);
     let ban = |until| Ban { until, reason: "spam".to_owned() };
-    check_body("state_ban", vec![ban(None), ban(Some(1_700_000_000_000))]);
+    check_golden_body("state_ban", vec![ban(None), ban(Some(1_700_000_000_000))]);
     let before =
         |is_over| Predecessor::new("abcdefghijklmnop".to_owned(), Position(812), 1_700_000_000_000, 0, is_over);
-    check_body("state_predecessors", vec![vec![before(false), before(true)]]);
-    check_body("state_drain", vec![DrainToken { node: 7, incarnation }]);
+    check_golden_body("state_predecessors", vec![vec![before(false), before(true)]]);
+    check_golden_body("state_drain", vec![DrainToken { node: 7, incarnation }]);
     let drained = |node| DrainedNode { node, incarnation, since: 1_700_000_000_000 };
     let deploy = Deploy {
         nodes: vec![drained(7), drained(8)],
@@ -394,9 +394,9 @@ fn golden_state() {
         gaps: [(54, 77), (130, 1)].into(),
         longest_ms: Some(131),
     };
-    check_body("state_deploy", vec![Deploy::default(), deploy]);
-    check_body("state_limits", vec![limits()]);
+    check_golden_body("state_deploy", vec![Deploy::default(), deploy]);
+    check_golden_body("state_limits", vec![sample_limits()]);
     let mut shifts = Shifts::default();
     shifts.add(Shift { since: 1_700_000_000_000, ms: -3_600_000 });
-    check_body("state_shifts", vec![shifts]);
+    check_golden_body("state_shifts", vec![shifts]);
 }

@@ -35,7 +35,7 @@ use crate::{
     level::Levels,
     net::SnapshotFile,
     propose::{Proposals, Ticket},
-    raft::{EmptyResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    raft::{EmptyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
     state::AppliedCommand,
     wire::WireSnapshotMeta,
 };
@@ -44,13 +44,13 @@ use crate::{
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(4);
 /// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many
 /// small ones, because sled writes whole leaves.
-const CHECKPOINT_BYTES: usize = 64 << 20;
+const CHECKPOINT_AFTER_BYTES: usize = 64 << 20;
 /// Number of sled's leaves that a checkpoint may change. Each of them is in memory as a whole until the checkpoint is
 /// written.
-const CHECKPOINT_LEAVES: usize = 1 << 16;
+const CHECKPOINT_LEAVES_MAX: usize = 1 << 16;
 /// Apply waits for the checkpoint that is being written once the changes in memory reach this many times
-/// [`CHECKPOINT_BYTES`].
-const CHECKPOINT_BACKLOG: usize = 6;
+/// [`CHECKPOINT_AFTER_BYTES`].
+const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
 /// Capacity of the feed, in entries. Apply waits for the player while it is full.
 pub const FEED_ENTRIES: usize = 256;
 
@@ -65,7 +65,7 @@ pub enum Play {
 }
 
 /// The writing side of the state. openraft owns it.
-pub struct Machine {
+pub struct StateMachine {
     replica: Arc<Replica>,
     checkpoints: Checkpoints,
     snapshots: Snapshots,
@@ -80,7 +80,7 @@ pub struct Machine {
     _alive: oneshot::Sender<()>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Starts from the state that was `found`; openraft then applies the rest of the log. Once `stop` is cancelled,
     /// apply does not wait for the player any more. The receiver ends when the machine was dropped and its last
     /// checkpoint is written.
@@ -122,7 +122,7 @@ impl Machine {
         self.checkpoints.health()
     }
 
-    async fn apply_entry(&mut self, entry: Entry) -> Result<()> {
+    async fn apply_entry(&mut self, entry: LogEntry) -> Result<()> {
         let index = entry.log_id.index;
         let play = self.replica.apply(entry)?;
         if let Some(play) = play {
@@ -155,11 +155,11 @@ impl Machine {
             let (keys, bytes) = (kv.changed_keys(), kv.changed_bytes());
             // Each key can change one leaf, but no more leaves than there are.
             let leaves = keys.min(kv.sum().pairs as usize / checkpoint::LEAF_PAIRS);
-            let due = leaves >= CHECKPOINT_LEAVES || bytes >= CHECKPOINT_BYTES || (late && keys > 0);
+            let due = leaves >= CHECKPOINT_LEAVES_MAX || bytes >= CHECKPOINT_AFTER_BYTES || (late && keys > 0);
             if !(now || due) {
                 return;
             }
-            let point = inner.point();
+            let point = inner.applied_point();
             (inner.state.kv_mut().freeze(), point)
         };
         self.checkpointed_id = point.applied.map(LogId::from);
@@ -177,7 +177,7 @@ impl Machine {
 
     /// Writes a snapshot of the applied state. Apply continues meanwhile.
     pub fn snapshot(&mut self) -> impl Future<Output = Result<(PathBuf, AppliedPoint)>> + use<> {
-        receive_result(self.begin_snapshot())
+        receive_checkpoint_result(self.begin_snapshot())
     }
 
     /// Requests a checkpoint of the present state and then the snapshot, with no other checkpoint in between: so the
@@ -201,7 +201,7 @@ impl Machine {
     /// Backpressure: pauses apply while too many changes wait for a slow disk, or memory would grow without a bound.
     async fn wait_for_checkpoint(&mut self) -> Result<()> {
         let waiting = self.replica.lock().state.kv().changed_bytes();
-        if waiting >= CHECKPOINT_BYTES * CHECKPOINT_BACKLOG && self.checkpoints.is_busy() {
+        if waiting >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
             self.checkpoints.wait_idle().await?;
             self.checkpoint(false);
         }
@@ -209,7 +209,7 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = PendingSnapshot;
 
@@ -238,7 +238,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> io::Result<()> {
-        let installed = receive_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
+        let installed = receive_checkpoint_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
         if installed.is_err() {
             // The received file belongs to this node, and is not needed any more.
             _ = std::fs::remove_file(&file.path);
@@ -261,7 +261,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for StateMachine {
     /// Writes a last checkpoint, so that the next start has nothing to apply again. None is written after a panic,
     /// because the state may contain half an entry, and the next start would skip the other half.
     fn drop(&mut self) {
@@ -287,7 +287,7 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingSnapshot {
     /// that exists, or an empty one; it ignores both.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
         let requested = self.requested.take().ok_or_else(|| Error::fatal("a builder builds one snapshot"))?;
-        match receive_result(requested).await {
+        match receive_checkpoint_result(requested).await {
             Ok((path, point)) => Ok(to_raft_snapshot(path, point)?),
             Err(Error::Unavailable(why)) => {
                 tracing::warn!("no snapshot was written: {why}");
@@ -300,7 +300,7 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingSnapshot {
     }
 }
 
-async fn receive_result<T>(requested: ResultReceiver<T>) -> Result<T> {
+async fn receive_checkpoint_result<T>(requested: ResultReceiver<T>) -> Result<T> {
     requested.await.unwrap_or_else(|_| Err(Error::fatal("the checkpoint thread is gone")))
 }
 

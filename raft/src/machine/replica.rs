@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::Play;
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Batch, Command, Effect, NodeId},
     disk::{
         checkpoint::{AppliedPoint, LoadedState},
@@ -27,15 +27,15 @@ use crate::{
     error::{Error, Result},
     level::{Level, Levels},
     propose::{Proposals, Ticket},
-    raft::{Entry, LogId, Payload, StoredMembership},
+    raft::{LogEntry, LogId, BatchPayload, StoredMembership},
     state::{AppliedCommand, BatchOutcome, State},
     wire::{WireLogId, WireStoredMembership},
 };
 
 /// Number of applied indexes whose state hash is remembered.
-const HASHES_KEPT: usize = 1024;
+const STATE_HASHES_KEPT: usize = 1024;
 
-/// The applied state of this node. Many read it; only [`super::Machine`] changes it.
+/// The applied state of this node. Many read it; only [`super::StateMachine`] changes it.
 pub struct Replica {
     node: NodeId,
     inner: Mutex<ReplicaInner>,
@@ -57,7 +57,7 @@ pub(super) struct ReplicaInner {
 }
 
 impl ReplicaInner {
-    pub fn point(&self) -> AppliedPoint {
+    pub fn applied_point(&self) -> AppliedPoint {
         AppliedPoint {
             applied: self.applied.as_ref().map(WireLogId::from),
             membership: WireStoredMembership::from(&self.membership),
@@ -68,7 +68,7 @@ impl ReplicaInner {
 
     fn record_applied(&mut self, id: LogId) {
         self.applied = Some(id);
-        if self.hashes.len() == HASHES_KEPT {
+        if self.hashes.len() == STATE_HASHES_KEPT {
             self.hashes.pop_front();
         }
         self.hashes.push_back((id.index, self.state.hash()));
@@ -146,16 +146,16 @@ fn trace_messages(index: u64, commands: &[AppliedCommand]) {
 
 impl Replica {
     /// Applies one entry and returns its item for the feed. An error is fatal.
-    pub(super) fn apply(&self, entry: Entry) -> Result<Option<Play>> {
+    pub(super) fn apply(&self, entry: LogEntry) -> Result<Option<Play>> {
         self.try_apply(entry).inspect_err(|e| self.set_failed(e))
     }
 
-    fn try_apply(&self, entry: Entry) -> Result<Option<Play>> {
+    fn try_apply(&self, entry: LogEntry) -> Result<Option<Play>> {
         let id = entry.log_id;
         let is_first_of_leader = matches!(entry.payload, EntryPayload::Blank);
         let batch = match entry.payload {
-            EntryPayload::Normal(Payload(bytes)) => Some(
-                codec::decode::<Batch>(Kind::Batch, &bytes)
+            EntryPayload::Normal(BatchPayload(bytes)) => Some(
+                codec::decode::<Batch>(EnvelopeKind::Batch, &bytes)
                     .map_err(|e| Error::fatal(unknown_entry_message(id.index, &e)))?,
             ),
             EntryPayload::Membership(membership) => {
@@ -173,13 +173,13 @@ impl Replica {
         };
         if let (Some(batch), Some(BatchOutcome::Applied(commands))) = (&batch, &outcome) {
             trace_messages(id.index, commands);
-            self.check_no_duplicate(batch)?;
+            self.check_no_duplicate_node(batch)?;
         }
         if is_first_of_leader && self.playing.load(Ordering::Relaxed) {
             return Ok(Some(Play::Led(id.leader_id.term)));
         }
         // Runs outside the lock, because a dropped ticket calls back into code that may read the state.
-        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.feed_item(&batch, outcome)))
+        Ok(batch.zip(outcome).and_then(|(batch, outcome)| self.outcome_to_play(&batch, outcome)))
     }
 
     /// Replaces the state by that of a snapshot taken at `point`, and returns the old pairs. Fatal if the snapshot is
@@ -225,7 +225,7 @@ impl Replica {
     }
 
     /// Ends this node if the log shows that another process has started as the same node.
-    fn check_no_duplicate(&self, batch: &Batch) -> Result<()> {
+    fn check_no_duplicate_node(&self, batch: &Batch) -> Result<()> {
         if batch.node != self.node || !self.proposals.is_superseded_by(batch.incarnation) {
             return Ok(());
         }
@@ -246,7 +246,7 @@ impl Replica {
         self.failed.subscribe()
     }
 
-    fn feed_item(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
+    fn outcome_to_play(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
         let mine = batch.node == self.node;
         let mut tickets = if mine { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() }.into_iter();
         let BatchOutcome::Applied(commands) = outcome else { return None };

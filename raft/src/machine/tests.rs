@@ -10,66 +10,66 @@ use openraft::{EntryPayload, entry::RaftEntry};
 
 use super::*;
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Batch, Command, Limits, NodeInfo},
     level,
-    raft::Payload,
+    raft::BatchPayload,
     wire::WireLogId,
 };
 
-const PROPOSER: NodeId = 1;
+const PROPOSER_ID: NodeId = 1;
 
-fn open(dir: &Path) -> Machine {
+fn open_machine(dir: &Path) -> StateMachine {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
     let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
     let (feed, _nobody) = mpsc::channel(1);
     let opened =
-        Machine::open(2, level::KNOWN, checkpoints, found, snapshots, Arc::default(), feed, CancellationToken::new());
+        StateMachine::open(2, level::KNOWN, checkpoints, found, snapshots, Arc::default(), feed, CancellationToken::new());
     opened.expect("what was found is usable").0
 }
 
-fn batch(index: u64, commands: Vec<Command>) -> Batch {
-    Batch { node: PROPOSER, incarnation: 1, sequence: index, stamp: index, commands }
+fn batch_at(index: u64, commands: Vec<Command>) -> Batch {
+    Batch { node: PROPOSER_ID, incarnation: 1, sequence: index, stamp: index, commands }
 }
 
-async fn apply(machine: &mut Machine, index: u64, commands: Vec<Command>) {
-    let body = codec::encode(Kind::Batch, &batch(index, commands)).expect("plain data");
-    let id = LogId::from(WireLogId { term: 1, node: PROPOSER, index });
-    let entry = Entry::new(id, EntryPayload::Normal(Payload(body.into())));
+async fn apply_commands(machine: &mut StateMachine, index: u64, commands: Vec<Command>) {
+    let body = codec::encode(EnvelopeKind::Batch, &batch_at(index, commands)).expect("plain data");
+    let id = LogId::from(WireLogId { term: 1, node: PROPOSER_ID, index });
+    let entry = LogEntry::new(id, EntryPayload::Normal(BatchPayload(body.into())));
     machine.apply(stream::iter([Ok((entry, None))])).await.expect("applied");
 }
 
 #[tokio::test]
 async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut machine = open(dir.path());
-    apply(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
+    let mut machine = open_machine(dir.path());
+    apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let before = machine.replica.lock().state.hash();
     let midway = move || {
         // The state has changed, and its index has not.
-        machine.replica.lock().state.apply(&batch(2, vec![Command::SetLimits(Limits::default())]));
+        machine.replica.lock().state.apply(&batch_at(2, vec![Command::SetLimits(Limits::default())]));
         assert_ne!(machine.replica.lock().state.hash(), before);
         resume_unwind(Box::new("midway"))
     };
     assert!(catch_unwind(AssertUnwindSafe(midway)).is_err());
 
-    let mut machine = open(dir.path());
-    apply(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
+    let mut machine = open_machine(dir.path());
+    apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     assert_eq!(machine.replica.lock().state.hash(), before);
 }
 
 #[tokio::test]
 async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut machine = open(dir.path());
-    apply(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
+    let mut machine = open_machine(dir.path());
+    apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let (file, point) = machine.snapshot().await.expect("there is space");
     let received = dir.path().join("received");
     let there = |name: &str| dir.path().join("state").join(name).exists();
 
     std::fs::copy(&file, &received).expect("there is space");
     drop(
-        receive_result(machine.checkpoints.install(&received, point.applied.map(LogId::from)))
+        receive_checkpoint_result(machine.checkpoints.install(&received, point.applied.map(LogId::from)))
             .await
             .expect("it is whole"),
     );

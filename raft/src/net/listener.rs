@@ -17,19 +17,19 @@ use super::{
     connect::{
         accept::accept,
         duplicate_id::verify_process,
-        handshake::{HANDSHAKE_TIMEOUT, Remote},
+        handshake::{HANDSHAKE_TIMEOUT, RemoteNode},
     },
-    local::Local,
+    local::LocalNode,
     protocol::{
         call::{CallRequest, CallResponse},
         frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NO_RESPONSE_ID},
         hello::Lane,
-        raft_rpc::{RaftRequest, RaftResponse, append_request, transfer_request},
+        raft_rpc::{RaftRequest, RaftResponse, append_request_from_wire, transfer_request_from_wire},
     },
     replication::{consensus::Consensus, snapshot_transfer::SnapshotReceiver},
-    rpc::link::{Outbox, run_writer},
+    rpc::link::{FrameOutbox, run_frame_writer},
     transport::{
-        stream::Stream,
+        stream::PeerStream,
         tunnel::{
             self,
             parking::{self, TunnelId},
@@ -49,12 +49,12 @@ const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 /// A connection on which nothing arrives for this long is closed, because the other side may have vanished without
 /// closing it. A live peer reconnects when it needs to.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The layers above Raft, as peers see them.
-pub trait App: Send + Sync + 'static {
+pub trait PeerApp: Send + Sync + 'static {
     /// Handles a request. An error is sent back; `Unavailable` tells the peer that a retry can help.
-    fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>>;
+    fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>>;
     /// Handles a frame of the bus. The next one of the same peer is read when this is done.
     fn bus(&self, from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()>;
     /// Takes over a connection as a plain stream of bytes. Must not block. Dropping the stream closes it.
@@ -64,9 +64,9 @@ pub trait App: Send + Sync + 'static {
 /// Serves peers until `stop` is cancelled, then closes all connections and returns.
 pub async fn serve(
     listener: TcpListener,
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     consensus: Arc<dyn Consensus>,
-    app: Arc<dyn App>,
+    app: Arc<dyn PeerApp>,
     stop: CancellationToken,
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
@@ -103,9 +103,9 @@ async fn delay_next_accept(error: &io::Error) {
 
 #[derive(Clone)]
 struct PeerServer {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     consensus: Arc<dyn Consensus>,
-    app: Arc<dyn App>,
+    app: Arc<dyn PeerApp>,
     snapshots: Arc<SnapshotReceiver>,
 }
 
@@ -129,20 +129,20 @@ impl PeerServer {
         }
     }
 
-    async fn serve_lane(self, mut stream: Stream, remote: Remote) -> Result<()> {
+    async fn serve_lane(self, mut stream: PeerStream, remote: RemoteNode) -> Result<()> {
         match remote.lane {
             Lane::Raft | Lane::Beat | Lane::Call => self.serve_requests(stream, remote).await,
             Lane::Bulk => self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus).await,
             Lane::Bus => self.serve_bus(stream, remote.node).await,
             Lane::Tunnel => {
                 match stream {
-                    Stream::Plain(stream) => self.app.tunnel(stream),
+                    PeerStream::Plain(stream) => self.app.tunnel(stream),
                     encrypted => {
                         let (here, other_end) = tunnel::loopback_pair().await?;
                         self.app.tunnel(here);
-                        let (id, runtime) = (parking::tunnel_id(&encrypted)?, self.local.runtimes.app());
+                        let (id, runtime) = (parking::tunnel_id(&encrypted)?, self.local.runtimes.app_runtime());
                         let carry = async move {
-                            tunnel::run(&self.local.tunnels, remote.node, id, encrypted, other_end).await
+                            tunnel::run_tunnel(&self.local.tunnels, remote.node, id, encrypted, other_end).await
                         };
                         // An error means that the runtime of the layers above has ended, and the tunnel with it.
                         _ = AbortOnDropHandle::new(runtime.spawn(carry)).await;
@@ -161,7 +161,7 @@ impl PeerServer {
         }
     }
 
-    async fn serve_bus(self, stream: Stream, from: NodeId) -> Result<()> {
+    async fn serve_bus(self, stream: PeerStream, from: NodeId) -> Result<()> {
         let mut stream = BufReader::new(stream);
         while let Some(frame) = self.read_frame(&mut stream, from).await? {
             let FrameBody::OneWay(bytes) = frame.what else { return Err(unexpected_frame()) };
@@ -171,12 +171,12 @@ impl PeerServer {
     }
 
     /// Handles requests concurrently. Each response is sent as soon as it is ready.
-    async fn serve_requests(self, stream: Stream, remote: Remote) -> Result<()> {
+    async fn serve_requests(self, stream: PeerStream, remote: RemoteNode) -> Result<()> {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
-        let (out, frames) = Outbox::new();
+        let (out, frames) = FrameOutbox::new();
         let mut work = JoinSet::new();
-        work.spawn(run_writer(frames, write));
+        work.spawn(run_frame_writer(frames, write));
         while let Some(frame) = self.read_frame(&mut read, remote.node).await? {
             let FrameBody::Request(body) = frame.what else { return Err(unexpected_frame()) };
             if self.local.is_removed(remote.node) {
@@ -205,7 +205,7 @@ impl PeerServer {
 
     /// Reads the next frame. Its arrival, or the end of the connection, updates the node's liveness.
     async fn read_frame(&self, from: &mut (impl AsyncRead + Unpin), node: NodeId) -> Result<Option<Frame>> {
-        let Ok(frame) = timeout(IDLE_TIMEOUT, frame::read(from, FRAME_BYTES_MAX)).await else {
+        let Ok(frame) = timeout(PEER_IDLE_TIMEOUT, frame::read(from, FRAME_BYTES_MAX)).await else {
             return Err(Error::unavailable("idle"));
         };
         match &frame {
@@ -215,7 +215,7 @@ impl PeerServer {
         frame
     }
 
-    async fn handle_request(&self, remote: Remote, body: Bytes) -> Result<Bytes> {
+    async fn handle_request(&self, remote: RemoteNode, body: Bytes) -> Result<Bytes> {
         // Checked for each request, because another process may have turned out to be this node since it connected.
         verify_process(&self.local, &remote).await?;
         let response = if remote.lane == Lane::Call {
@@ -228,7 +228,7 @@ impl PeerServer {
     }
 
     /// Refuses a peer of a cluster that was only proposed, if the proposal was abandoned since the handshake.
-    fn check_same_cluster(&self, remote: &Remote) -> Result<()> {
+    fn check_same_cluster(&self, remote: &RemoteNode) -> Result<()> {
         if self.local.cluster() == remote.cluster {
             return Ok(());
         }
@@ -238,12 +238,12 @@ impl PeerServer {
     async fn handle_raft(&self, request: RaftRequest) -> Result<RaftResponse> {
         Ok(match request {
             RaftRequest::Append { vote, prev, entries, commit } => {
-                self.consensus.append(append_request(vote, prev, entries, commit)?).await?.into()
+                self.consensus.append(append_request_from_wire(vote, prev, entries, commit)?).await?.into()
             }
             RaftRequest::Vote(rpc) => self.consensus.vote(rpc.into()).await?.into(),
             RaftRequest::PreVote(rpc) => self.consensus.pre_vote(rpc.into()).await?.into(),
             RaftRequest::Transfer { from, to, last } => {
-                self.consensus.transfer(transfer_request(from, to, last)).await?.into()
+                self.consensus.transfer(transfer_request_from_wire(from, to, last)).await?.into()
             }
         })
     }

@@ -45,22 +45,22 @@ pub mod replication;
 pub mod rpc;
 pub mod transport;
 
-pub(crate) use connect::successor_cluster::MAJORITY_SUFFIX;
-pub use connect::{dial::dial, handshake::Remote};
-pub use listener::{App, serve};
+pub(crate) use connect::successor_cluster::HAS_MAJORITY_SUFFIX;
+pub use connect::{dial::dial, handshake::RemoteNode};
+pub use listener::{PeerApp, serve};
 pub(crate) use local::runtimes::Runtimes;
-pub use local::{ClusterView, Local, liveness::Liveness};
-pub(crate) use protocol::membership::REMOVED_MESSAGE;
+pub use local::{ClusterView, LocalNode, liveness::Liveness};
+pub(crate) use protocol::membership::NODE_REMOVED_MESSAGE;
 pub use protocol::{
     call::{CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, ProbeResponse},
     hello::Lane,
-    membership::{Change, Member},
+    membership::{MembershipChange, Member},
 };
 pub use replication::{
     consensus::{Consensus, RaftConsensus},
     leader_contact::LeaderContact,
     outgoing_snapshots::OutgoingSnapshots,
-    raft_client::Network,
+    raft_client::PeerClientFactory,
     snapshot_file::SnapshotFile,
 };
 pub(crate) use replication::{follower_acks::FollowerAcks, snapshot_file::remove_stale_snapshots};
@@ -68,7 +68,7 @@ pub use rpc::peers::Peers;
 pub use transport::{
     certificates::Certificates,
     secret::Secret,
-    stream::Stream,
+    stream::PeerStream,
     tunnel::{
         PumpOutcome,
         parking::{ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},

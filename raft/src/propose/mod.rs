@@ -29,7 +29,7 @@ use tokio::{
     time::Instant,
 };
 
-use self::queue::Queue;
+use self::queue::ProposalQueue;
 pub(crate) use self::ticket::PendingTickets;
 pub use self::{queue::TEXT_BYTES_MAX, ticket::Ticket};
 use crate::{
@@ -64,10 +64,10 @@ pub struct BatchProgress {
 /// The queue, the batch in flight, and the progress of earlier ones. Shared by the proposers, the task that sends, and
 /// apply. Everything behind its locks is consistent between any two statements.
 pub struct Proposals {
-    queue: Mutex<Queue>,
+    queue: Mutex<ProposalQueue>,
     arrived: Notify,
     in_flight: Mutex<Option<InFlightBatch>>,
-    landed: watch::Sender<BatchProgress>,
+    progress: watch::Sender<BatchProgress>,
     incarnation: AtomicU64,
     /// Level of the cluster. Commands of a higher level are refused.
     level: AtomicU16,
@@ -77,10 +77,10 @@ pub struct Proposals {
 impl Default for Proposals {
     fn default() -> Self {
         Self {
-            queue: Mutex::new(Queue::refusing("this node has not started yet")),
+            queue: Mutex::new(ProposalQueue::refusing("this node has not started yet")),
             arrived: Notify::new(),
             in_flight: Mutex::default(),
-            landed: watch::channel(BatchProgress::default()).0,
+            progress: watch::channel(BatchProgress::default()).0,
             incarnation: AtomicU64::new(0),
             level: level::BASE.into(),
             observer: ObserverHandle::default(),
@@ -118,7 +118,7 @@ impl Proposals {
     pub fn push(&self, command: Command, ticket: Ticket) {
         let level = self.level();
         let mut queue = self.queue.lock();
-        match queue.refusal(&command, level) {
+        match queue.refusal_reason(&command, level) {
             None => queue.push(command, ticket),
             Some(why) => {
                 drop(queue);
@@ -136,14 +136,14 @@ impl Proposals {
 
     /// Refuses all proposals until [`Proposals::accept`], and fails those in the queue with `unavailable`.
     pub fn refuse(&self, why: &str) {
-        let waiting = self.queue.lock().refuse(why);
+        let waiting = self.queue.lock().start_refusing(why);
         for ticket in waiting {
             ticket.resolve(Err(Error::unavailable(why)));
         }
     }
 
     pub fn accept(&self) {
-        self.queue.lock().accept();
+        self.queue.lock().start_accepting();
     }
 
     /// Ends proposing permanently: all waiting proposers get `unavailable`. Called when no task sends batches or checks
@@ -157,14 +157,14 @@ impl Proposals {
     /// Waits for commands and puts the next batch of them in flight.
     pub async fn next_batch(&self, node: u64, after: BatchProgress) -> Batch {
         loop {
-            if let Some(batch) = self.try_batch(node, after) {
+            if let Some(batch) = self.try_start_batch(node, after) {
                 return batch;
             }
             self.arrived.notified().await;
         }
     }
 
-    fn try_batch(&self, node: u64, after: BatchProgress) -> Option<Batch> {
+    fn try_start_batch(&self, node: u64, after: BatchProgress) -> Option<Batch> {
         let (commands, tickets) = self.queue.lock().pop_batch();
         (!commands.is_empty()).then(|| self.start_batch(node, after.incarnation, after.sequence + 1, commands, tickets))
     }
@@ -251,7 +251,7 @@ impl Proposals {
 
     /// True if the start of this incarnation was applied, and not its end.
     fn is_live(&self) -> bool {
-        let progress = *self.landed.borrow();
+        let progress = *self.progress.borrow();
         progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
     }
 
@@ -271,7 +271,7 @@ impl Proposals {
         let mine = |f: &InFlightBatch| f.incarnation == progress.incarnation && f.sequence <= progress.sequence;
         let completed = flight.take_if(|f| mine(f));
         drop(flight);
-        self.landed.send_replace(progress);
+        self.progress.send_replace(progress);
         let Some(InFlightBatch { tickets, since, .. }) = completed else { return Vec::new() };
         self.observer.notify(Observation::Commit(since.elapsed()));
         tickets
@@ -281,7 +281,7 @@ impl Proposals {
     pub fn end_incarnation(&self, incarnation: Incarnation) {
         let flight = self.in_flight.lock().take_if(|flight| flight.incarnation <= incarnation);
         drop(flight);
-        self.landed.send_if_modified(|progress| {
+        self.progress.send_if_modified(|progress| {
             let news = progress.incarnation <= incarnation && !(progress.over && progress.incarnation == incarnation);
             if news {
                 *progress = BatchProgress { incarnation, sequence: progress.sequence, over: true };
@@ -291,7 +291,7 @@ impl Proposals {
     }
 
     pub fn progress(&self) -> watch::Receiver<BatchProgress> {
-        self.landed.subscribe()
+        self.progress.subscribe()
     }
 }
 

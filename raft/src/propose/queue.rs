@@ -21,9 +21,9 @@ pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Longest text of a message. A command with such a text fills a batch.
 pub const TEXT_BYTES_MAX: usize = BATCH_BYTES_MAX - COMMAND_BASE_BYTES;
 /// Largest number of waiting commands. More get `unavailable` at once.
-pub const QUEUE_COMMANDS_MAX: usize = 65_536;
+pub const QUEUED_COMMANDS_MAX: usize = 65_536;
 /// Largest size of all waiting commands, roughly. More get `unavailable` at once.
-pub const QUEUE_BYTES_MAX: usize = 64 << 20;
+pub const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
 
 struct Proposal {
     command: Command,
@@ -31,7 +31,7 @@ struct Proposal {
     since: Instant,
 }
 
-pub struct Queue {
+pub struct ProposalQueue {
     priority: VecDeque<Proposal>,
     normal: VecDeque<Proposal>,
     bytes: usize,
@@ -39,14 +39,14 @@ pub struct Queue {
     refusing: Option<String>,
 }
 
-impl Queue {
+impl ProposalQueue {
     /// An empty queue that refuses all commands.
     pub fn refusing(why: &str) -> Self {
         Self { priority: VecDeque::new(), normal: VecDeque::new(), bytes: 0, refusing: Some(why.to_owned()) }
     }
 
     /// Reason why a cluster of that level does not accept this command now, if there is one.
-    pub fn refusal(&self, command: &Command, level: Level) -> Option<Error> {
+    pub fn refusal_reason(&self, command: &Command, level: Level) -> Option<Error> {
         if command.size() > BATCH_BYTES_MAX {
             return Some(Error::refused(format!("a command of more than {BATCH_BYTES_MAX} bytes")));
         }
@@ -56,12 +56,12 @@ impl Queue {
                 "the cluster is at level {level} until all of its nodes run a version that knows level {needs}"
             )));
         }
-        let full = self.len() >= QUEUE_COMMANDS_MAX || self.bytes >= QUEUE_BYTES_MAX;
+        let full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
         let why = self.refusing.as_deref().or(full.then_some("overloaded"))?;
         Some(Error::unavailable(why))
     }
 
-    /// Adds a command for which there is no [`Queue::refusal`].
+    /// Adds a command for which there is no [`ProposalQueue::refusal_reason`].
     pub fn push(&mut self, command: Command, ticket: Ticket) {
         self.bytes += command.size();
         let lane = match command.lane() {
@@ -96,15 +96,15 @@ impl Queue {
         dropped
     }
 
-    /// Refuses all commands until [`Queue::accept`]. Returns the tickets of all that were waiting, in order, lane by
+    /// Refuses all commands until [`ProposalQueue::start_accepting`]. Returns the tickets of all that were waiting, in order, lane by
     /// lane.
-    pub fn refuse(&mut self, why: &str) -> Vec<Ticket> {
+    pub fn start_refusing(&mut self, why: &str) -> Vec<Ticket> {
         self.refusing = Some(why.to_owned());
         self.bytes = 0;
         self.priority.drain(..).chain(self.normal.drain(..)).map(|proposal| proposal.ticket).collect()
     }
 
-    pub fn accept(&mut self) {
+    pub fn start_accepting(&mut self) {
         self.refusing = None;
     }
 

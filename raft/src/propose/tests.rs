@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex as StdMutex};
 
 use super::{
-    queue::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, QUEUE_COMMANDS_MAX},
+    queue::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, QUEUED_COMMANDS_MAX},
     *,
 };
 use crate::{
@@ -11,9 +11,9 @@ use crate::{
     state::State,
 };
 
-type Outcomes = Arc<StdMutex<Vec<String>>>;
+type TicketOutcomes = Arc<StdMutex<Vec<String>>>;
 
-fn ticket(outcomes: &Outcomes, name: &str) -> Ticket {
+fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
     let (outcomes, name) = (outcomes.clone(), name.to_owned());
     Ticket::new(move |outcome| {
         let what = outcome.map_or_else(|e| format!("{name}: {e}"), |_| format!("{name}: done"));
@@ -21,14 +21,14 @@ fn ticket(outcomes: &Outcomes, name: &str) -> Ticket {
     })
 }
 
-fn publish(text: String) -> Command {
+fn publish_command(text: String) -> Command {
     let by = SessionEpoch { sid: Sid::from_random([7; 16]), generation: 1 };
     Command::Publish { by, room: Room::new("r").unwrap(), text, mid: None }
 }
 
 /// A message whose other fields are as long as its text.
-fn publish_object(text: &str) -> Command {
-    let Command::Publish { by, room, text, mid } = publish(text.to_owned()) else { unreachable!("it is a message") };
+fn publish_object_command(text: &str) -> Command {
+    let Command::Publish { by, room, text, mid } = publish_command(text.to_owned()) else { unreachable!("it is a message") };
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
@@ -42,31 +42,31 @@ fn live_proposals() -> (Proposals, BatchProgress) {
 #[test]
 fn session_commands_have_priority_and_others_keep_their_order() {
     let (proposals, after) = live_proposals();
-    let (lost, object) = (Command::Lost(Vec::new()), publish_object("2"));
+    let (lost, object) = (Command::Lost(Vec::new()), publish_object_command("2"));
     proposals.set_level(object.level());
-    for command in [publish("1".into()), object.clone(), lost.clone(), publish("3".into())] {
+    for command in [publish_command("1".into()), object.clone(), lost.clone(), publish_command("3".into())] {
         proposals.push(command, Ticket::detached());
     }
-    let batch = proposals.try_batch(9, after).unwrap();
-    assert_eq!(batch.commands, [lost, publish("1".into()), object, publish("3".into())]);
+    let batch = proposals.try_start_batch(9, after).unwrap();
+    assert_eq!(batch.commands, [lost, publish_command("1".into()), object, publish_command("3".into())]);
     assert_eq!((batch.incarnation, batch.sequence), (1, 2));
 }
 
 #[test]
 fn a_batch_is_bounded_by_commands_and_by_bytes() {
     let (proposals, after) = live_proposals();
-    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(publish(String::new()), Ticket::detached()));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 1);
-    (0..5).for_each(|_| proposals.push(publish("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::detached()));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3);
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 2);
-    proposals.push(publish("x".repeat(TEXT_BYTES_MAX)), Ticket::detached());
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 1, "the longest text there may be");
+    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(publish_command(String::new()), Ticket::detached()));
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 1);
+    (0..5).for_each(|_| proposals.push(publish_command("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::detached()));
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3);
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 2);
+    proposals.push(publish_command("x".repeat(TEXT_BYTES_MAX)), Ticket::detached());
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 1, "the longest text there may be");
     proposals.set_level(level::MESSAGE_FIELDS);
-    (0..5).for_each(|_| proposals.push(publish_object(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::detached()));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3, "other fields count too");
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 2);
+    (0..5).for_each(|_| proposals.push(publish_object_command(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::detached()));
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3, "other fields count too");
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 2);
     assert_eq!(proposals.queue.lock().bytes(), 0);
 }
 
@@ -77,17 +77,17 @@ fn a_note_counts_towards_the_size_of_a_batch() {
     let by = crate::command::SessionEpoch { sid: crate::command::Sid::from_random([1; _]), generation: 1 };
     let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
     (0..5).for_each(|_| proposals.push(note.clone(), Ticket::detached()));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands.len(), 3);
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3);
 }
 
 #[test]
 fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
-    let (outcomes, (proposals, _)) = (Outcomes::default(), live_proposals());
-    proposals.push(publish("x".repeat(TEXT_BYTES_MAX + 1)), ticket(&outcomes, "large"));
-    (0..QUEUE_COMMANDS_MAX).for_each(|_| proposals.push(publish(String::new()), Ticket::detached()));
-    proposals.push(publish(String::new()), ticket(&outcomes, "one more"));
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), live_proposals());
+    proposals.push(publish_command("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
+    (0..QUEUED_COMMANDS_MAX).for_each(|_| proposals.push(publish_command(String::new()), Ticket::detached()));
+    proposals.push(publish_command(String::new()), recording_ticket(&outcomes, "one more"));
     proposals.refuse("no quorum");
-    proposals.push(publish(String::new()), ticket(&outcomes, "late"));
+    proposals.push(publish_command(String::new()), recording_ticket(&outcomes, "late"));
     let outcomes = outcomes.lock().unwrap();
     let expected = ["large: refused", "one more: unavailable: overloaded", "late: unavailable: no quorum"];
     assert!(outcomes.iter().zip(expected).all(|(outcomes, expected)| outcomes.starts_with(expected)), "{outcomes:?}");
@@ -96,36 +96,36 @@ fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
 
 #[test]
 fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
-    let (outcomes, (proposals, after)) = (Outcomes::default(), live_proposals());
+    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), live_proposals());
     proposals.set_level(0);
-    proposals.push(publish("early".into()), ticket(&outcomes, "early"));
+    proposals.push(publish_command("early".into()), recording_ticket(&outcomes, "early"));
     assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
     proposals.set_level(1);
-    proposals.push(publish("in time".into()), ticket(&outcomes, "in time"));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands, [publish("in time".into())]);
+    proposals.push(publish_command("in time".into()), recording_ticket(&outcomes, "in time"));
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, [publish_command("in time".into())]);
     let second = [Command::ForgetMids(Vec::new()), Command::Undrain { node: 9, incarnation: 1 }];
     for command in second.clone() {
-        proposals.push(command, ticket(&outcomes, "second"));
+        proposals.push(command, recording_ticket(&outcomes, "second"));
         assert!(
             outcomes.lock().unwrap().pop().unwrap().starts_with("second: unavailable: the cluster is at level 1 until")
         );
     }
     proposals.set_level(2);
     second.iter().for_each(|command| proposals.push(command.clone(), Ticket::detached()));
-    assert_eq!(proposals.try_batch(9, after).unwrap().commands, second);
+    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, second);
 }
 
 #[test]
 fn every_ticket_is_resolved_whatever_ends_the_wait() {
-    let (outcomes, (proposals, after)) = (Outcomes::default(), live_proposals());
-    let names = |outcomes: &Outcomes| {
+    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), live_proposals());
+    let names = |outcomes: &TicketOutcomes| {
         let mut outcomes = outcomes.lock().unwrap();
         outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     let send_and_queue = |proposals: &Proposals| {
-        proposals.push(publish("1".into()), ticket(&outcomes, "flying"));
-        proposals.try_batch(9, after).unwrap();
-        proposals.push(publish("2".into()), ticket(&outcomes, "waiting"));
+        proposals.push(publish_command("1".into()), recording_ticket(&outcomes, "flying"));
+        proposals.try_start_batch(9, after).unwrap();
+        proposals.push(publish_command("2".into()), recording_ticket(&outcomes, "waiting"));
     };
     send_and_queue(&proposals);
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
@@ -146,9 +146,9 @@ fn every_ticket_is_resolved_whatever_ends_the_wait() {
 
 #[test]
 fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
-    let (outcomes, (proposals, after)) = (Outcomes::default(), live_proposals());
-    proposals.push(publish("1".into()), ticket(&outcomes, "one"));
-    let batch = proposals.try_batch(9, after).unwrap();
+    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), live_proposals());
+    proposals.push(publish_command("1".into()), recording_ticket(&outcomes, "one"));
+    let batch = proposals.try_start_batch(9, after).unwrap();
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::TooEarly)).is_empty());
     assert!(outcomes.lock().unwrap().is_empty());
     let tickets = proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
@@ -165,9 +165,9 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
 
 #[test]
 fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
-    let (outcomes, (proposals, _)) = (Outcomes::default(), live_proposals());
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), live_proposals());
     let started = vec![Command::Started(Default::default())];
-    let batch = proposals.start_batch(9, 1, 1, started, vec![ticket(&outcomes, "one")]);
+    let batch = proposals.start_batch(9, 1, 1, started, vec![recording_ticket(&outcomes, "one")]);
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(SkipReason::Repeated)).is_empty());
     assert!(proposals.progress().borrow().over, "it would be retried forever");
     assert_eq!(outcomes.lock().unwrap().len(), 1);
@@ -183,9 +183,9 @@ fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_superse
 
 #[test]
 fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
-    let (outcomes, (proposals, _)) = (Outcomes::default(), live_proposals());
+    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), live_proposals());
     proposals.begin_incarnation(5);
-    proposals.start_batch(9, 5, 1, vec![publish("1".into())], vec![ticket(&outcomes, "one")]);
+    proposals.start_batch(9, 5, 1, vec![publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.end_incarnation(4);
     assert!(outcomes.lock().unwrap().is_empty());
     let progress = *proposals.progress().borrow();
@@ -197,9 +197,9 @@ fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
 
 #[test]
 fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
-    let (outcomes, proposals) = (Outcomes::default(), Proposals::default());
+    let (outcomes, proposals) = (TicketOutcomes::default(), Proposals::default());
     proposals.begin_incarnation(5);
-    proposals.start_batch(9, 5, 1, vec![Command::Started(Default::default())], vec![ticket(&outcomes, "start")]);
+    proposals.start_batch(9, 5, 1, vec![Command::Started(Default::default())], vec![recording_ticket(&outcomes, "start")]);
     proposals.resume_from_snapshot(4, 30, true);
     assert!(
         !proposals.progress().borrow().over && outcomes.lock().unwrap().is_empty(),
@@ -211,7 +211,7 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
         BatchProgress { incarnation: 5, sequence: 1, over: false },
         "it has started"
     );
-    proposals.start_batch(9, 5, 2, vec![publish("1".into())], vec![ticket(&outcomes, "one")]);
+    proposals.start_batch(9, 5, 2, vec![publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.resume_from_snapshot(5, 2, true);
     assert!(proposals.progress().borrow().over, "sessions that skipped entries attached are lost");
     assert_eq!(outcomes.lock().unwrap().len(), 2);

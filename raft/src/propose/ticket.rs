@@ -7,22 +7,22 @@ use tokio::sync::{Notify, oneshot};
 use crate::{error::Error, state::AppliedCommand};
 
 /// Called with the outcome of a command.
-type OnOutcome = Box<dyn FnOnce(Result<&AppliedCommand, Error>) + Send>;
+type OutcomeCallback = Box<dyn FnOnce(Result<&AppliedCommand, Error>) + Send>;
 
 /// Waits for the outcome of one command. A ticket that is dropped unresolved gets `unavailable`.
 pub struct Ticket {
-    answer: Option<OnOutcome>,
+    callback: Option<OutcomeCallback>,
     resumes_task: bool,
 }
 
 impl Ticket {
     pub fn new(callback: impl FnOnce(Result<&AppliedCommand, Error>) + Send + 'static) -> Self {
-        Self { answer: Some(Box::new(callback)), resumes_task: false }
+        Self { callback: Some(Box::new(callback)), resumes_task: false }
     }
 
     /// A ticket whose outcome is sent to a task that waits for it.
     pub(crate) fn for_task(task: oneshot::Sender<Result<AppliedCommand, Error>>) -> Self {
-        Self { answer: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
+        Self { callback: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
     }
 
     /// True if the outcome resumes a task. The task expects that everything before has been played completely.
@@ -32,11 +32,11 @@ impl Ticket {
 
     /// A ticket for a command whose outcome nobody waits for.
     pub fn detached() -> Self {
-        Self { answer: None, resumes_task: false }
+        Self { callback: None, resumes_task: false }
     }
 
     pub fn resolve(mut self, result: Result<&AppliedCommand, Error>) {
-        if let Some(callback) = self.answer.take() {
+        if let Some(callback) = self.callback.take() {
             callback(result);
         }
     }
@@ -44,7 +44,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some(callback) = self.answer.take() {
+        if let Some(callback) = self.callback.take() {
             callback(Err(Error::unavailable("the outcome is not known; try again")));
         }
     }
@@ -60,7 +60,7 @@ pub struct PendingTickets {
 
 impl PendingTickets {
     /// A ticket for one more command.
-    pub fn ticket(&self) -> Ticket {
+    pub fn new_ticket(&self) -> Ticket {
         let (one, resolved) = (self.count.clone(), self.resolved.clone());
         Ticket::new(move |_| {
             drop(one);

@@ -8,7 +8,7 @@
 //!   from recovering.
 //! - An audience has a record only while it has a session.
 //! - Each broadcast, and each end of a session, removes the oldest broadcasts that have expired or exceed
-//!   [`STORED_BYTES_MAX`].
+//!   [`STORED_BROADCAST_BYTES_MAX`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Session, State, decode,
+    Session, State, decode_trusted_value,
     replay::{Replay, ReplayBudget, ReplayFailure},
 };
 use crate::{
@@ -27,11 +27,11 @@ use crate::{
 };
 
 /// Largest total size of the stored broadcasts.
-const STORED_BYTES_MAX: u64 = 64 << 20;
+const STORED_BROADCAST_BYTES_MAX: u64 = 64 << 20;
 /// Rough size of the rows of a broadcast, without its contents.
 const ROW_OVERHEAD_BYTES: u64 = 64;
 /// Largest number of expired broadcasts that one command removes.
-const EXPIRY_BATCH: usize = 1000;
+const BROADCAST_EXPIRY_BATCH: usize = 1000;
 
 /// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
 type Audience<'a> = Option<&'a str>;
@@ -65,11 +65,11 @@ pub struct BroadcastTotals {
     pub due: Stamp,
 }
 
-fn audiences(broadcast: &Broadcast) -> impl Iterator<Item = Audience<'_>> {
+fn broadcast_audiences(broadcast: &Broadcast) -> impl Iterator<Item = Audience<'_>> {
     broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(broadcast.rooms.is_empty().then_some(None))
 }
 
-fn stored_bytes(broadcast: &Broadcast) -> u64 {
+fn stored_broadcast_bytes(broadcast: &Broadcast) -> u64 {
     ROW_OVERHEAD_BYTES + broadcast.bytes() as u64
 }
 
@@ -82,8 +82,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let (position, mut is_received) = (self.position, false);
-        for audience in audiences(broadcast) {
-            let record = AudienceRecord { last: position, ..self.audience(ns, audience).unwrap_or_default() };
+        for audience in broadcast_audiences(broadcast) {
+            let record = AudienceRecord { last: position, ..self.audience_record(ns, audience).unwrap_or_default() };
             if self.put_audience(ns, audience, &record) {
                 self.put(keys::audience_index(ns, audience, position), &position);
                 is_received = true;
@@ -94,7 +94,7 @@ impl State {
             let stored = StoredBroadcast { position, until, ns: ns.clone(), broadcast: broadcast.clone() };
             self.put_new(keys::broadcast(position), &stored);
             let mut totals = self.broadcast_totals().unwrap_or_default();
-            totals.bytes += stored_bytes(broadcast);
+            totals.bytes += stored_broadcast_bytes(broadcast);
             self.trim_broadcasts(totals);
             effects.push(Effect::Broadcast { ns: stored.ns, broadcast: Box::new(stored.broadcast) });
         }
@@ -105,14 +105,14 @@ impl State {
     fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
         let (mut removed, now) = (0, self.clock);
         let is_due = |totals: &BroadcastTotals, removed| {
-            totals.bytes > STORED_BYTES_MAX || totals.due < now && removed < EXPIRY_BATCH
+            totals.bytes > STORED_BROADCAST_BYTES_MAX || totals.due < now && removed < BROADCAST_EXPIRY_BATCH
         };
         while totals.bytes > 0 && is_due(&totals, removed) {
             let Some(oldest) = self.broadcast_after(totals.floor) else { break };
             totals.due = oldest.until;
             if is_due(&totals, removed) {
                 self.remove_broadcast(&oldest);
-                totals.bytes -= stored_bytes(&oldest.broadcast);
+                totals.bytes -= stored_broadcast_bytes(&oldest.broadcast);
                 totals.floor = oldest.position;
                 removed += 1;
             }
@@ -122,14 +122,14 @@ impl State {
 
     fn broadcast_after(&self, position: Position) -> Option<StoredBroadcast> {
         let mut later = self.kv.scan_from(&[Table::Broadcasts as u8], Bound::Excluded(&keys::broadcast(position)));
-        later.next().map(|(_, value)| decode(&value))
+        later.next().map(|(_, value)| decode_trusted_value(&value))
     }
 
     fn remove_broadcast(&mut self, StoredBroadcast { position, ns, broadcast, .. }: &StoredBroadcast) {
         self.kv.delete(&keys::broadcast(*position));
-        for audience in audiences(broadcast) {
+        for audience in broadcast_audiences(broadcast) {
             self.kv.delete(&keys::audience_index(ns, audience, *position));
-            if let Some(record) = self.audience(ns, audience) {
+            if let Some(record) = self.audience_record(ns, audience) {
                 self.put(keys::audience(ns, audience), &AudienceRecord { floor: *position, ..record });
             }
         }
@@ -141,7 +141,7 @@ impl State {
         // The record of a whole namespace is made only by a broadcast.
         let all = totals.is_some().then_some(None);
         for audience in [Some(session.sid.as_str())].into_iter().chain(all) {
-            if let Some(record) = self.audience(&session.ns, audience) {
+            if let Some(record) = self.audience_record(&session.ns, audience) {
                 self.put_audience(&session.ns, audience, &record);
             }
         }
@@ -166,14 +166,14 @@ impl State {
         let mut positions = BTreeSet::new();
         for (audience, since) in rooms.iter().map(|(room, since)| (Some(room.as_str()), *since)).chain([(None, offset)])
         {
-            let Some(record) = self.audience(&session.ns, audience) else { continue };
+            let Some(record) = self.audience_record(&session.ns, audience) else { continue };
             let from = offset.max(since);
             if record.floor > from {
                 return Err(ReplayFailure::Trimmed);
             }
             let (list, from) =
                 (keys::audience_index_prefix(&session.ns, audience), keys::audience_index(&session.ns, audience, from));
-            let listed = self.kv.scan_from(&list, Bound::Excluded(&from)).map(|(_, value)| decode::<Position>(&value));
+            let listed = self.kv.scan_from(&list, Bound::Excluded(&from)).map(|(_, value)| decode_trusted_value::<Position>(&value));
             for position in listed.take_while(|position| *position <= seam) {
                 if positions.insert(position) {
                     budget.spend(1, 0)?;
@@ -196,7 +196,7 @@ impl State {
         self.get(&keys::meta("broadcasts"))
     }
 
-    pub(super) fn audience(&self, ns: &Namespace, audience: Audience) -> Option<AudienceRecord> {
+    pub(super) fn audience_record(&self, ns: &Namespace, audience: Audience) -> Option<AudienceRecord> {
         self.get(&keys::audience(ns, audience))
     }
 

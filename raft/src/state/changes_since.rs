@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use super::{RoomChanges, State, decode, read::EntryKind, replay::ReplayBudget};
+use super::{RoomChanges, State, decode_trusted_value, read::EntryKind, replay::ReplayBudget};
 use crate::{
     command::{EntryBody, MessageChange, Namespace, Position, Room, RoomEntry, User},
     keys::{self, Table},
@@ -37,7 +37,7 @@ impl State {
             return ChangesPage { messages, trimmed: true, ..page };
         }
         let entries = [Table::History, Table::Deletions].into_iter().flat_map(|table| {
-            let entries = self.rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
+            let entries = self.room_rows_after::<RoomEntry>(table, ns, room, since).take(limit + 1);
             entries.map(|entry| (entry.position, ChangeRow::Entry(entry)))
         });
         let changes = self.change_index_after(ns, room, since).take(limit + 1);
@@ -72,7 +72,7 @@ impl State {
         let floor = self.history_floor(ns, room).max(changes.floor).max(changes.trimmed_edit);
         // A room of this name may have been deleted since, unless it has an entry from before.
         let may_be_new = || {
-            let first = self.rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
+            let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
             since > Position(0) && first.is_none_or(|first| first.position > since)
         };
         let is_known = floor <= since && since <= self.position && !self.is_skipped_position(since);
@@ -114,11 +114,11 @@ impl State {
         room: &Room,
         after: Position,
     ) -> impl Iterator<Item = (Position, Position)> {
-        self.rows_after(Table::ChangeIndex, ns, room, after)
+        self.room_rows_after(Table::ChangeIndex, ns, room, after)
     }
 
     /// Values of a room's rows after a position, for tables whose keys end in one.
-    pub(super) fn rows_after<T: serde::de::DeserializeOwned>(
+    pub(super) fn room_rows_after<T: serde::de::DeserializeOwned>(
         &self,
         table: Table,
         ns: &Namespace,
@@ -126,6 +126,6 @@ impl State {
         after: Position,
     ) -> impl Iterator<Item = T> + use<'_, T> {
         let (rows, start) = (keys::entries_prefix(table, ns, room), keys::entry(table, ns, room, after));
-        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode(&value))
+        self.kv.scan_from(&rows, Bound::Excluded(&start)).map(|(_, value)| decode_trusted_value(&value))
     }
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Largest number of stored shifts. A further one merges the two oldest, and the lower of the two counts for both.
-const SHIFTS_MAX: usize = 32;
+const CLOCK_SHIFTS_MAX: usize = 32;
 
 /// Shifts of the time of day, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl Shifts {
         if self.0.is_empty() {
             self.0.push(self.last());
         }
-        if self.0.len() == SHIFTS_MAX {
+        if self.0.len() == CLOCK_SHIFTS_MAX {
             let oldest = self.0.remove(0);
             self.0[0] = Shift { since: oldest.since, ms: oldest.ms.min(self.0[0].ms) };
         }
@@ -117,7 +117,7 @@ mod tests {
         for n in 1..200 {
             shifts.add(Shift { since: n * 10, ms: if n == 7 { -5 } else { 9 } });
         }
-        assert_eq!((shifts.0.len(), shifts.last()), (SHIFTS_MAX, Shift { since: 1990, ms: 9 }));
+        assert_eq!((shifts.0.len(), shifts.last()), (CLOCK_SHIFTS_MAX, Shift { since: 1990, ms: 9 }));
         assert_eq!(shifts.lowest_within(2000, 10_000), -5);
         assert_eq!(shifts.lowest_within(2000, 100), 9);
     }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, decode};
+use super::{State, decode_trusted_value};
 use crate::{
     command::{MessageContent, Namespace, Position, Refusal, Reply, Stamp, User},
     keys::{self, Table, TableKey},
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Largest number of `mid`s that one `ForgetMids` deletes.
-const EXPIRY_BATCH: u64 = 1000;
+const MID_EXPIRY_BATCH: u64 = 1000;
 
 /// Record of the first message that was sent with a `mid`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,10 +92,10 @@ impl State {
         }
     }
 
-    /// Deletes expired `mid`s of users who no longer write. It stops at [`EXPIRY_BATCH`]; the next command deletes the
+    /// Deletes expired `mid`s of users who no longer write. It stops at [`MID_EXPIRY_BATCH`]; the next command deletes the
     /// remainder. Age is checked here, so a late command deletes nothing that is still within the window.
     pub(super) fn expire_mids(&mut self, users: &[User]) -> Result<Reply, Refusal> {
-        let mut remaining = EXPIRY_BATCH;
+        let mut remaining = MID_EXPIRY_BATCH;
         for user in users {
             let key = keys::mid_summary(user);
             let Some(mut summary) =
@@ -150,12 +150,12 @@ impl State {
         let (mut old, mut last, mut seen) = (Vec::new(), None, 0);
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             seen += 1;
-            let user = match keys::last_text(&prefix, &key) {
+            let user = match keys::last_key_text(&prefix, &key) {
                 Some("") => Some(User::SERVER),
                 name => name.and_then(User::new),
             };
             let Some(user) = user else { continue };
-            if !self.is_in_mid_window(decode::<MidSummary>(&value).oldest_at) {
+            if !self.is_in_mid_window(decode_trusted_value::<MidSummary>(&value).oldest_at) {
                 old.push(user.clone());
             }
             last = Some(user);
@@ -167,7 +167,7 @@ impl State {
     /// would otherwise have to step over.
     fn mids_from(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
         let (prefix, from) = (keys::mid_order_prefix(user), keys::mid_order(user, oldest));
-        self.kv.scan_from(&prefix, Bound::Included(&from)).map(|(order, mid)| (order.to_vec(), decode(&mid)))
+        self.kv.scan_from(&prefix, Bound::Included(&from)).map(|(order, mid)| (order.to_vec(), decode_trusted_value(&mid)))
     }
 
     fn is_in_mid_window(&self, at: Stamp) -> bool {

@@ -9,7 +9,7 @@
 
 use std::ops::Bound;
 
-use super::{MembershipSpans, RoomName, State, decode};
+use super::{MembershipSpans, RoomName, State, decode_trusted_value};
 use crate::{
     command::{Effect, EntryBody, Namespace, Position, Refusal, Reply, Room, RoomEntry, Sid, User},
     disk::kv::KeyBytes,
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Largest number of rows that one command deletes of a room, or of a user's conversations.
-const DELETE_BATCH: usize = 500;
+const DELETE_BATCH_ROWS: usize = 500;
 
 /// Cursor of a scan for a user's entries or reactions.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ impl State {
         self.remove_entry(ns, room, &mut events.counters(), &event);
         self.put(keys::member_event_counts(ns, room), &events);
         if event.what == EntryBody::Left {
-            self.drop_past_spans(ns, room, &event.user, position, position);
+            self.drop_ended_memberships(ns, room, &event.user, position, position);
         }
         true
     }
@@ -96,13 +96,13 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let rejoinable = self.sids_with_prefix(&keys::per_room(Table::RejoinRights, ns, room), DELETE_BATCH);
+        let rejoinable = self.sids_with_prefix(&keys::per_room(Table::RejoinRights, ns, room), DELETE_BATCH_ROWS);
         let mut record = match self.room(ns, room) {
             None if rejoinable.is_empty() => return Err(Refusal::NotFound),
             record => record.unwrap_or_default(),
         };
         self.migrate_member_events(ns, room, &mut record);
-        let mut left = DELETE_BATCH - rejoinable.len();
+        let mut left = DELETE_BATCH_ROWS - rejoinable.len();
         rejoinable.iter().for_each(|sid| _ = self.remove_rejoin_right(ns, room, sid));
         for user in self.members(ns, room, None, left) {
             left -= 1;
@@ -129,7 +129,7 @@ impl State {
         }
         let past = keys::entries_prefix(Table::LeaveIndex, ns, room);
         let past: Vec<(KeyBytes, User)> =
-            self.kv.scan(&past).take(left).map(|(key, user)| (KeyBytes::from_slice(&key), decode(&user))).collect();
+            self.kv.scan(&past).take(left).map(|(key, user)| (KeyBytes::from_slice(&key), decode_trusted_value(&user))).collect();
         for (row, user) in past {
             left -= 1;
             self.kv.delete(&row);
@@ -167,19 +167,19 @@ impl State {
 
     fn sids_with_prefix(&self, prefix: &[u8], limit: usize) -> Vec<Sid> {
         let rows = self.kv.scan(prefix).take(limit);
-        rows.filter_map(|(key, _)| Sid::parse(keys::last_text(prefix, &key)?)).collect()
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_key_text(prefix, &key)?)).collect()
     }
 
     /// Deletes everything that the state stores about a user, except entries of rooms, reactions, a ban and the blocks of others.
     pub(super) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         self.disconnect_user(user, effects)?;
-        let mut left = DELETE_BATCH;
+        let mut left = DELETE_BATCH_ROWS;
         for ns in self.namespaces_in(&[Table::Rooms, Table::UserSessions, Table::Blocks]) {
             for room in self.rooms_of_user(&ns, user) {
                 self.position.0 += 1;
                 self.remove_member(&ns, user, &room, effects);
             }
-            for (room, MembershipSpans { spans, .. }) in self.all_spans(&ns, user) {
+            for (room, MembershipSpans { spans, .. }) in self.all_membership_spans(&ns, user) {
                 let ends = spans.iter().filter_map(|span| span.left);
                 ends.for_each(|left| _ = self.kv.delete(&keys::leave_index(&ns, &room, left)));
                 self.kv.delete(&keys::former_member(&ns, user, &room));
@@ -201,7 +201,7 @@ impl State {
         limit: usize,
     ) -> (Vec<(RoomName, RoomEntry)>, Option<EntryCursor>) {
         self.scan_room_rows([Table::History, Table::MemberEvents], after, limit, |_, value| {
-            Some(decode::<RoomEntry>(value)).filter(|entry| entry.user == *user)
+            Some(decode_trusted_value::<RoomEntry>(value)).filter(|entry| entry.user == *user)
         })
     }
 

@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
-//!   again in a later incarnation, or at the first drain after it was idle for [`IDLE_TIMEOUT_MS`].
+//!   again in a later incarnation, or at the first drain after it was idle for [`DEPLOY_IDLE_TIMEOUT_MS`].
 //! - A session has *moved* if it lost its transport on a draining node. It is *recovered* if it was resumed, and *lost*
 //!   if it ended first. It is *away* until one of the two happens: `moved = recovered + lost + away`. A session that is
 //!   [inherited](crate::command::Command::Keep) in an upgrade in place has not moved.
@@ -25,9 +25,9 @@ use crate::{
 };
 
 /// Idle time after which the next drain begins a new deploy.
-const IDLE_TIMEOUT_MS: Stamp = 3_600_000;
+const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
 /// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
-const GAP_PRECISION: u64 = 64;
+const GAP_HISTOGRAM_PRECISION: u64 = 64;
 
 /// The last deploy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ impl Deploy {
 
     fn is_continued_by(&self, by: Proposer, now: Stamp) -> bool {
         let again = self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
-        !again && now.saturating_sub(self.changed) < IDLE_TIMEOUT_MS
+        !again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
     }
 
     /// True if the session lost its transport while its node was draining.
@@ -80,14 +80,14 @@ impl Deploy {
     }
 
     fn record_gap(&mut self, ms: u64) {
-        *self.gaps.entry(gap_bucket(ms)).or_default() += 1;
+        *self.gaps.entry(gap_histogram_bucket(ms)).or_default() += 1;
         self.longest_ms = self.longest_ms.max(Some(ms));
     }
 }
 
 /// Lower bound of the histogram bucket that contains this gap.
-fn gap_bucket(ms: u64) -> u64 {
-    let step = (ms / GAP_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
+fn gap_histogram_bucket(ms: u64) -> u64 {
+    let step = (ms / GAP_HISTOGRAM_PRECISION).checked_ilog2().map_or(0, |log| log + 1);
     ms >> step << step
 }
 
@@ -170,8 +170,8 @@ mod tests {
         (1..=100).for_each(|ms| deploy.record_gap(ms));
         assert_eq!((deploy.gap_ms(50), deploy.gap_ms(99), deploy.gap_ms(100)), (Some(50), Some(98), Some(100)));
         for ms in [0, 63, 64, 129, 1_000, 120_001, u64::MAX] {
-            let shortest = gap_bucket(ms);
-            assert!(shortest <= ms && ms - shortest <= ms / GAP_PRECISION, "{ms}: {shortest}");
+            let shortest = gap_histogram_bucket(ms);
+            assert!(shortest <= ms && ms - shortest <= ms / GAP_HISTOGRAM_PRECISION, "{ms}: {shortest}");
         }
         deploy.record_gap(120_001);
         assert_eq!(deploy.longest_ms, Some(120_001));

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NameSet, State, decode};
+use super::{NameSet, State, decode_trusted_value};
 use crate::{
     command::{
         DirectMessage, Effect, MessageContent, Namespace, Refusal, Reply, Room, SessionEpoch, User, url_safe_text,
@@ -18,11 +18,11 @@ use crate::{
 };
 
 /// Prefix of the names of all conversations.
-const ROOM_PREFIX: &str = "moim:";
+const CONVERSATION_ROOM_PREFIX: &str = "moim:";
 /// Largest number of conversations that one user is a member of. The user leaves the oldest one if there are more.
 const CONVERSATIONS_MAX: usize = 1000;
 /// Largest number of users that one user has blocked.
-const BLOCKS_MAX: u64 = 1000;
+const BLOCKED_USERS_MAX: u64 = 1000;
 
 /// The users of a direct conversation: two, or fewer after an operator has deleted one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,13 +36,13 @@ pub struct Conversation {
 impl Conversation {
     /// Makes the name of a new conversation. It is random, because anybody could join a room with a known name beforehand.
     pub fn random_name(random: [u8; 16]) -> Room {
-        Room::new(format!("{ROOM_PREFIX}{}", url_safe_text(&random)))
+        Room::new(format!("{CONVERSATION_ROOM_PREFIX}{}", url_safe_text(&random)))
             .expect("it is short, and has no control characters")
     }
 
     /// True if the name has the prefix of conversations. This rules out most other rooms without reading the state.
     pub fn has_prefix(room: &Room) -> bool {
-        room.as_str().starts_with(ROOM_PREFIX)
+        room.as_str().starts_with(CONVERSATION_ROOM_PREFIX)
     }
 
     pub fn has_user(&self, user: &User) -> bool {
@@ -161,7 +161,7 @@ impl State {
     /// Removes a deleted user from up to `remaining` conversations. Their rooms stay private to the other user.
     pub(super) fn remove_from_conversations(&mut self, ns: &Namespace, user: &User, remaining: &mut usize) {
         let pairs = self.kv.scan(&keys::per_user(Table::UserPairs, ns, user)).take(*remaining);
-        let rooms: Vec<Room> = pairs.map(|(_, room)| decode(&room)).collect();
+        let rooms: Vec<Room> = pairs.map(|(_, room)| decode_trusted_value(&room)).collect();
         *remaining -= rooms.len();
         for room in rooms {
             let Some(mut conversation) = self.conversation(ns, &room) else { continue };
@@ -191,7 +191,7 @@ impl State {
         let mut blocked = self.blocked_users(ns, user);
         match (blocked.contains(other.as_str()), remove) {
             (_, true) => blocked.remove(other.as_str()),
-            (false, false) if blocked.len() >= BLOCKS_MAX => return Err(Refusal::TooManyBlocks),
+            (false, false) if blocked.len() >= BLOCKED_USERS_MAX => return Err(Refusal::TooManyBlocks),
             (false, false) => blocked.insert(other.as_str()),
             (true, false) => {}
         }

@@ -8,7 +8,7 @@
 
 use std::ops::Bound;
 
-use super::{RoomName, RoomRecord, State, decode, oldest_entry_cache::EntrySummary};
+use super::{RoomName, RoomRecord, State, decode_trusted_value, oldest_entry_cache::EntrySummary};
 use crate::{
     command::{Effect, Namespace, Refusal, Reply, Room, RoomEntry, Stamp},
     keys::{self, Table, TableKey},
@@ -16,21 +16,21 @@ use crate::{
 };
 
 /// Largest number of entries that one sweep removes.
-const SWEEP_BATCH: usize = 1000;
+const SWEEP_BATCH_ENTRIES: usize = 1000;
 
 impl State {
-    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`SWEEP_BATCH`]; the next command
+    /// Trims rooms by age, and deletes a room in which nothing is left. It stops at [`SWEEP_BATCH_ENTRIES`]; the next command
     /// trims the remainder.
     pub(super) fn sweep_rooms(
         &mut self,
         rooms: &[(Namespace, Room)],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let mut remaining = SWEEP_BATCH;
+        let mut remaining = SWEEP_BATCH_ENTRIES;
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
             let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
-            let is_old = |state: &Self, old: &EntrySummary| state.is_too_old(old.at) && Some(old.position) != kept;
+            let is_old = |state: &Self, old: &EntrySummary| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
             let mut swept = self.remove_oldest_while(ns, room, &mut record.counters(), &mut remaining, is_old);
             if swept {
                 // The record is stored before member events are removed, because the gap that a dropped membership span
@@ -49,7 +49,7 @@ impl State {
                 self.put_room_changes(ns, room, &changes);
                 swept = true;
             }
-            if self.is_abandoned(ns, room, &record) {
+            if self.is_abandoned_conversation(ns, room, &record) {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += u64::from(!effects.is_empty());
                 self.delete_room(ns, room, effects)?;
@@ -60,8 +60,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn is_too_old(&self, at: Stamp) -> bool {
-        self.list_bounds(Table::History).is_too_old(at)
+    fn is_past_history_ttl(&self, at: Stamp) -> bool {
+        self.entry_list_limits(Table::History).is_too_old(at)
     }
 
     /// Scans the next `limit` rooms after a name. Returns those with entries that are too old, and a cursor if there
@@ -73,10 +73,10 @@ impl State {
         let (mut stale, mut last, mut seen) = (Vec::new(), None, 0);
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             seen += 1;
-            let Some((ns, room)) = keys::two_texts(&key[prefix.len()..]) else { continue };
+            let Some((ns, room)) = keys::two_key_texts(&key[prefix.len()..]) else { continue };
             let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
-            let record: RoomRecord = decode(&value);
-            if self.is_stale(&name.0, &name.1, &record) {
+            let record: RoomRecord = decode_trusted_value(&value);
+            if self.is_room_stale(&name.0, &name.1, &record) {
                 stale.push(name.clone());
             }
             last = Some(name);
@@ -84,16 +84,16 @@ impl State {
         (stale, last.filter(|_| seen == limit))
     }
 
-    fn is_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
-        let is_old = |entries: u64, oldest: Stamp| entries > 0 && self.is_too_old(oldest);
+    fn is_room_stale(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        let is_old = |entries: u64, oldest: Stamp| entries > 0 && self.is_past_history_ttl(oldest);
         let begins_with_newest = || {
-            let first = || self.rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
+            let first = || self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
             record.entries == 1 || first().map(|entry| entry.position) == self.newest_message(ns, room)
         };
         is_old(record.entries, record.oldest) && !(self.keeps_newest_message(ns, room, record) && begins_with_newest())
             || self.member_event_counts(ns, room).is_some_and(|events| is_old(events.entries, events.oldest))
             || self.room_changes(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
-            || self.is_abandoned(ns, room, record)
+            || self.is_abandoned_conversation(ns, room, record)
     }
 
     fn keeps_newest_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
@@ -101,7 +101,7 @@ impl State {
     }
 
     /// True for a conversation that one of its users has left, and that has neither a message nor a deletion.
-    fn is_abandoned(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+    fn is_abandoned_conversation(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
         record.members < 2
             && record.entries == 0
             && self.conversation(ns, room).is_some()

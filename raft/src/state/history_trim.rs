@@ -6,7 +6,7 @@
 use std::ops::Bound;
 
 use super::{
-    MemberEventCounts, MembershipSpan, MembershipSpans, RoomChanges, RoomRecord, State, decode,
+    MemberEventCounts, MembershipSpan, MembershipSpans, RoomChanges, RoomRecord, State, decode_trusted_value,
     oldest_entry_cache::{EntrySummary, PREFETCH_ENTRIES, entry_bytes},
 };
 use crate::{
@@ -21,7 +21,7 @@ const MEMBER_EVENTS_MAX: u64 = 1000;
 const DELETIONS_RETAINED: u64 = 1000;
 
 /// Counters of one of the room's lists: its history, its member events or its deletions.
-pub(super) struct ListCounters<'a> {
+pub(super) struct EntryListCounters<'a> {
     table: Table,
     entries: &'a mut u64,
     bytes: &'a mut u64,
@@ -30,27 +30,27 @@ pub(super) struct ListCounters<'a> {
 }
 
 impl RoomRecord {
-    pub(super) fn counters(&mut self) -> ListCounters<'_> {
+    pub(super) fn counters(&mut self) -> EntryListCounters<'_> {
         let Self { entries, bytes, floor, oldest, .. } = self;
-        ListCounters { table: Table::History, entries, bytes, floor, oldest }
+        EntryListCounters { table: Table::History, entries, bytes, floor, oldest }
     }
 }
 
 impl MemberEventCounts {
-    pub(super) fn counters(&mut self) -> ListCounters<'_> {
+    pub(super) fn counters(&mut self) -> EntryListCounters<'_> {
         let Self { entries, bytes, floor, oldest } = self;
-        ListCounters { table: Table::MemberEvents, entries, bytes, floor, oldest }
+        EntryListCounters { table: Table::MemberEvents, entries, bytes, floor, oldest }
     }
 }
 
 impl RoomChanges {
-    pub(super) fn counters(&mut self) -> ListCounters<'_> {
+    pub(super) fn counters(&mut self) -> EntryListCounters<'_> {
         let Self { deletions, bytes, floor, oldest, .. } = self;
-        ListCounters { table: Table::Deletions, entries: deletions, bytes, floor, oldest }
+        EntryListCounters { table: Table::Deletions, entries: deletions, bytes, floor, oldest }
     }
 }
 
-impl ListCounters<'_> {
+impl EntryListCounters<'_> {
     /// Counts an entry that was added at the end.
     pub(super) fn add(&mut self, entry: &RoomEntry) {
         if *self.entries == 0 {
@@ -63,7 +63,7 @@ impl ListCounters<'_> {
 
 /// Limits of a list at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct ListBounds {
+pub(super) struct EntryListLimits {
     entries: u64,
     bytes: u64,
     ttl_ms: u64,
@@ -71,8 +71,8 @@ pub(super) struct ListBounds {
     now: Stamp,
 }
 
-impl ListBounds {
-    pub(super) fn is_satisfied_by(&self, list: &ListCounters) -> bool {
+impl EntryListLimits {
+    pub(super) fn is_satisfied_by(&self, list: &EntryListCounters) -> bool {
         let too_many = *list.entries > self.entries || *list.bytes > self.bytes;
         // The newest entry stays, whatever its size: its sender gets an ack that it is stored.
         *list.entries <= 1 || !(too_many || self.is_too_old(*list.oldest))
@@ -84,11 +84,11 @@ impl ListBounds {
 }
 
 impl State {
-    pub(super) fn trim_list(&mut self, ns: &Namespace, room: &Room, list: &mut ListCounters) {
-        let bounds = self.list_bounds(list.table);
+    pub(super) fn trim_entry_list(&mut self, ns: &Namespace, room: &Room, list: &mut EntryListCounters) {
+        let bounds = self.entry_list_limits(list.table);
         while !bounds.is_satisfied_by(list) {
             let Some((oldest, next)) = self.pop_oldest_entry(ns, room, list) else { break };
-            self.remove_oldest(ns, room, list, &oldest);
+            self.remove_oldest_entry(ns, room, list, &oldest);
             *list.oldest = next;
         }
     }
@@ -98,7 +98,7 @@ impl State {
         &mut self,
         ns: &Namespace,
         room: &Room,
-        list: &mut ListCounters,
+        list: &mut EntryListCounters,
         left: &mut usize,
         is_due: impl Fn(&Self, &EntrySummary) -> bool,
     ) -> bool {
@@ -106,7 +106,7 @@ impl State {
         let old: Vec<EntrySummary> = old.collect();
         *left -= old.len();
         for oldest in &old {
-            self.remove_oldest(ns, room, list, oldest);
+            self.remove_oldest_entry(ns, room, list, oldest);
         }
         if !old.is_empty() {
             *list.oldest = entries_above_floor(&self.kv, ns, room, list).next().map_or(0, |old| old.at);
@@ -114,18 +114,18 @@ impl State {
         !old.is_empty()
     }
 
-    pub(super) fn list_bounds(&self, table: Table) -> ListBounds {
+    pub(super) fn entry_list_limits(&self, table: Table) -> EntryListLimits {
         let limits = &self.limits;
         let (entries, bytes) = match table {
             Table::MemberEvents => (limits.history_size.min(MEMBER_EVENTS_MAX), u64::MAX),
             Table::Deletions => (limits.history_size.max(DELETIONS_RETAINED), u64::MAX),
             _ => (limits.history_size, limits.history_bytes),
         };
-        ListBounds { entries, bytes, ttl_ms: limits.history_ttl_ms, now: self.time_for_expiry(limits.history_ttl_ms) }
+        EntryListLimits { entries, bytes, ttl_ms: limits.history_ttl_ms, now: self.time_for_expiry(limits.history_ttl_ms) }
     }
 
     /// Removes any entry. The floor stays, so a replay does not count the entry as missing.
-    pub(super) fn remove_entry(&mut self, ns: &Namespace, room: &Room, list: &mut ListCounters, entry: &RoomEntry) {
+    pub(super) fn remove_entry(&mut self, ns: &Namespace, room: &Room, list: &mut EntryListCounters, entry: &RoomEntry) {
         self.kv.delete(&keys::entry(list.table, ns, room, entry.position));
         *list.entries -= 1;
         *list.bytes -= entry_bytes(&entry.what);
@@ -137,7 +137,7 @@ impl State {
     }
 
     /// Removes the oldest entry; its position becomes the list's floor.
-    fn remove_oldest(&mut self, ns: &Namespace, room: &Room, list: &mut ListCounters, oldest: &EntrySummary) {
+    fn remove_oldest_entry(&mut self, ns: &Namespace, room: &Room, list: &mut EntryListCounters, oldest: &EntrySummary) {
         self.kv.delete(&keys::entry(list.table, ns, room, oldest.position));
         *list.entries -= 1;
         *list.bytes -= oldest.bytes;
@@ -147,19 +147,19 @@ impl State {
         }
         // A membership span is dropped together with its leave event.
         if let Some(user) = &oldest.leaver {
-            self.drop_past_spans(ns, room, user, Position(0), oldest.position);
+            self.drop_ended_memberships(ns, room, user, Position(0), oldest.position);
         }
     }
 
     /// The oldest entry, and the time of the next one; `None` if there are fewer than two.
-    fn pop_oldest_entry(&mut self, ns: &Namespace, room: &Room, list: &ListCounters) -> Option<(EntrySummary, Stamp)> {
+    fn pop_oldest_entry(&mut self, ns: &Namespace, room: &Room, list: &EntryListCounters) -> Option<(EntrySummary, Stamp)> {
         let (kv, rows) = (&self.kv, keys::entries_prefix(list.table, ns, room));
         self.oldest_cache
             .pop_oldest(rows, *list.floor, || entries_above_floor(kv, ns, room, list).take(PREFETCH_ENTRIES).collect())
     }
 
     /// Drops the user's membership spans that ended from `from` to `last`, both included. One of them ended at `last`.
-    pub(super) fn drop_past_spans(&mut self, ns: &Namespace, room: &Room, user: &User, from: Position, last: Position) {
+    pub(super) fn drop_ended_memberships(&mut self, ns: &Namespace, room: &Room, user: &User, from: Position, last: Position) {
         self.kv.delete(&keys::leave_index(ns, room, last));
         let (member, left) = (keys::member(ns, room, user), keys::former_member(ns, user, room));
         let again = self.kv.has(&member);
@@ -190,9 +190,9 @@ fn entries_above_floor<'a>(
     kv: &'a Kv,
     ns: &Namespace,
     room: &Room,
-    list: &ListCounters,
+    list: &EntryListCounters,
 ) -> impl Iterator<Item = EntrySummary> + use<'a> {
     let (rows, floor) = (keys::entries_prefix(list.table, ns, room), keys::entry(list.table, ns, room, *list.floor));
     let rows = kv.scan_from(&rows, Bound::Excluded(&floor));
-    rows.map(|(_, value)| EntrySummary::of(&decode::<RoomEntry>(&value)))
+    rows.map(|(_, value)| EntrySummary::of(&decode_trusted_value::<RoomEntry>(&value)))
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, ops::Bound};
 
-use super::{NameSet, RoomRecord, Session, State, decode};
+use super::{NameSet, RoomRecord, Session, State, decode_trusted_value};
 use crate::{
     command::{Namespace, Room, Sid, User},
     disk::kv::{KeyBytes, Scan},
@@ -30,7 +30,7 @@ impl State {
     ) -> impl Iterator<Item = (Room, RoomRecord)> {
         let table = keys::rooms_prefix(ns);
         let rows = self.names_after(&table, prefix, after.map(Room::as_str));
-        rows.filter_map(move |(key, value)| Some((Room::new(keys::last_text(&table, &key)?)?, decode(&value))))
+        rows.filter_map(move |(key, value)| Some((Room::new(keys::last_key_text(&table, &key)?)?, decode_trusted_value(&value))))
     }
 
     /// Users that have a session in the namespace, or were a member of one of its rooms as far as that is still
@@ -42,7 +42,7 @@ impl State {
         std::iter::from_fn(move || {
             let next = |table: &KeyBytes| {
                 let (key, _) = self.names_after(table, prefix, last.as_ref().map(User::as_str)).next()?;
-                User::new(keys::first_text(table, &key)?)
+                User::new(keys::first_key_text(table, &key)?)
             };
             last = tables.iter().filter_map(next).min();
             last.clone()
@@ -74,12 +74,12 @@ impl State {
         let table = keys::namespace_prefix(Table::UserSessions, ns);
         let (mut found, mut next) = (Vec::new(), None);
         for (nth, (key, sids)) in (1..).zip(self.names_after(&table, "", after.map(User::as_str)).take(limit)) {
-            for sid in decode::<NameSet>(&sids).names().filter_map(Sid::parse) {
+            for sid in decode_trusted_value::<NameSet>(&sids).names().filter_map(Sid::parse) {
                 // Bypass the session cache, because these sessions are not needed again.
                 let session = self.get::<Session>(&keys::session(&sid));
                 found.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
             }
-            next = keys::last_text(&table, &key).and_then(User::new).filter(|_| nth == limit);
+            next = keys::last_key_text(&table, &key).and_then(User::new).filter(|_| nth == limit);
         }
         found.sort_unstable();
         (found, next)
@@ -107,7 +107,7 @@ impl State {
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
         let table = keys::entered_prefix(ns, room);
         let rows = self.names_after(&table, "", after.map(Sid::as_str));
-        rows.filter_map(|(key, _)| Sid::parse(keys::last_text(&table, &key)?)).take(limit).collect()
+        rows.filter_map(|(key, _)| Sid::parse(keys::last_key_text(&table, &key)?)).take(limit).collect()
     }
 
     /// Counts up to `limit` rooms after a name. Returns the number, and a cursor if there may be more. All counts here
@@ -125,7 +125,7 @@ impl State {
         mut on_user: impl FnMut(usize),
     ) -> (usize, Option<String>) {
         self.sum_rows(&keys::namespace_prefix(Table::UserSessions, ns), after, limit, |_, sids| {
-            on_user(decode::<NameSet>(sids).len() as usize);
+            on_user(decode_trusted_value::<NameSet>(sids).len() as usize);
             1
         })
     }
@@ -201,7 +201,7 @@ impl State {
         let from = after.map_or_else(|| prefix.into(), |name| keys::key_after_text(prefix, name));
         let (mut count, mut next) = (0, None);
         for (nth, (key, value)) in (1..).zip(self.kv.scan_from(prefix, Bound::Included(&from)).take(limit)) {
-            let name = keys::last_text(prefix, &key).unwrap_or_default();
+            let name = keys::last_key_text(prefix, &key).unwrap_or_default();
             count += count_row(name, &value);
             next = (nth == limit).then(|| name.to_owned());
         }
@@ -223,25 +223,25 @@ mod tests {
     use super::*;
     use crate::command::{Batch, Command, NodeInfo, SessionEpoch};
 
-    fn ns() -> Namespace {
+    fn root_namespace() -> Namespace {
         Namespace::new("/").expect("a name")
     }
 
-    fn room(name: &str) -> Room {
+    fn room_named(name: &str) -> Room {
         Room::new(name).expect("a name")
     }
 
-    fn sid(n: u8) -> Sid {
+    fn numbered_sid(n: u8) -> Sid {
         Sid::from_random([n; 16])
     }
 
     fn open_command(n: u8, ns: Namespace, user: &str) -> Command {
         let user = User::new(user).expect("a name");
-        Command::Open { sid: sid(n), ns, user, guest: false, pid: [n; 32] }
+        Command::Open { sid: numbered_sid(n), ns, user, guest: false, pid: [n; 32] }
     }
 
-    fn epoch(n: u8) -> SessionEpoch {
-        SessionEpoch { sid: sid(n), generation: 1 }
+    fn first_epoch(n: u8) -> SessionEpoch {
+        SessionEpoch { sid: numbered_sid(n), generation: 1 }
     }
 
     fn sum_pages(mut page: impl FnMut(Option<&str>) -> (usize, Option<String>)) -> usize {
@@ -259,17 +259,17 @@ mod tests {
         let other = Namespace::new("/other").expect("a name");
         let commands = vec![
             Command::Started(NodeInfo::default()),
-            open_command(1, ns(), "ann"),
-            open_command(2, ns(), "ann"),
-            open_command(3, ns(), "bo"),
+            open_command(1, root_namespace(), "ann"),
+            open_command(2, root_namespace(), "ann"),
+            open_command(3, root_namespace(), "bo"),
             open_command(4, other, "ann"),
-            Command::Join { by: epoch(1), room: room("both") },
-            Command::Join { by: epoch(3), room: room("both") },
-            Command::Join { by: epoch(3), room: room("left") },
-            Command::Leave { by: epoch(3), room: room("left") },
-            Command::Enter { by: epoch(2), room: room("alone") },
-            Command::Enter { by: epoch(2), room: room("both") },
-            Command::Join { by: epoch(4), room: room("elsewhere") },
+            Command::Join { by: first_epoch(1), room: room_named("both") },
+            Command::Join { by: first_epoch(3), room: room_named("both") },
+            Command::Join { by: first_epoch(3), room: room_named("left") },
+            Command::Leave { by: first_epoch(3), room: room_named("left") },
+            Command::Enter { by: first_epoch(2), room: room_named("alone") },
+            Command::Enter { by: first_epoch(2), room: room_named("both") },
+            Command::Join { by: first_epoch(4), room: room_named("elsewhere") },
         ];
         let mut state = State::default();
         state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1000, commands });
@@ -291,29 +291,29 @@ mod tests {
         let state = sample_state();
         for limit in [1, 2, usize::MAX] {
             let sids: BTreeMap<Sid, Vec<Room>> =
-                collect_pages(|after| state.rooms_of_sids(&ns(), after, limit)).into_iter().collect();
+                collect_pages(|after| state.rooms_of_sids(&root_namespace(), after, limit)).into_iter().collect();
             assert_eq!(sids.len(), 3, "only sessions of this namespace");
-            assert_eq!(sids[&sid(2)], [room("alone"), room("both")]);
-            for name in ["alone", "both", "left"].map(room) {
-                let mut inside = collect_pages(|after| state.sids_of_members(&ns(), &name, after, limit));
+            assert_eq!(sids[&numbered_sid(2)], [room_named("alone"), room_named("both")]);
+            for name in ["alone", "both", "left"].map(room_named) {
+                let mut inside = collect_pages(|after| state.sids_of_members(&root_namespace(), &name, after, limit));
                 inside.extend(collect_pages(|after| {
-                    page_of_names(state.sids_entered(&ns(), &name, after, limit), limit)
+                    page_of_names(state.sids_entered(&root_namespace(), &name, after, limit), limit)
                 }));
                 inside.sort();
                 inside.dedup();
-                assert_eq!(inside, state.sids_in_room(&ns(), &name));
+                assert_eq!(inside, state.sids_in_room(&root_namespace(), &name));
                 assert!(sids.iter().all(|(sid, rooms)| rooms.contains(&name) == inside.contains(sid)));
             }
         }
         // Two users with sessions, three rooms, two members of a room, and two sessions that entered one.
-        assert!(state.is_namespace_small(&ns(), 9) && !state.is_namespace_small(&ns(), 8));
+        assert!(state.is_namespace_small(&root_namespace(), 9) && !state.is_namespace_small(&root_namespace(), 8));
     }
 
     #[test]
     fn lists_continue_after_a_cursor_and_stay_in_their_namespace() {
         let state = sample_state();
         let rooms = |prefix, after: Option<&str>| -> Vec<String> {
-            state.rooms_after(&ns(), prefix, after.map(room).as_ref()).map(|(room, _)| room.to_string()).collect()
+            state.rooms_after(&root_namespace(), prefix, after.map(room_named).as_ref()).map(|(room, _)| room.to_string()).collect()
         };
         assert_eq!(rooms("", None), ["alone", "both", "left"]);
         assert_eq!(rooms("", Some("both")), ["left"]);
@@ -322,20 +322,20 @@ mod tests {
         assert!(rooms("b", Some("both")).is_empty() && rooms("b", Some("left")).is_empty());
         let users = |prefix, after: Option<&str>| -> Vec<String> {
             let after = after.and_then(User::new);
-            state.users_after(&ns(), prefix, after.as_ref()).map(|user| user.to_string()).collect()
+            state.users_after(&root_namespace(), prefix, after.as_ref()).map(|user| user.to_string()).collect()
         };
         assert_eq!(users("", None), ["ann", "bo"]);
         assert_eq!((users("", Some("ann")), users("b", None)), (vec!["bo".to_owned()], vec!["bo".to_owned()]));
         for limit in 1..5 {
             let mut sessions = 0;
-            let users = sum_pages(|after| state.count_users(&ns(), after, limit, |of_user| sessions += of_user));
-            let rooms = sum_pages(|after| state.count_rooms(&ns(), after, limit));
+            let users = sum_pages(|after| state.count_users(&root_namespace(), after, limit, |of_user| sessions += of_user));
+            let rooms = sum_pages(|after| state.count_rooms(&root_namespace(), after, limit));
             assert_eq!((sessions, users, rooms), (3, 2, 3), "{limit} at a time");
             let mut cache = SessionCounts::default();
-            for room in ["both", "alone", "left"].map(room) {
-                let members = sum_pages(|after| state.count_members_sids(&ns(), &room, after, limit, &mut cache));
-                let entered = sum_pages(|after| state.count_entered_sids(&ns(), &room, after, limit));
-                assert_eq!(members + entered, state.sids_in_room(&ns(), &room).len(), "{limit} at a time");
+            for room in ["both", "alone", "left"].map(room_named) {
+                let members = sum_pages(|after| state.count_members_sids(&root_namespace(), &room, after, limit, &mut cache));
+                let entered = sum_pages(|after| state.count_entered_sids(&root_namespace(), &room, after, limit));
+                assert_eq!(members + entered, state.sids_in_room(&root_namespace(), &room).len(), "{limit} at a time");
             }
         }
     }

@@ -13,7 +13,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{MembershipSpan, RoomRecord, State, decode};
+use super::{MembershipSpan, RoomRecord, State, decode_trusted_value};
 use crate::{
     command::{Effect, EntryBody, Namespace, Position, Room, RoomEntry, Stamp, User},
     keys::{self, Table},
@@ -59,14 +59,14 @@ impl State {
         let Ok((peak, record)) = counted else { unreachable!("a count is never refused") };
         if peak > self.limits.presence_limit || self.conversation(ns, room).is_some() {
             if what == EntryBody::Left {
-                self.drop_past_spans(ns, room, user, self.position, self.position);
+                self.drop_ended_memberships(ns, room, user, self.position, self.position);
                 self.put_room(ns, room, &record);
             }
             return record;
         }
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         self.put_new(keys::entry(Table::MemberEvents, ns, room, self.position), &entry);
-        let bounds = self.list_bounds(Table::MemberEvents);
+        let bounds = self.entry_list_limits(Table::MemberEvents);
         let added = self.update(
             counts_key.clone(),
             |_| MemberEventCounts::default(),
@@ -77,7 +77,7 @@ impl State {
             },
         );
         if let Err(mut events) = added {
-            self.trim_list(ns, room, &mut events.counters());
+            self.trim_entry_list(ns, room, &mut events.counters());
             self.put(counts_key, &events);
         }
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
@@ -93,7 +93,7 @@ impl State {
         }
         let mut events = MemberEventCounts { floor: record.floor, ..MemberEventCounts::default() };
         let history = keys::entries_prefix(Table::History, ns, room);
-        let entries: Vec<RoomEntry> = self.kv.scan(&history).map(|(_, value)| decode(&value)).collect();
+        let entries: Vec<RoomEntry> = self.kv.scan(&history).map(|(_, value)| decode_trusted_value(&value)).collect();
         self.oldest_cache.invalidate(&history);
         (record.entries, record.bytes) = (0, 0);
         for entry in &entries {
@@ -121,7 +121,7 @@ impl State {
 
     /// Smallest offset from which a replay is still complete when this span in a room is dropped: the position of the
     /// span's last message, even a trimmed one. Below level 3, it is the end of the span.
-    pub(super) fn replay_floor_without(
+    pub(super) fn replay_floor_without_span(
         &self,
         ns: &Namespace,
         room: &Room,
@@ -133,16 +133,16 @@ impl State {
         }
         let rows = keys::entries_prefix(Table::History, ns, room);
         let end = keys::entry(Table::History, ns, room, Position(until.0.saturating_add(1)));
-        let entries = self.kv.scan_back(&rows, &end).map(|(_, value)| decode::<RoomEntry>(&value));
+        let entries = self.kv.scan_back(&rows, &end).map(|(_, value)| decode_trusted_value::<RoomEntry>(&value));
         let message = entries.take_while(|entry| entry.position > since).find(|entry| !entry.what.is_member_event());
         let trimmed = self.history_floor(ns, room).min(until);
         let last = message.map_or(Position(0), |entry| entry.position).max(trimmed);
         if last > since { last } else { Position(0) }
     }
 
-    /// The same as [`State::replay_floor_without`], for a [`MembershipSpan`].
+    /// The same as [`State::replay_floor_without_span`], for a [`MembershipSpan`].
     pub(super) fn span_replay_floor(&self, ns: &Namespace, room: &Room, span: &MembershipSpan) -> Position {
-        self.replay_floor_without(ns, room, span.joined, span.left.unwrap_or_default())
+        self.replay_floor_without_span(ns, room, span.joined, span.left.unwrap_or_default())
     }
 
     /// Position of the room's last message that was trimmed.

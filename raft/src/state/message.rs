@@ -16,10 +16,10 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
-        self.publish_once(&session.ns, room, &session.user, content, |state| state.is_receiver(&session, room), effects)
+        self.publish_once(&session.ns, room, &session.user, content, |state| state.receives_room(&session, room), effects)
     }
 
-    fn is_receiver(&self, session: &Session, room: &Room) -> bool {
+    fn receives_room(&self, session: &Session, room: &Room) -> bool {
         let Session { ns, user, sid, entered, .. } = session;
         let is_member = self.is_member(ns, user, room) && !self.is_silenced(ns, room, sid);
         is_member || entered.iter().any(|(entered, _)| entered == room)
@@ -27,7 +27,7 @@ impl State {
 
     /// The session, if it receives in the room.
     pub(super) fn receiving_session(&self, by: &SessionEpoch, room: &Room) -> Result<Session, Refusal> {
-        Some(self.session_at_epoch(by)?).filter(|session| self.is_receiver(session, room)).ok_or(Refusal::NotMember)
+        Some(self.session_at_epoch(by)?).filter(|session| self.receives_room(session, room)).ok_or(Refusal::NotMember)
     }
 
     /// The session, if it receives in the room and no block prevents it from writing there.
@@ -91,7 +91,7 @@ impl State {
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         // The row is new, as no two entries have the same position.
         self.put_new(keys::entry(Table::History, ns, room, self.position), &entry);
-        let bounds = self.list_bounds(Table::History);
+        let bounds = self.entry_list_limits(Table::History);
         let changed = self.update(keys::room(ns, room), State::new_room, |record| {
             change(record);
             let mut messages = record.counters();
@@ -102,7 +102,7 @@ impl State {
             if self.supports(level::MEMBER_EVENTS) {
                 self.migrate_member_events(ns, room, &mut record);
             }
-            self.trim_list(ns, room, &mut record.counters());
+            self.trim_entry_list(ns, room, &mut record.counters());
             self.put(keys::room(ns, room), &record);
             record
         });

@@ -105,7 +105,7 @@ impl State {
         self.put_new(keys::entry(Table::Deletions, ns, room, self.position), &entry);
         let mut record = self.room_changes(ns, room).unwrap_or_default();
         record.counters().add(&entry);
-        self.trim_list(ns, room, &mut record.counters());
+        self.trim_entry_list(ns, room, &mut record.counters());
         self.put_room_changes(ns, room, &record);
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
     }
@@ -134,7 +134,7 @@ impl State {
             self.kv.delete(&keys::entry(Table::ChangeIndex, ns, room, last));
         }
         let mut record = self.room_changes(ns, room).unwrap_or_default();
-        record.names -= changes.name_bytes();
+        record.names -= changes.reactor_name_bytes();
         if is_trimmed {
             record.trimmed_edit = record.trimmed_edit.max(changes.edited);
         }

@@ -42,7 +42,7 @@ mod name_set;
 mod never_left_cache;
 mod node;
 mod oldest_entry_cache;
-mod predecessor;
+mod predecessor_clusters;
 mod presence;
 mod profile;
 mod reactions;
@@ -74,7 +74,7 @@ pub use name_set::NameSet;
 use never_left_cache::NeverLeftCache;
 pub use node::Node;
 use oldest_entry_cache::OldestEntryCache;
-pub use predecessor::Predecessor;
+pub use predecessor_clusters::Predecessor;
 pub use profile::Profile;
 pub use reactions::EmojiTally;
 pub use read_marks::{StoredReadMark, UNREAD_MAX};
@@ -293,17 +293,17 @@ impl State {
     /// from a disk or a peer. So a value that does not decode is a bug, and this panics: continuing would fork the
     /// state.
     fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
-        self.kv.get(key).map(|value| decode(&value))
+        self.kv.get(key).map(|value| decode_trusted_value(&value))
     }
 
     fn put<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
-        let value = self.encode(value);
+        let value = self.encode_reusing_scratch(value);
         self.kv.put(key, value);
     }
 
     /// The same as [`State::put`], for a key that is known to be absent.
     fn put_new<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
-        let value = self.encode(value);
+        let value = self.encode_reusing_scratch(value);
         self.kv.put_new(key, value);
     }
 
@@ -321,9 +321,9 @@ impl State {
             self.put(key, &value);
             return Ok(changed);
         };
-        let mut value = decode(row.value());
+        let mut value = decode_trusted_value(row.value());
         let changed = change(&mut value)?;
-        encode(&mut self.scratch, &value);
+        encode_into_scratch(&mut self.scratch, &value);
         row.replace(&self.scratch);
         Ok(changed)
     }
@@ -340,34 +340,34 @@ impl State {
         self.kv.put(key, ValueBytes::default());
     }
 
-    fn encode<T: Serialize>(&mut self, value: &T) -> ValueBytes {
-        encode(&mut self.scratch, value);
+    fn encode_reusing_scratch<T: Serialize>(&mut self, value: &T) -> ValueBytes {
+        encode_into_scratch(&mut self.scratch, value);
         self.scratch.as_slice().into()
     }
 }
 
-fn encode<T: Serialize>(scratch: &mut Vec<u8>, value: &T) {
+fn encode_into_scratch<T: Serialize>(scratch: &mut Vec<u8>, value: &T) {
     let mut bytes = std::mem::take(scratch);
     bytes.clear();
-    bytes.push(codec::FORMAT);
+    bytes.push(codec::FORMAT_VERSION);
     *scratch = codec::append_body(bytes, value).expect("state values are plain data");
 }
 
-fn decode<T: DeserializeOwned>(value: &[u8]) -> T {
+fn decode_trusted_value<T: DeserializeOwned>(value: &[u8]) -> T {
     decode_value(value).expect("a state value decodes as it was encoded")
 }
 
 /// Encodes a value as the state stores it.
 pub(crate) fn encode_value<T: Serialize>(value: &T) -> ValueBytes {
     let mut bytes = Vec::new();
-    encode(&mut bytes, value);
+    encode_into_scratch(&mut bytes, value);
     bytes.into()
 }
 
 /// Decodes a value that may come from another version.
 pub(crate) fn decode_value<T: DeserializeOwned>(value: &[u8]) -> crate::Result<T> {
     match value.split_first() {
-        Some((&codec::FORMAT, body)) => codec::from_body(body),
+        Some((&codec::FORMAT_VERSION, body)) => codec::from_body(body),
         _ => Err(Error::refused("a state value of an unknown format")),
     }
 }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{NameSet, State, decode};
+use super::{NameSet, State, decode_trusted_value};
 use crate::{
     command::{Effect, Namespace, Refusal, Reply, Room, Stamp, UnseatReason, User},
     keys::{self, Table, TableKey},
@@ -77,11 +77,11 @@ impl State {
 
     /// Active bans in user order, after a user.
     pub fn bans_after(&self, after: Option<&User>) -> impl Iterator<Item = (User, Ban)> {
-        const TABLE: &[u8] = &[Table::Bans as u8];
+        const BANS_PREFIX: &[u8] = &[Table::Bans as u8];
         let from = after.map(keys::ban);
-        let from = from.as_deref().map_or(Bound::Included(TABLE), Bound::Excluded);
-        let rows = self.kv.scan_from(TABLE, from);
-        let bans = rows.filter_map(|(key, ban)| Some((User::new(keys::last_text(TABLE, &key)?)?, decode::<Ban>(&ban))));
+        let from = from.as_deref().map_or(Bound::Included(BANS_PREFIX), Bound::Excluded);
+        let rows = self.kv.scan_from(BANS_PREFIX, from);
+        let bans = rows.filter_map(|(key, ban)| Some((User::new(keys::last_key_text(BANS_PREFIX, &key)?)?, decode_trusted_value::<Ban>(&ban))));
         bans.filter(|(_, ban)| self.is_ban_active(ban, self.time()))
     }
 

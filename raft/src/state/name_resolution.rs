@@ -29,11 +29,11 @@ impl State {
 
     /// True if the user has a session, a room or a ban.
     pub fn is_known_user(&self, user: &User) -> bool {
-        self.kv.has(&keys::ban(user)) || self.namespaces().iter().any(|ns| self.is_known_in(ns, user))
+        self.kv.has(&keys::ban(user)) || self.namespaces().iter().any(|ns| self.is_known_in_namespace(ns, user))
     }
 
     /// True if the user has a session or a room in this namespace.
-    pub(super) fn is_known_in(&self, ns: &Namespace, user: &User) -> bool {
+    pub(super) fn is_known_in_namespace(&self, ns: &Namespace, user: &User) -> bool {
         let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations];
         tables.into_iter().any(|table| self.kv.has(&keys::per_user(table, ns, user)))
     }

@@ -15,7 +15,7 @@ use crate::{
 /// Number of entries that are read at once: about as many as a scan loads anyway.
 pub const PREFETCH_ENTRIES: usize = 16;
 /// Largest number of cached lists, about 16 MB. The cache is cleared at this size; full lists soon refill it.
-const LISTS_MAX: usize = 16_384;
+const CACHED_LISTS_MAX: usize = 16_384;
 /// Bytes counted for an entry in addition to its text.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
@@ -57,7 +57,7 @@ impl OldestEntryCache {
         floor: Position,
         read: impl Fn() -> VecDeque<EntrySummary>,
     ) -> Option<(EntrySummary, Stamp)> {
-        if self.0.len() >= LISTS_MAX && !self.0.contains_key(&rows) {
+        if self.0.len() >= CACHED_LISTS_MAX && !self.0.contains_key(&rows) {
             self.0.clear();
         }
         let cached = self.0.entry(rows).or_default();

@@ -32,7 +32,7 @@ impl State {
     pub fn online_users(&self) -> BTreeSet<(Namespace, User)> {
         let rows = self.kv.scan(&[Table::Presence as u8]);
         let users = rows.filter_map(|(key, _)| {
-            let (ns, user) = keys::two_texts(key.get(1..)?)?;
+            let (ns, user) = keys::two_key_texts(key.get(1..)?)?;
             Some((Namespace::new(ns)?, User::new(user)?))
         });
         users.collect()

@@ -45,7 +45,7 @@ impl State {
 
     /// Deletes the profile of a user that has neither a session nor a room.
     pub(super) fn delete_unused_profile(&mut self, ns: &Namespace, user: &User) {
-        if !self.is_known_in(ns, user) {
+        if !self.is_known_in_namespace(ns, user) {
             self.kv.delete(&keys::per_user(Table::Profiles, ns, user));
         }
     }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EntryCursor, MessageChanges, NameSet, RoomChanges, RoomName, State, decode};
+use super::{EntryCursor, MessageChanges, NameSet, RoomChanges, RoomName, State, decode_trusted_value};
 use crate::{
     command::{
         Effect, EntryBody, MessageChange, Namespace, Position, Reaction, Reactions, Refusal, Reply, Room, RoomEntry,
@@ -21,9 +21,9 @@ use crate::{
 /// Largest number of different emojis on one message.
 const EMOJIS_MAX: usize = 20;
 /// Largest size of the user names in the reactions to one message: 1700 UUIDs.
-const MESSAGE_NAME_BYTES_MAX: u64 = 64 << 10;
+const REACTOR_BYTES_PER_MESSAGE_MAX: u64 = 64 << 10;
 /// Largest size of the user names in all reactions of a room.
-const ROOM_NAME_BYTES_MAX: u64 = 1 << 20;
+const REACTOR_BYTES_PER_ROOM_MAX: u64 = 1 << 20;
 
 /// One emoji on a message, with the users who reacted with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct EmojiTally {
 
 impl MessageChanges {
     /// Size of the user names in all reactions.
-    pub(super) fn name_bytes(&self) -> u64 {
+    pub(super) fn reactor_name_bytes(&self) -> u64 {
         self.emojis.iter().map(|each| each.users.bytes()).sum()
     }
 
@@ -61,7 +61,7 @@ impl MessageChanges {
         });
         self.emojis[nth].count += 1;
         self.emojis[nth].users.insert(user.as_str());
-        let fits = self.emojis.len() <= EMOJIS_MAX && self.name_bytes() <= MESSAGE_NAME_BYTES_MAX;
+        let fits = self.emojis.len() <= EMOJIS_MAX && self.reactor_name_bytes() <= REACTOR_BYTES_PER_MESSAGE_MAX;
         fits.then_some(()).ok_or(Refusal::TooManyReactions)
     }
 
@@ -91,7 +91,7 @@ impl State {
             return Err(Refusal::TooManyReactions);
         }
         let mut changes = self.message_changes(ns, room, message);
-        let names = changes.name_bytes();
+        let names = changes.reactor_name_bytes();
         match (changes.emojis_of_user(user).contains(emoji), removed) {
             (false, false) => changes.add_reaction(user, emoji)?,
             (true, true) => changes.remove_reaction(user, emoji),
@@ -125,7 +125,7 @@ impl State {
     ) -> Result<Reply, Refusal> {
         for message in messages.iter().copied() {
             let mut changes = self.message_changes(ns, room, message);
-            let (names, emojis) = (changes.name_bytes(), changes.emojis_of_user(user));
+            let (names, emojis) = (changes.reactor_name_bytes(), changes.emojis_of_user(user));
             if emojis.is_empty() {
                 continue;
             }
@@ -144,8 +144,8 @@ impl State {
         self.reindex_change(ns, room, message, &mut new.reacted);
         self.put(keys::entry(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_changes(ns, room).unwrap_or_default();
-        record.names = record.names - before + new.name_bytes();
-        while record.names > ROOM_NAME_BYTES_MAX && self.close_oldest_reactions(ns, room, &mut record).is_some() {}
+        record.names = record.names - before + new.reactor_name_bytes();
+        while record.names > REACTOR_BYTES_PER_ROOM_MAX && self.close_oldest_reactions(ns, room, &mut record).is_some() {}
         self.put_room_changes(ns, room, &record);
     }
 
@@ -156,9 +156,9 @@ impl State {
             keys::entry(Table::MessageChanges, ns, room, record.closed),
         );
         let (key, value) = self.kv.scan_from(&rows, Bound::Excluded(&closed)).next()?;
-        let (message, mut changes) = (keys::position_of_entry(&key)?, decode::<MessageChanges>(&value));
+        let (message, mut changes) = (keys::position_of_entry(&key)?, decode_trusted_value::<MessageChanges>(&value));
         drop((key, value));
-        (record.closed, record.names) = (message, record.names - changes.name_bytes());
+        (record.closed, record.names) = (message, record.names - changes.reactor_name_bytes());
         changes.emojis.iter_mut().for_each(|each| each.users = NameSet::default());
         self.put(keys::entry(Table::MessageChanges, ns, room, message), &changes);
         Some(())
@@ -181,7 +181,7 @@ impl State {
         limit: usize,
     ) -> (Vec<(RoomName, Position)>, Option<EntryCursor>) {
         self.scan_room_rows([Table::MessageChanges; 2], after, limit, |key, value| {
-            keys::position_of_entry(key).filter(|_| !decode::<MessageChanges>(value).emojis_of_user(user).is_empty())
+            keys::position_of_entry(key).filter(|_| !decode_trusted_value::<MessageChanges>(value).emojis_of_user(user).is_empty())
         })
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use super::{DrainToken, MembershipSpans, NameSet, Node, RoomRecord, Session, State, decode};
+use super::{DrainToken, MembershipSpans, NameSet, Node, RoomRecord, Session, State, decode_trusted_value};
 use crate::{
     command::{Namespace, NodeId, PidHash, Position, Room, RoomEntry, SessionEpoch, Sid, User},
     disk::kv::KeyBytes,
@@ -27,13 +27,13 @@ impl State {
 
     /// All nodes that were not removed, by id.
     pub fn nodes(&self) -> Vec<Node> {
-        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode::<Node>(&value));
+        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_trusted_value::<Node>(&value));
         nodes.filter(|node| !node.removed).collect()
     }
 
     /// Ids of nodes that were removed permanently.
     pub fn removed_nodes(&self) -> BTreeSet<NodeId> {
-        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode::<Node>(&value));
+        let nodes = self.kv.scan(&[Table::Nodes as u8]).map(|(_, value)| decode_trusted_value::<Node>(&value));
         nodes.filter(|node| node.removed).map(|node| node.id).collect()
     }
 
@@ -61,10 +61,10 @@ impl State {
 
     /// Sessions in sid order, after a sid, of any namespace.
     pub fn sessions_after(&self, after: Option<&Sid>) -> impl Iterator<Item = Session> {
-        const PREFIX: &[u8] = &[Table::Sessions as u8];
+        const TABLE_PREFIX: &[u8] = &[Table::Sessions as u8];
         let from = after.map(keys::session);
-        let from = from.as_deref().map_or(Bound::Included(PREFIX), Bound::Excluded);
-        self.kv.scan_from(PREFIX, from).map(|(_, value)| decode(&value))
+        let from = from.as_deref().map_or(Bound::Included(TABLE_PREFIX), Bound::Excluded);
+        self.kv.scan_from(TABLE_PREFIX, from).map(|(_, value)| decode_trusted_value(&value))
     }
 
     pub fn sessions_of(&self, ns: &Namespace, user: &User) -> Vec<Session> {
@@ -82,10 +82,10 @@ impl State {
     /// Sessions without a transport, as far as the log knows, in sid order. They expire if nobody resumes them. The
     /// leader polls this twice a second, so it reads only short rows and no session records.
     pub fn lost_sessions(&self) -> Vec<SessionEpoch> {
-        let mut lost: Vec<SessionEpoch> = self.scan_epochs(&[Table::LostSessions as u8]).collect();
+        let mut lost: Vec<SessionEpoch> = self.scan_session_epochs(&[Table::LostSessions as u8]).collect();
         let over = self.incarnations_with_sessions().into_iter().filter(|(node, inc)| !self.is_live(*node, *inc));
         for (node, incarnation) in over {
-            lost.extend(self.scan_epochs(&keys::node_sessions_prefix(node, incarnation)));
+            lost.extend(self.scan_session_epochs(&keys::node_sessions_prefix(node, incarnation)));
         }
         // A session that was lost before its node went down is in both tables.
         lost.sort_unstable();
@@ -94,10 +94,10 @@ impl State {
     }
 
     /// Session epochs from a table whose keys end with a sid and whose values are generations.
-    fn scan_epochs<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = SessionEpoch> + 'a {
+    fn scan_session_epochs<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = SessionEpoch> + 'a {
         let parse_epoch = |key: &[u8], value: &[u8]| {
-            let sid = Sid::parse(keys::last_text(prefix, key)?)?;
-            Some(SessionEpoch { sid, generation: decode(value) })
+            let sid = Sid::parse(keys::last_key_text(prefix, key)?)?;
+            Some(SessionEpoch { sid, generation: decode_trusted_value(value) })
         };
         self.kv.scan(prefix).filter_map(move |(key, value)| parse_epoch(&key, &value))
     }
@@ -105,11 +105,11 @@ impl State {
     /// Incarnations that have sessions. The search skips from one to the next, so its cost does not grow with the
     /// number of sessions.
     fn incarnations_with_sessions(&self) -> Vec<(NodeId, u64)> {
-        const PREFIX: &[u8] = &[Table::NodeSessions as u8];
+        const TABLE_PREFIX: &[u8] = &[Table::NodeSessions as u8];
         let mut found = Vec::new();
-        let mut from = KeyBytes::from_slice(PREFIX);
+        let mut from = KeyBytes::from_slice(TABLE_PREFIX);
         loop {
-            let next = self.kv.scan_from(PREFIX, Bound::Included(&from)).next();
+            let next = self.kv.scan_from(TABLE_PREFIX, Bound::Included(&from)).next();
             let Some((node, incarnation)) = next.and_then(|(key, _)| parse_u64_pair(key.get(1..17)?)) else { break };
             found.push((node, incarnation));
             let Some(after) = incarnation.checked_add(1) else { break };
@@ -170,7 +170,7 @@ impl State {
         let from = after.map(|user| keys::member(ns, room, user));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let rows = self.kv.scan_from(&prefix, from);
-        rows.filter_map(|(key, _)| User::new(keys::last_text(&prefix, &key)?)).take(limit).collect()
+        rows.filter_map(|(key, _)| User::new(keys::last_key_text(&prefix, &key)?)).take(limit).collect()
     }
 
     pub fn room(&self, ns: &Namespace, room: &Room) -> Option<RoomRecord> {
@@ -203,9 +203,9 @@ impl State {
             if let Some(after) = after {
                 let start = keys::entry(table, ns, room, after);
                 let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
-                return rows.map(|(_, value)| decode(&value)).filter(wanted).take(max).collect::<Vec<RoomEntry>>();
+                return rows.map(|(_, value)| decode_trusted_value(&value)).filter(wanted).take(max).collect::<Vec<RoomEntry>>();
             }
-            self.kv.scan_back(&rows, &end).map(|(_, value)| decode(&value)).filter(wanted).take(max).collect()
+            self.kv.scan_back(&rows, &end).map(|(_, value)| decode_trusted_value(&value)).filter(wanted).take(max).collect()
         };
         let mut found = page(Table::History);
         if kind == EntryKind::Any {
@@ -235,18 +235,18 @@ impl State {
         after: Position,
         upto: Position,
     ) -> impl Iterator<Item = RoomEntry> {
-        self.rows_after(table, ns, room, after).take_while(move |entry: &RoomEntry| entry.position <= upto)
+        self.room_rows_after(table, ns, room, after).take_while(move |entry: &RoomEntry| entry.position <= upto)
     }
 
     /// All rooms in which the user is or was a member, each with the membership spans.
-    pub(super) fn all_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, MembershipSpans)> {
+    pub(super) fn all_membership_spans(&self, ns: &Namespace, user: &User) -> Vec<(Room, MembershipSpans)> {
         let present = self.rooms_of_user(ns, user).into_iter().filter_map(|room| {
             let spans = self.get(&keys::member(ns, &room, user))?;
             Some((room, spans))
         });
         let prefix = keys::former_member_prefix(ns, user);
         let past = self.kv.scan(&prefix);
-        let past = past.filter_map(|(key, spans)| Some((Room::new(keys::last_text(&prefix, &key)?)?, decode(&spans))));
+        let past = past.filter_map(|(key, spans)| Some((Room::new(keys::last_key_text(&prefix, &key)?)?, decode_trusted_value(&spans))));
         present.chain(past).collect()
     }
 
@@ -270,7 +270,7 @@ impl State {
                 .kv
                 .scan_from(&prefix, Bound::Included(&from))
                 .next()
-                .and_then(|(key, _)| Namespace::new(keys::first_text(&prefix, &key)?))
+                .and_then(|(key, _)| Namespace::new(keys::first_key_text(&prefix, &key)?))
             {
                 from = keys::key_after_text(&prefix, ns.as_str());
                 found.push(ns);
@@ -283,7 +283,7 @@ impl State {
 
     /// The last text of each key with this prefix.
     fn key_suffixes<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = String> + 'a {
-        self.kv.scan(prefix).filter_map(|(key, _)| keys::last_text(prefix, &key).map(str::to_owned))
+        self.kv.scan(prefix).filter_map(|(key, _)| keys::last_key_text(prefix, &key).map(str::to_owned))
     }
 }
 

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{State, decode};
+use super::{State, decode_trusted_value};
 use crate::{
     codec,
     command::{Effect, EntryHead, Namespace, Position, ReadMark, Refusal, Reply, Room, User},
@@ -61,7 +61,7 @@ impl State {
     ) -> Vec<(Room, StoredReadMark)> {
         let prefix = keys::per_user(Table::ReadMarks, ns, user);
         let marks = self.kv.scan(&prefix).filter_map(|(key, mark)| {
-            Some((Room::new(keys::last_text(&prefix, &key)?)?, decode::<StoredReadMark>(&mark)))
+            Some((Room::new(keys::last_key_text(&prefix, &key)?)?, decode_trusted_value::<StoredReadMark>(&mark)))
         });
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
@@ -72,7 +72,7 @@ impl State {
         // The first message of a direct conversation has the position of both joins.
         let before_join = || self.joined_at(ns, user, room).map(|joined| Position(joined.0 - 1));
         let Some(read) = self.read_mark(ns, user, room).or_else(before_join) else { return 0 };
-        let above = self.heads_newest_first(ns, room).take_while(|head| head.position > read);
+        let above = self.entry_heads_newest_first(ns, room).take_while(|head| head.position > read);
         above.filter(|head| head.is_message() && head.user != *user).take(UNREAD_MAX).count()
     }
 
@@ -83,11 +83,11 @@ impl State {
 
     /// Position of the room's newest message.
     pub fn newest_message(&self, ns: &Namespace, room: &Room) -> Option<Position> {
-        self.heads_newest_first(ns, room).find(EntryHead::is_message).map(|head| head.position)
+        self.entry_heads_newest_first(ns, room).find(EntryHead::is_message).map(|head| head.position)
     }
 
     /// The room's history, newest first. Texts are not decoded.
-    fn heads_newest_first(&self, ns: &Namespace, room: &Room) -> impl Iterator<Item = EntryHead> {
+    fn entry_heads_newest_first(&self, ns: &Namespace, room: &Room) -> impl Iterator<Item = EntryHead> {
         let (rows, end) =
             (keys::entries_prefix(Table::History, ns, room), keys::entry(Table::History, ns, room, Position(u64::MAX)));
         // The first byte of a value is its format.

@@ -131,7 +131,7 @@ impl State {
         seam: Position,
     ) -> Result<BTreeMap<Room, Vec<PositionRange>>, ReplayFailure> {
         let mut received: BTreeMap<Room, Vec<PositionRange>> = BTreeMap::new();
-        for (room, spans) in self.all_spans(&session.ns, &session.user) {
+        for (room, spans) in self.all_membership_spans(&session.ns, &session.user) {
             if spans.dropped > offset {
                 return Err(ReplayFailure::Trimmed);
             }
@@ -141,7 +141,7 @@ impl State {
         }
         for silence in self.silenced_ranges(&session.sid) {
             if let Some(ranges) = received.get_mut(&silence.room) {
-                *ranges = ranges.iter().flat_map(|range| subtract_silence(*range, &silence)).collect();
+                *ranges = ranges.iter().flat_map(|range| subtract_silenced_range(*range, &silence)).collect();
             }
         }
         for (room, entered) in &session.entered {
@@ -203,7 +203,7 @@ fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
 }
 
 /// A range without the positions at which the session had silenced the room.
-fn subtract_silence((from, upto): PositionRange, silence: &SilencedRange) -> impl Iterator<Item = PositionRange> {
+fn subtract_silenced_range((from, upto): PositionRange, silence: &SilencedRange) -> impl Iterator<Item = PositionRange> {
     let behind = silence.until.map(|until| (from.max(until), upto));
     [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
 }

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Number of exits that a session's record keeps. A client whose offset lies before a dropped exit cannot be recovered.
-const EXITS_MAX: usize = 16;
+const ROOM_EXITS_MAX: usize = 16;
 
 /// Counts of a room, and the start of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,9 +222,9 @@ impl State {
     pub(super) fn exit_if_entered(&mut self, session: &mut Session, room: &Room, effects: &mut Vec<Effect>) -> bool {
         let Some(nth) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
         let (_, since) = session.entered.remove(nth);
-        if session.exited.len() == EXITS_MAX {
+        if session.exited.len() == ROOM_EXITS_MAX {
             let (room, since, until) = session.exited.remove(0);
-            session.forgotten = session.forgotten.max(self.replay_floor_without(&session.ns, &room, since, until));
+            session.forgotten = session.forgotten.max(self.replay_floor_without_span(&session.ns, &room, since, until));
         }
         session.exited.push((room.clone(), since, self.position));
         self.put_session(session);

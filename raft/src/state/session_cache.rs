@@ -10,7 +10,7 @@ use super::Session;
 use crate::command::Sid;
 
 /// Largest number of cached sessions, about 6 MB. The cache is cleared at this size; active sessions soon refill it.
-const SESSIONS_MAX: usize = 16_384;
+const CACHED_SESSIONS_MAX: usize = 16_384;
 
 /// The `RefCell` costs readers nothing: they are already serialized by the lock that apply takes.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl SessionCache {
             return Some(session.clone());
         }
         let session = read()?;
-        if cache.len() >= SESSIONS_MAX {
+        if cache.len() >= CACHED_SESSIONS_MAX {
             cache.clear();
         }
         cache.insert(sid.clone(), session.clone());

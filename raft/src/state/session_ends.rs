@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Proposer, Session, State, decode};
+use super::{Proposer, Session, State, decode_trusted_value};
 use crate::{
     command::{Incarnation, Namespace, NodeId, Refusal, Reply, Room, SessionEpoch, Sid, UnseatReason, User},
     keys::{self, Table},
@@ -78,9 +78,9 @@ impl State {
 
     /// Ends that have not been handled, in sid order, after a sid.
     pub fn session_ends_after(&self, after: Option<&Sid>) -> impl Iterator<Item = EndedSession> {
-        const PREFIX: &[u8] = &[Table::EndedSessions as u8];
+        const ENDED_SESSIONS_PREFIX: &[u8] = &[Table::EndedSessions as u8];
         let from = after.map(keys::ended_session);
-        let from = from.as_deref().map_or(Bound::Included(PREFIX), Bound::Excluded);
-        self.kv.scan_from(PREFIX, from).map(|(_, value)| decode(&value))
+        let from = from.as_deref().map_or(Bound::Included(ENDED_SESSIONS_PREFIX), Bound::Excluded);
+        self.kv.scan_from(ENDED_SESSIONS_PREFIX, from).map(|(_, value)| decode_trusted_value(&value))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Session, State, decode};
+use super::{Session, State, decode_trusted_value};
 use crate::{
     command::{Effect, Namespace, Position, Refusal, Reply, SessionEpoch, Sid, SocketChange},
     keys,
@@ -46,7 +46,7 @@ impl State {
             return;
         }
         self.put(key, &(room, self.position));
-        let mut record = self.audience(&session.ns, Some(room)).unwrap_or_default();
+        let mut record = self.audience_record(&session.ns, Some(room)).unwrap_or_default();
         record.sockets += 1;
         self.put_audience(&session.ns, Some(room), &record);
     }
@@ -56,7 +56,7 @@ impl State {
         let key = keys::socket_room(&session.sid, room);
         let (_, since): (String, Position) = self.get(&key)?;
         self.kv.delete(&key);
-        let mut record = self.audience(&session.ns, Some(room))?;
+        let mut record = self.audience_record(&session.ns, Some(room))?;
         record.sockets -= 1;
         self.put_audience(&session.ns, Some(room), &record);
         Some(record.last).filter(|last| *last > since)
@@ -77,7 +77,7 @@ impl State {
         if !self.kv.has(&keys::socket(sid)) {
             return BTreeMap::new();
         }
-        self.kv.scan(&keys::socket_rooms_prefix(sid)).map(|(_, value)| decode(&value)).collect()
+        self.kv.scan(&keys::socket_rooms_prefix(sid)).map(|(_, value)| decode_trusted_value(&value)).collect()
     }
 
     /// The data of a session's socket, as a JSON object.
@@ -87,6 +87,6 @@ impl State {
 
     /// True if a session is in this socket room, or has it as its sid.
     pub fn has_socket_room(&self, ns: &Namespace, room: &str) -> bool {
-        self.has_receivers(ns, Some(room), &self.audience(ns, Some(room)).unwrap_or_default())
+        self.has_receivers(ns, Some(room), &self.audience_record(ns, Some(room)).unwrap_or_default())
     }
 }

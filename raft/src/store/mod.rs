@@ -1,6 +1,6 @@
 //! The interface of the store: open it, propose, read, follow the feed, close it.
 
-pub(crate) mod files;
+pub(crate) mod node_files;
 mod gauges;
 mod open;
 mod snapshot;
@@ -31,12 +31,12 @@ use tokio::{
 };
 
 pub use self::gauges::StoreGauges;
-use self::tasks::Tasks;
+use self::tasks::StoreTasks;
 pub use crate::net::CallHandler;
 use crate::{
     cluster::{
         clock::Clock,
-        consensus::Consensus,
+        consensus::RaftHandle,
         divergence::{Divergence, DivergenceChecker},
         formation::ForeignCluster,
         leader_client::LeaderClient,
@@ -44,13 +44,13 @@ use crate::{
         members::MembershipManager,
     },
     command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp},
-    disk::{checkpoint::SledHealth, identity::ClusterId, log::Log, marker, snapshot::Snapshots, space},
+    disk::{checkpoint::SledHealth, identity::ClusterId, log::Log, folder_marker, snapshot::Snapshots, space},
     error::{Error, Result},
     level::{self, Level},
     machine::{Play, Replica},
     net::{
-        CallRequest, CallResponse, Certificates, Change, FromLeader, Lane, Liveness, Local, Member, Peers,
-        REMOVED_MESSAGE, Secret, dial,
+        CallRequest, CallResponse, Certificates, MembershipChange, FromLeader, Lane, Liveness, LocalNode, Member, Peers,
+        NODE_REMOVED_MESSAGE, Secret, dial,
     },
     observe::Observer,
     propose::{Proposals, Ticket},
@@ -59,18 +59,18 @@ use crate::{
 };
 
 /// Timeout of a linearizable read.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the last checkpoint when the store closes.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a change of the cluster's nodes, including a leadership transfer before it; and the delay before the
 /// change is retried because the leader changed.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
-const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
+const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for the leader's list of the nodes.
-const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
+const LIST_MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Settings of a node's store.
-pub struct Config {
+pub struct StoreConfig {
     pub data: PathBuf,
     pub info: NodeInfo,
     /// Peer addresses at which to probe for other nodes. This node's own address may be among them.
@@ -102,7 +102,7 @@ pub struct Config {
 
 /// The cluster as this node knows it now.
 #[derive(Clone, Debug)]
-pub struct Status {
+pub struct StoreStatus {
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
     pub leader: Option<NodeId>,
@@ -168,8 +168,8 @@ pub struct Feeds {
 pub struct Store(Arc<StoreInner>);
 
 struct StoreInner {
-    local: Arc<Local>,
-    consensus: Consensus,
+    local: Arc<LocalNode>,
+    consensus: RaftHandle,
     clock: Arc<Clock>,
     divergence: Arc<DivergenceChecker>,
     leader: LeaderClient,
@@ -189,7 +189,7 @@ struct StoreInner {
     started: watch::Receiver<bool>,
     last_contact: watch::Receiver<Option<Instant>>,
     request_handler: Arc<OnceLock<CallHandler>>,
-    tasks: Tasks,
+    tasks: StoreTasks,
 }
 
 impl Store {
@@ -240,7 +240,7 @@ impl Store {
     /// Waits until a read on this node sees everything that was acknowledged anywhere before the call.
     pub fn linearizable(&self) -> BoxFuture<'_, Result<()>> {
         async move {
-            let deadline = Instant::now() + READ_TIMEOUT;
+            let deadline = Instant::now() + LINEARIZABLE_READ_TIMEOUT;
             let index = timeout_at(deadline, self.read_index()).await;
             let index = index.map_err(|_| Error::unavailable("no quorum answered in time"))?;
             let mut applied = self.0.replica.applied();
@@ -263,7 +263,7 @@ impl Store {
         };
         loop {
             let local = async { self.0.consensus.read_index().await.map(FromLeader::Leader) };
-            match self.0.leader.request(READ_TIMEOUT, local, || Ok(CallRequest::ReadIndex), read).await {
+            match self.0.leader.request(LINEARIZABLE_READ_TIMEOUT, local, || Ok(CallRequest::ReadIndex), read).await {
                 Ok(index) => return index,
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
@@ -385,10 +385,10 @@ impl Store {
     /// The time of day in milliseconds since 1970, on which all nodes agree. It does not follow a leap of the wall clocks before
     /// that has lasted for a while.
     pub fn time(&self) -> Stamp {
-        self.0.clock.time()
+        self.0.clock.time_of_day()
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> StoreStatus {
         let metrics = self.0.consensus.metrics();
         let membership = metrics.membership_config.membership();
         let index = |id: Option<crate::raft::LogId>| id.map_or(0, |id| id.index);
@@ -399,7 +399,7 @@ impl Store {
         // upgrade.
         let contact = *self.0.last_contact.borrow();
         let contact = contact.or_else(|| self.0.consensus.last_contact());
-        Status {
+        StoreStatus {
             node: self.node(),
             cluster: self.cluster(),
             leader: metrics.current_leader,
@@ -467,9 +467,9 @@ impl Store {
     /// # Errors
     /// `Refused` with the reason when the change would not be safe, or something else has to be done first.
     /// `Unavailable` when it did not finish in time: it may still finish, and it is safe to retry.
-    pub fn change_members<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<()>> {
+    pub fn change_members<'a>(&'a self, change: &'a MembershipChange) -> BoxFuture<'a, Result<()>> {
         async move {
-            let deadline = Instant::now() + CHANGE_TIMEOUT;
+            let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
             loop {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let why = match self.0.members.request_change(change, left).await {
@@ -482,7 +482,7 @@ impl Store {
                 if Instant::now() >= deadline {
                     return Err(why);
                 }
-                tokio::time::sleep(CHANGE_RETRY_DELAY).await;
+                tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
             }
         }
         .boxed()
@@ -493,7 +493,7 @@ impl Store {
     /// # Errors
     /// `Unavailable` when there is no leader or it does not respond.
     pub fn members(&self) -> BoxFuture<'_, Result<Vec<Member>>> {
-        async move { self.0.members.request_list(MEMBERS_TIMEOUT).await }.boxed()
+        async move { self.0.members.request_list(LIST_MEMBERS_TIMEOUT).await }.boxed()
     }
 
     /// Access for tests that leave a change half done.
@@ -521,7 +521,7 @@ impl Store {
                 // The error with which Raft ended. It has a low priority, because after a failure in another part it
                 // only reports that this part is gone. `Refused` is kept, since an operator can act on it.
                 Ok(why) = raft_error.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
-                Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(REMOVED_MESSAGE),
+                Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(NODE_REMOVED_MESSAGE),
                 Ok(why) = superseded.wait_for(Option::is_some) => Error::refused(why.as_deref().unwrap_or_default()),
                 why = self.0.consensus.wait_until_stopped() => Error::fatal(why),
             }
@@ -553,7 +553,7 @@ impl Store {
             self.0.log.close().await?;
             let identity = self.0.local.identity();
             if let Err(e) = identity.marker().record_applied(self.node(), *self.0.replica.applied().borrow()) {
-                marker::warn_update_failed(&e);
+                folder_marker::warn_marker_not_updated(&e);
             }
             identity.unlock();
             Ok(())

@@ -12,22 +12,22 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Config, Feeds, Store, StoreInner, files::NodeFiles, tasks::Tasks};
+use super::{StoreConfig, Feeds, Store, StoreInner, node_files::NodeFiles, tasks::StoreTasks};
 use crate::{
     cluster::{
         batch_sender::BatchSender,
         clock::Clock,
-        consensus::{self, Consensus},
+        consensus::{self, RaftHandle},
         divergence::DivergenceChecker,
         failover::Failover,
         formation::{Formation, LocalCluster},
         leader_client::LeaderClient,
         leadership::Leadership,
         limits::LOST_CLUSTER_TIMEOUT,
-        members::{ChangeState, MembershipManager},
-        responder::Responder,
-        retention::Retention,
-        timers::Timers,
+        members::{MembershipChangeState, MembershipManager},
+        call_handler::PeerCallHandler,
+        retention::LogRetention,
+        timers::ClusterTimers,
     },
     disk::{
         checkpoint::SledHealth,
@@ -37,16 +37,16 @@ use crate::{
     },
     error::{Error, Result},
     level::{Level, Levels},
-    machine::{FEED_ENTRIES, Machine, Play, Replica},
-    net::{ClusterView, LeaderContact, Local, Network, Peers, RaftConsensus, Runtimes, serve},
+    machine::{FEED_ENTRIES, StateMachine, Play, Replica},
+    net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, Peers, RaftConsensus, Runtimes, serve},
     propose::Proposals,
     raft::{NodeId, Peer},
 };
 
 /// Number of bus frames of other nodes that may wait for the layers above. Beyond that, the senders get backpressure.
-const BUS_FRAMES_MAX: usize = 64;
+const QUEUED_BUS_FRAMES_MAX: usize = 64;
 /// Number of tunnels that may wait for the layers above. More are closed.
-const TUNNELS_MAX: usize = 1024;
+const QUEUED_TUNNELS_MAX: usize = 1024;
 
 impl Store {
     /// Opens the data folder and starts the node. It serves its peers on `listener`, forms or finds its cluster,
@@ -57,11 +57,11 @@ impl Store {
     /// # Errors
     /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
     /// fails.
-    pub fn open(config: Config, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
+    pub fn open(config: StoreConfig, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let caller_runtime = Handle::try_current().ok();
         async move {
             wait_until_unlocked(&config.data).await?;
-            let (proposals, tasks) = (Arc::new(Proposals::default()), Tasks::default());
+            let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
@@ -75,10 +75,10 @@ impl Store {
 
 /// Raft on a node's files.
 struct RaftParts {
-    local: Arc<Local>,
-    consensus: Consensus,
+    local: Arc<LocalNode>,
+    consensus: RaftHandle,
     leader_contact: LeaderContact,
-    network: Network,
+    network: PeerClientFactory,
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
     log: Log,
@@ -89,7 +89,7 @@ struct RaftParts {
 
 impl RaftParts {
     async fn start(
-        config: &Config,
+        config: &StoreConfig,
         caller_runtime: Option<Handle>,
         files: NodeFiles,
         proposals: Arc<Proposals>,
@@ -99,19 +99,19 @@ impl RaftParts {
         let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state: found } = files;
         let (node, levels) = (identity.node(), config.info.levels);
         let peer = Peer { name: config.info.name.clone(), addr: config.info.peer.clone() };
-        let mut local = Local::new(identity, peer, config.secret.clone());
+        let mut local = LocalNode::new(identity, peer, config.secret.clone());
         local.levels = levels;
         local.certificates = config.certificates.clone();
         local.runtimes = caller_runtime.map(Runtimes::new).unwrap_or_default();
         let local = Arc::new(local);
-        let machine = Machine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
+        let machine = StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (machine, machine_dropped) = machine?;
         let (replica, health) = (machine.replica(), machine.health());
-        let network = Network::new(local.clone());
+        let network = PeerClientFactory::new(local.clone());
         let settings = Arc::new(consensus::raft_config(config.election)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;
         let leader_contact = LeaderContact::default();
-        let consensus = Consensus::new(raft.clone(), leader_contact.clone(), node, space);
+        let consensus = RaftHandle::new(raft.clone(), leader_contact.clone(), node, space);
         local.set_view(PeerClusterView { replica: replica.clone(), consensus: consensus.clone() });
         raft.run();
         Ok(Self {
@@ -129,7 +129,7 @@ impl RaftParts {
     }
 
     /// Starts all tasks of the node.
-    fn run(self, config: Config, listener: TcpListener, tasks: Tasks, plays: mpsc::Receiver<Play>) -> (Store, Feeds) {
+    fn run(self, config: StoreConfig, listener: TcpListener, tasks: StoreTasks, plays: mpsc::Receiver<Play>) -> (Store, Feeds) {
         let Self {
             local,
             consensus,
@@ -170,7 +170,7 @@ impl RaftParts {
             acked: network.follower_acks(),
             replace_after: config.replace_after,
             expect: (config.expect != usize::MAX).then_some(config.expect as u64),
-            state: ChangeState::default(),
+            state: MembershipChangeState::default(),
         });
         let receiving = Arc::new(RaftConsensus::new(consensus.raft.clone(), leader_contact, snapshot::verify_snapshot));
         let formation = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
@@ -191,7 +191,7 @@ impl RaftParts {
         }
         tasks.spawn(local.secret.clone().watch());
         tasks.spawn(local.identity().marker().track_applied(node, replica.applied(), log.clone()));
-        let retention = Retention {
+        let retention = LogRetention {
             node,
             consensus: consensus.clone(),
             log: log.clone(),
@@ -200,7 +200,7 @@ impl RaftParts {
             snapshot_every: config.snapshot_every,
         };
         tasks.spawn(retention.run());
-        let timers = Timers {
+        let timers = ClusterTimers {
             local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
@@ -217,10 +217,10 @@ impl RaftParts {
         };
         tasks.spawn(timers.run());
 
-        let (bus_feed, bus) = mpsc::channel(BUS_FRAMES_MAX);
-        let (tunnel_feed, tunnels) = mpsc::channel(TUNNELS_MAX);
+        let (bus_feed, bus) = mpsc::channel(QUEUED_BUS_FRAMES_MAX);
+        let (tunnel_feed, tunnels) = mpsc::channel(QUEUED_TUNNELS_MAX);
         let request_handler = Arc::new(OnceLock::new());
-        let responder = Arc::new(Responder {
+        let responder = Arc::new(PeerCallHandler {
             local: local.clone(),
             consensus: consensus.clone(),
             clock: clock.clone(),
@@ -240,7 +240,7 @@ impl RaftParts {
             clock: clock.clone(),
             proposals: proposals.clone(),
             replica: replica.clone(),
-            info: config.info,
+            node_info: config.info,
             started: started_now,
         };
         // `--join` mostly names nodes of this node's own cluster. They are not probed here: if one of them refuses this
@@ -287,7 +287,7 @@ impl RaftParts {
 /// The cluster as this node's connections see it.
 struct PeerClusterView {
     replica: Arc<Replica>,
-    consensus: Consensus,
+    consensus: RaftHandle,
 }
 
 impl ClusterView for PeerClusterView {
@@ -305,7 +305,7 @@ impl ClusterView for PeerClusterView {
 
     /// A removed voter is still needed until a configuration without it is committed.
     fn is_removed(&self, node: NodeId) -> bool {
-        self.replica.read(|state| state.is_removed(node)) && self.consensus.is_committed_out(node)
+        self.replica.read(|state| state.is_removed(node)) && self.consensus.is_outside_committed_config(node)
     }
 
     fn succeeds(&self, cluster: &str) -> Option<bool> {

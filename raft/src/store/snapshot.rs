@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// Timeout of the wait for a snapshot. Writing continues after it.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before the trigger is retried. Raft ignores it while it writes another snapshot, which may be too old.
-const TRIGGER_RETRY_DELAY: Duration = Duration::from_secs(1);
+const SNAPSHOT_TRIGGER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Store {
     /// `Unavailable` if the disk lacks space for a new snapshot, which takes about as much as the newest one and the
@@ -47,11 +47,11 @@ impl Store {
                 Some((point.index()?, path.metadata().ok()?.len()))
             };
             self.check_snapshot_space()?;
-            let (raft, deadline) = (&self.0.consensus.raft, Instant::now() + WRITE_TIMEOUT);
+            let (raft, deadline) = (&self.0.consensus.raft, Instant::now() + SNAPSHOT_WAIT_TIMEOUT);
             let written = async {
                 loop {
                     raft.trigger().snapshot().await.map_err(Error::unavailable)?;
-                    let known = raft.wait(Some(TRIGGER_RETRY_DELAY));
+                    let known = raft.wait(Some(SNAPSHOT_TRIGGER_RETRY_DELAY));
                     let known =
                         known.metrics(|now| now.snapshot.is_some_and(|id| id.index >= wanted), "a newer snapshot");
                     if known.await.is_ok() {

@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 
-use super::{MEMBERS_TIMEOUT, Store};
+use super::{LIST_MEMBERS_TIMEOUT, Store};
 use crate::{
     cluster::{
         batch_sender::BatchSender,
@@ -24,7 +24,7 @@ use crate::{
 /// Delay between two attempts to catch up.
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout of a liveness probe of another voter.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Store {
     /// Runs the node until it stops, and then reports the reason.
@@ -90,14 +90,14 @@ impl Store {
         let known = if known.name.is_empty() { "one without a name".to_owned() } else { known.to_string() };
         let moved = |()| tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}");
         let mut refusals = BTreeSet::new();
-        if let FromLeader::Leader(admitted) = self.0.members.admit(me, peer.clone()).await {
+        if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
             return admitted.map(moved).map_err(Error::refused);
         }
         let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != me).map(|(_, other)| other.addr);
         let addrs: BTreeSet<String> = others.chain(join.iter().cloned()).collect();
         let request = CallRequest::Join { id: me, peer: peer.clone() };
         for addr in addrs {
-            match self.0.peers.call_addr(&addr, &request, MEMBERS_TIMEOUT).await {
+            match self.0.peers.call_addr(&addr, &request, LIST_MEMBERS_TIMEOUT).await {
                 Ok(CallResponse::Join(FromLeader::Leader(admitted))) => {
                     return admitted.map(moved).map_err(Error::refused);
                 }
@@ -127,7 +127,7 @@ impl Store {
     async fn missing_voters(&self) -> Option<String> {
         let (me, voters) = (self.node(), self.0.consensus.voters());
         let probes = voters.iter().filter(|(id, _)| *id != me).map(async |(id, peer)| {
-            let response = self.0.peers.call(*id, &peer.addr, &CallRequest::Probe, PROBE_TIMEOUT).await;
+            let response = self.0.peers.call(*id, &peer.addr, &CallRequest::Probe, VOTER_PROBE_TIMEOUT).await;
             response.err().map(|error| (peer, error))
         });
         let missing: Vec<_> = join_all(probes).await.into_iter().flatten().collect();

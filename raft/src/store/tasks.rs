@@ -3,19 +3,19 @@
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 #[derive(Default)]
-pub(super) struct Tasks {
+pub(super) struct StoreTasks {
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
-impl Tasks {
+impl StoreTasks {
     /// Runs a task until it ends or the store closes. If the store closes, the task is cancelled at its current
     /// `.await`.
     pub fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Runs a task that ends gracefully by itself once [`Tasks::stop_token`] is cancelled.
+    /// Runs a task that ends gracefully by itself once [`StoreTasks::stop_token`] is cancelled.
     pub fn spawn_graceful(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.tracker.spawn(task);
     }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::{
     Error,
-    test_cluster::{Cluster, wait_until},
+    test_cluster::{StoreCluster, wait_until},
 };
 
 #[tokio::test]
 async fn a_store_reports_that_raft_has_stopped_by_itself() {
-    let c = Cluster::with_voters(1, 1).await;
+    let c = StoreCluster::with_voters(1, 1).await;
     let store = c.store(0);
     let running = tokio::time::timeout(Duration::from_millis(100), store.wait_for_fatal()).await;
     assert!(running.is_err(), "nothing has stopped yet: {running:?}");
@@ -22,7 +22,7 @@ async fn a_store_reports_that_raft_has_stopped_by_itself() {
 async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
     use futures_util::FutureExt;
 
-    let c = Cluster::with_voters(1, 1).await;
+    let c = StoreCluster::with_voters(1, 1).await;
     let store = c.store(0);
     let raft = store.0.consensus.raft.clone();
     // The first wait is cancelled, as when a peer closes its connection. The next request then panics inside openraft.
@@ -35,17 +35,17 @@ async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn only_the_checkpoint_thread_has_a_lower_priority() {
-    let _c = Cluster::with_voters(1, 1).await;
+    let _c = StoreCluster::with_voters(1, 1).await;
     // The tests may run under `nice` themselves.
     let own = rustix::process::getpriority_process(None).expect("a process has one");
     // One thread of this process; other tests may be starting theirs.
-    wait_until(|| niceness("checkpoint") == [(own + 5).min(19).to_string()]).await;
-    assert_eq!(niceness("log"), [own.to_string()]);
+    wait_until(|| thread_niceness("checkpoint") == [(own + 5).min(19).to_string()]).await;
+    assert_eq!(thread_niceness("log"), [own.to_string()]);
 }
 
 /// The different priorities of all threads with this name.
 #[cfg(target_os = "linux")]
-fn niceness(name: &str) -> Vec<String> {
+fn thread_niceness(name: &str) -> Vec<String> {
     let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     // A thread that has ended meanwhile has no file.
     let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
@@ -60,7 +60,7 @@ fn niceness(name: &str) -> Vec<String> {
 /// Raft may have ended because of the failure, and the batch sender may have reported that first.
 #[tokio::test]
 async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes() {
-    let c = Cluster::with_voters(1, 1).await;
+    let c = StoreCluster::with_voters(1, 1).await;
     let store = c.store(0);
     store.0.checkpoints.fail("no space");
     store.0.fatal.send_replace(Some(Error::fatal("somebody is gone")));

@@ -2,11 +2,11 @@
 
 use super::text;
 
-const BEGIN_MARKER: &str = "-----BEGIN ";
-const END_MARKER: &str = "-----END ";
-const DASHES: &str = "-----";
+const PEM_BEGIN_MARKER: &str = "-----BEGIN ";
+const PEM_END_MARKER: &str = "-----END ";
+const PEM_DASHES: &str = "-----";
 /// `-----BEGIN` in base 64, as `kubectl get secret -o yaml` shows a key.
-const BASE64_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
+const BASE64_PEM_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
 
 /// Returns all blocks of PEM in a file in their usual form, and nothing else. Returns an empty text if there are none.
 ///
@@ -16,22 +16,22 @@ const BASE64_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
 /// The same as for [`text`]. Text beside the blocks may have any encoding, because programs write names of certificates there.
 pub fn pem(content: &[u8]) -> Result<String, String> {
     let text = match text(content) {
-        Err(_) if contains(content, BEGIN_MARKER.as_bytes()) => String::from_utf8_lossy(content).into_owned(),
+        Err(_) if contains_bytes(content, PEM_BEGIN_MARKER.as_bytes()) => String::from_utf8_lossy(content).into_owned(),
         text => text?,
     };
-    if text.trim_start_matches(['"', '\'']).trim_start().starts_with(BASE64_BEGIN_MARKER) {
+    if text.trim_start_matches(['"', '\'']).trim_start().starts_with(BASE64_PEM_BEGIN_MARKER) {
         return Err("it is PEM in base 64: \"base64 -d FILE > NEW\" decodes it".to_owned());
     }
     let text = text.replace("\\r", "").replace("\\n", "\n").replace("\\/", "/");
     let mut clean = String::new();
     let mut rest = text.as_str();
-    while let Some((mark, at)) = next_marker(rest) {
-        let (label, after) = rest[at + mark.len()..].split_once(DASHES).unwrap_or((&rest[at + mark.len()..], ""));
-        clean.extend([mark, label, DASHES, "\n"]);
+    while let Some((mark, at)) = next_pem_marker(rest) {
+        let (label, after) = rest[at + mark.len()..].split_once(PEM_DASHES).unwrap_or((&rest[at + mark.len()..], ""));
+        clean.extend([mark, label, PEM_DASHES, "\n"]);
         rest = after;
-        if mark == BEGIN_MARKER {
-            let end = next_marker(rest).map_or(rest.len(), |(_, at)| at);
-            append_body(&rest[..end], &mut clean);
+        if mark == PEM_BEGIN_MARKER {
+            let end = next_pem_marker(rest).map_or(rest.len(), |(_, at)| at);
+            append_pem_body(&rest[..end], &mut clean);
             rest = &rest[end..];
         }
     }
@@ -39,12 +39,12 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
 }
 
 /// The first marker in a text, and its position.
-fn next_marker(text: &str) -> Option<(&'static str, usize)> {
-    [BEGIN_MARKER, END_MARKER].into_iter().filter_map(|mark| Some((mark, text.find(mark)?))).min_by_key(|(_, at)| *at)
+fn next_pem_marker(text: &str) -> Option<(&'static str, usize)> {
+    [PEM_BEGIN_MARKER, PEM_END_MARKER].into_iter().filter_map(|mark| Some((mark, text.find(mark)?))).min_by_key(|(_, at)| *at)
 }
 
 /// Appends the lines between two markers. Those of an encrypted key begin with headers, and an empty line after them.
-fn append_body(text: &str, clean: &mut String) {
+fn append_pem_body(text: &str, clean: &mut String) {
     if text.contains(": ") {
         text.trim().lines().for_each(|line| clean.extend([line.trim(), "\n"]));
     } else {
@@ -52,7 +52,7 @@ fn append_body(text: &str, clean: &mut String) {
     }
 }
 
-fn contains(content: &[u8], word: &[u8]) -> bool {
+fn contains_bytes(content: &[u8], word: &[u8]) -> bool {
     content.windows(word.len()).any(|part| part == word)
 }
 
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_the_same_in_each_form() {
+    fn pem_blocks_are_the_same_in_each_form() {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let clean = (made.cert.pem() + &made.signing_key.serialize_pem()).replace('\r', "");
         let written = |text: String| pem(text.as_bytes()).unwrap();
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_blocks_stay_damaged() {
+    fn damaged_pem_blocks_are_not_repaired() {
         for (text, expected) in [
             ("-----BEGIN KEY-----\nAA", "-----BEGIN KEY-----\nAA\n"),
             ("AA\n-----END KEY-----", "-----END KEY-----\n"),

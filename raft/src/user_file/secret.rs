@@ -5,7 +5,7 @@
 pub fn secret_value(text: &str) -> &str {
     let mut value = trim_invisible(text);
     loop {
-        let inner = unquoted(strip_name(strip_comment(value)));
+        let inner = unquoted(strip_variable_name(strip_comment(value)));
         if inner.len() == value.len() {
             return value;
         }
@@ -36,7 +36,7 @@ pub fn unquoted(text: &str) -> &str {
 }
 
 /// Removes a name such as `JWT_SECRET=` or `secret: `. The `=` at the end of base 64 follows no name.
-fn strip_name(text: &str) -> &str {
+fn strip_variable_name(text: &str) -> &str {
     let line = text.strip_prefix("export ").unwrap_or(text);
     let end = line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-' | '.')).unwrap_or(line.len());
     let (name, rest) = line.split_at(end);

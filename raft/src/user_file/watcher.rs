@@ -11,13 +11,13 @@ use tokio::{
 };
 
 /// The content of a file, or the reason why it cannot be [read](super::read).
-pub type Content = Result<Vec<u8>, String>;
+pub type FileContent = Result<Vec<u8>, String>;
 
 /// Files that are reloaded together, and their last contents.
 #[derive(Clone, Default)]
 pub struct FileWatcher {
     files: Vec<PathBuf>,
-    contents: Vec<Content>,
+    contents: Vec<FileContent>,
     interval: Duration,
     /// Name of the files in the log line about a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
@@ -30,7 +30,7 @@ pub struct FileWatcher {
 impl FileWatcher {
     /// Reads the files. The caller loads their [`contents`](Self::contents), so no later change is missed.
     pub fn open(files: Vec<PathBuf>, interval: Duration) -> Self {
-        Self { contents: read_all(&files), files, interval, ..Self::default() }
+        Self { contents: read_all_files(&files), files, interval, ..Self::default() }
     }
 
     /// Makes the watcher also poll at once on SIGHUP. `subject` names the files in the log.
@@ -43,12 +43,12 @@ impl FileWatcher {
     }
 
     /// The contents of the files, in their order.
-    pub fn contents(&self) -> &[Content] {
+    pub fn contents(&self) -> &[FileContent] {
         &self.contents
     }
 
     /// Calls `reload` with the contents of all files whenever one of them changes, and logs its error. Never returns.
-    pub async fn run(mut self, mut reload: impl FnMut(&[Content]) -> Result<(), String>) {
+    pub async fn run(mut self, mut reload: impl FnMut(&[FileContent]) -> Result<(), String>) {
         if self.files.is_empty() {
             return pending().await;
         }
@@ -60,7 +60,7 @@ impl FileWatcher {
             };
             // The files are read on another thread, because a file system may hang.
             let files = self.files.clone();
-            let Ok(contents) = spawn_blocking(move || read_all(&files)).await else { continue };
+            let Ok(contents) = spawn_blocking(move || read_all_files(&files)).await else { continue };
             let is_same = contents == self.contents && self.error.is_none();
             if let Some(subject) = self.sighup_subject.filter(|_| is_signaled && is_same) {
                 tracing::info!("SIGHUP: {subject} is the same as before");
@@ -76,9 +76,9 @@ impl FileWatcher {
     /// Errors are debounced if there are several files: the next poll may find that a key has followed its certificate.
     fn update(
         &mut self,
-        contents: Vec<Content>,
+        contents: Vec<FileContent>,
         is_signaled: bool,
-        reload: impl FnOnce(&[Content]) -> Result<(), String>,
+        reload: impl FnOnce(&[FileContent]) -> Result<(), String>,
     ) -> Option<String> {
         if contents != self.contents {
             self.error = reload(&contents).err();
@@ -99,7 +99,7 @@ impl fmt::Debug for FileWatcher {
     }
 }
 
-fn read_all(files: &[PathBuf]) -> Vec<Content> {
+fn read_all_files(files: &[PathBuf]) -> Vec<FileContent> {
     files.iter().map(|file| super::read(file)).collect()
 }
 
@@ -119,7 +119,7 @@ mod tests {
 
     /// Polls files with these contents. They are valid if they are all "a" or all "b". Returns whether they were reloaded, and the
     /// error for the log.
-    fn poll(watcher: &mut FileWatcher, texts: &[&str], is_signaled: bool) -> (bool, Option<String>) {
+    fn poll_with_contents(watcher: &mut FileWatcher, texts: &[&str], is_signaled: bool) -> (bool, Option<String>) {
         let mut is_reloaded = false;
         let error = watcher.update(texts.iter().map(|text| Ok((*text).into())).collect(), is_signaled, |_| {
             is_reloaded = true;
@@ -129,25 +129,25 @@ mod tests {
         (is_reloaded, error)
     }
 
-    fn watcher_of(files: usize) -> FileWatcher {
+    fn watcher_with_files(files: usize) -> FileWatcher {
         FileWatcher { files: vec![PathBuf::new(); files], contents: vec![Ok("a".into()); files], ..Default::default() }
     }
 
     #[test]
     fn a_file_is_reloaded_when_it_changes_and_each_error_is_logged_once() {
-        let mut watcher = watcher_of(1);
-        let polls = ["a", "x", "x", "b", "b", "x"].map(|text| poll(&mut watcher, &[text], false));
+        let mut watcher = watcher_with_files(1);
+        let polls = ["a", "x", "x", "b", "b", "x"].map(|text| poll_with_contents(&mut watcher, &[text], false));
         let broken = (true, Some("x".to_owned()));
         assert_eq!(polls, [(false, None), broken.clone(), (false, None), (true, None), (false, None), broken]);
     }
 
     #[test]
     fn an_error_of_several_files_is_debounced_except_on_sighup() {
-        let mut watcher = watcher_of(2);
+        let mut watcher = watcher_with_files(2);
         let polls = [["b", "a"], ["b", "b"], ["a", "b"], ["a", "b"], ["a", "b"]];
-        let errors = polls.map(|texts| poll(&mut watcher, &texts, false).1);
+        let errors = polls.map(|texts| poll_with_contents(&mut watcher, &texts, false).1);
         assert_eq!(errors, [None, None, None, Some("ab".to_owned()), None]);
-        assert_eq!(poll(&mut watcher, &["b", "a"], true).1.as_deref(), Some("ba"));
+        assert_eq!(poll_with_contents(&mut watcher, &["b", "a"], true).1.as_deref(), Some("ba"));
     }
 
     #[tokio::test]

@@ -15,11 +15,11 @@ use moim_raft::{
     command::{Command, Position, Reply, Room, User},
 };
 
-use crate::harness::{Cluster, Node, lobby, lobby_texts, ns, publish, sid, wait_until};
+use crate::harness::{StoreCluster, StoreNode, lobby_room, lobby_texts, test_ns, publish_command, test_sid, wait_until};
 
 const MESSAGE_COUNT: usize = 40;
 
-fn user(name: &str) -> User {
+fn test_user(name: &str) -> User {
     User::new(name).unwrap()
 }
 
@@ -28,19 +28,19 @@ fn message_text(n: usize) -> String {
 }
 
 /// Creates two members and a guest in the lobby, a session that is alone in another room, a ban, and messages.
-async fn fill_state(node: &Node) {
+async fn fill_state(node: &StoreNode) {
     let ann = node.open_in_lobby("ann").await;
     node.open_in_lobby("bob").await;
-    let guest = Command::Open { sid: sid("guest"), ns: ns(), user: user("guest-1"), guest: true, pid: [9; 32] };
-    node.call(guest).await;
-    let guest = moim_raft::command::SessionEpoch { sid: sid("guest"), generation: 1 };
-    node.call(Command::Join { by: guest, room: lobby() }).await;
-    node.call(Command::Enter { by: ann.clone(), room: Room::new("alone").unwrap() }).await;
-    node.call(Command::Ban { user: user("eve"), for_ms: None, reason: "spam".to_owned() }).await;
+    let guest = Command::Open { sid: test_sid("guest"), ns: test_ns(), user: test_user("guest-1"), guest: true, pid: [9; 32] };
+    node.execute_with_retry(guest).await;
+    let guest = moim_raft::command::SessionEpoch { sid: test_sid("guest"), generation: 1 };
+    node.execute_with_retry(Command::Join { by: guest, room: lobby_room() }).await;
+    node.execute_with_retry(Command::Enter { by: ann.clone(), room: Room::new("alone").unwrap() }).await;
+    node.execute_with_retry(Command::Ban { user: test_user("eve"), for_ms: None, reason: "spam".to_owned() }).await;
     for n in 0..MESSAGE_COUNT {
-        node.call(Command::Publish {
+        node.execute_with_retry(Command::Publish {
             by: ann.clone(),
-            room: lobby(),
+            room: lobby_room(),
             text: message_text(n),
             mid: Some(format!("mid {n}")),
         })
@@ -48,13 +48,13 @@ async fn fill_state(node: &Node) {
     }
 }
 
-async fn write_backup(node: &Node, file: &Path) {
+async fn write_backup(node: &StoreNode, file: &Path) {
     let taken = node.store.backup("0.1.0").await.unwrap();
     taken.write(fs::File::create(file).unwrap()).unwrap();
 }
 
 /// Restarts node `i` on a folder that is restored from `file`.
-async fn restore_node(c: &mut Cluster, i: usize, file: &Path) {
+async fn restore_node(c: &mut StoreCluster, i: usize, file: &Path) {
     c.stop(i).await;
     fs::remove_dir_all(c.data_dir(i)).unwrap();
     restore(file, &c.data_dir(i), &[]).await.unwrap();
@@ -62,15 +62,15 @@ async fn restore_node(c: &mut Cluster, i: usize, file: &Path) {
     c.wait_started().await;
 }
 
-fn assert_restored_state(node: &Node) {
+fn assert_restored_state(node: &StoreNode) {
     node.store.read(|state| {
         assert_eq!(lobby_texts(state), (0..MESSAGE_COUNT).map(message_text).collect::<Vec<_>>());
-        assert_eq!(state.members(&ns(), &lobby(), None, 9), ["ann", "bob"].map(user));
-        assert_eq!(state.room(&ns(), &lobby()).unwrap().members, 2);
-        assert_eq!(state.rooms_after(&ns(), "", None).count(), 1, "nobody is left in the other room");
-        assert_eq!(state.active_ban(&user("eve")).unwrap().reason, "spam");
+        assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), ["ann", "bob"].map(test_user));
+        assert_eq!(state.room(&test_ns(), &lobby_room()).unwrap().members, 2);
+        assert_eq!(state.rooms_after(&test_ns(), "", None).count(), 1, "nobody is left in the other room");
+        assert_eq!(state.active_ban(&test_user("eve")).unwrap().reason, "spam");
         assert_eq!(state.sessions_after(None).count(), 0);
-        assert!(!state.is_online(&ns(), &user("ann")));
+        assert!(!state.is_online(&test_ns(), &test_user("ann")));
     });
 }
 
@@ -78,12 +78,12 @@ fn assert_restored_state(node: &Node) {
 async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = Cluster::with_voters(1, 1).await;
+    let mut c = StoreCluster::with_voters(1, 1).await;
     wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
     fill_state(c.node(0)).await;
     write_backup(c.node(0), &file).await;
-    let ann = moim_raft::command::SessionEpoch { sid: sid("ann"), generation: 1 };
-    let later = c.node(0).call(publish(&ann, "\"after the backup\"")).await.position;
+    let ann = moim_raft::command::SessionEpoch { sid: test_sid("ann"), generation: 1 };
+    let later = c.node(0).execute_with_retry(publish_command(&ann, "\"after the backup\"")).await.position;
     let old = c.store(0).cluster();
 
     let about = Backup::open(&file).unwrap().about;
@@ -99,11 +99,11 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     // A retry of a message from before the backup is recognised, and new ids are above all ids of the old cluster.
     let ann = c.node(0).open_session("ann2", "ann").await;
     let retry =
-        Command::Publish { by: ann.clone(), room: lobby(), text: message_text(7), mid: Some("mid 7".to_owned()) };
+        Command::Publish { by: ann.clone(), room: lobby_room(), text: message_text(7), mid: Some("mid 7".to_owned()) };
     assert!(
-        matches!(c.node(0).call(retry).await.reply, Reply::Published { position, .. } if position < about.position)
+        matches!(c.node(0).execute_with_retry(retry).await.reply, Reply::Published { position, .. } if position < about.position)
     );
-    let new = c.node(0).call(publish(&ann, "\"new\"")).await.position;
+    let new = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
     c.store(0).read(|state| {
         assert!(
             state.is_skipped_position(later)
@@ -118,7 +118,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         c.add_node(name).await;
     }
     c.wait_started().await;
-    let all: Vec<u64> = c.running().map(|node| node.store.node()).collect();
+    let all: Vec<u64> = c.running_nodes().map(|node| node.store.node()).collect();
     c.stop(0).await;
     c.reopen(0).await;
     c.wait_started().await;
@@ -131,39 +131,39 @@ async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() 
     use moim_raft::command::{DirectMessage, ReadMark, SessionEpoch};
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = Cluster::with_voters(1, 1).await;
+    let mut c = StoreCluster::with_voters(1, 1).await;
     wait_until(|| c.store(0).proposal_level() == moim_raft::level::KNOWN.max).await;
     fill_state(c.node(0)).await;
-    let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: sid(name), generation: 1 });
+    let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: test_sid(name), generation: 1 });
     let (message, talk) = (c.store(0).read(|state| state.position()), Room::new("moim:talk").unwrap());
     let direct = DirectMessage {
-        to: user("ann"),
+        to: test_user("ann"),
         name: Some(talk.clone()),
         text: message_text(0),
         fields: String::new(),
         mid: None,
     };
-    let mark = |name| ReadMark { ns: ns(), user: user(name), room: lobby(), message };
+    let mark = |name| ReadMark { ns: test_ns(), user: test_user(name), room: lobby_room(), message };
     for command in [
-        Command::Edit { by: ann.clone(), room: lobby(), message, text: message_text(99), fields: String::new() },
-        Command::React { by: ann.clone(), room: lobby(), message, emoji: "x".to_owned(), remove: false },
+        Command::Edit { by: ann.clone(), room: lobby_room(), message, text: message_text(99), fields: String::new() },
+        Command::React { by: ann.clone(), room: lobby_room(), message, emoji: "x".to_owned(), remove: false },
         Command::Read(vec![mark("bob"), mark("guest-1")]),
         Command::Direct { by: guest.clone(), message: Box::new(direct) },
-        Command::Block { by: guest, user: user("bob"), remove: false },
-        Command::Block { by: ann, user: user("eve"), remove: false },
+        Command::Block { by: guest, user: test_user("bob"), remove: false },
+        Command::Block { by: ann, user: test_user("eve"), remove: false },
     ] {
-        assert!(!matches!(c.node(0).call(command).await.reply, Reply::Refused(_)));
+        assert!(!matches!(c.node(0).execute_with_retry(command).await.reply, Reply::Refused(_)));
     }
     write_backup(c.node(0), &file).await;
     restore_node(&mut c, 0, &file).await;
     c.store(0).read(|state| {
-        let changed = state.message(&ns(), &lobby(), message).unwrap();
+        let changed = state.message(&test_ns(), &lobby_room(), message).unwrap();
         assert_eq!(changed.what.message().unwrap().text, message_text(99));
-        assert_eq!(state.reactions(&ns(), &lobby(), &changed, Some(&user("ann"))).mine.unwrap(), ["x"]);
-        assert_eq!(["bob", "guest-1"].map(|name| state.read_mark(&ns(), &user(name), &lobby())), [Some(message), None]);
-        assert_eq!(["ann", "guest-1"].map(|name| state.rooms_of_user(&ns(), &user(name)).len()), [2, 0]);
-        assert_eq!(["ann", "guest-1"].map(|name| state.blocked_users(&ns(), &user(name)).len()), [1, 0]);
-        assert_eq!(state.members(&ns(), &talk, None, 9), [user("ann")]);
+        assert_eq!(state.reactions(&test_ns(), &lobby_room(), &changed, Some(&test_user("ann"))).mine.unwrap(), ["x"]);
+        assert_eq!(["bob", "guest-1"].map(|name| state.read_mark(&test_ns(), &test_user(name), &lobby_room())), [Some(message), None]);
+        assert_eq!(["ann", "guest-1"].map(|name| state.rooms_of_user(&test_ns(), &test_user(name)).len()), [2, 0]);
+        assert_eq!(["ann", "guest-1"].map(|name| state.blocked_users(&test_ns(), &test_user(name)).len()), [1, 0]);
+        assert_eq!(state.members(&test_ns(), &talk, None, 9), [test_user("ann")]);
     });
 }
 
@@ -211,7 +211,7 @@ async fn a_restore_into_a_non_empty_folder_is_refused() {
     };
     fs::write(temp.path().join("letter"), "dear").unwrap();
     assert!(refused(temp.path()).await.contains("is not empty: it holds letter"));
-    let mut c = Cluster::with_voters(1, 1).await;
+    let mut c = StoreCluster::with_voters(1, 1).await;
     assert!(refused(&c.data_dir(0)).await.contains("is not empty: it holds the data of a node"));
     let before = c.store(0).cluster();
     c.stop(0).await;
@@ -227,7 +227,7 @@ async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
         Err(Error::Refused(why)) if !data.exists() => why,
         other => panic!("must be refused: {other:?}"),
     };
-    let mut c = Cluster::with_voters(1, 1).await;
+    let mut c = StoreCluster::with_voters(1, 1).await;
     restore_node(&mut c, 0, &golden_path()).await;
     assert!(refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"), "it was restored before");
     // The kernel accepts connections to this listener, and nothing reads them.
@@ -242,9 +242,9 @@ async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
 async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its_restore() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("ann").await;
-    c.node(0).call(publish(&by, "\"hello\"")).await;
+    c.node(0).execute_with_retry(publish_command(&by, "\"hello\"")).await;
     c.stop(1).await;
     c.stop(2).await;
     wait_until(|| c.store(0).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
@@ -272,7 +272,7 @@ fn golden_path() -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_the_first_format_is_restored() {
-    let mut c = Cluster::with_voters(1, 1).await;
+    let mut c = StoreCluster::with_voters(1, 1).await;
     if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
         wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
         fill_state(c.node(0)).await;

@@ -14,13 +14,13 @@ use moim_raft::{
 };
 
 use crate::{
-    harness::{Cluster, ENTRIES_PER_SNAPSHOT, WAIT_TIMEOUT, publish, wait_until},
+    harness::{StoreCluster, ENTRIES_PER_SNAPSHOT, WAIT_TIMEOUT, publish_command, wait_until},
     mount::Mount,
 };
 
 /// Enough space for an empty checkpoint and little more.
 const DISK_SIZE: &str = "1m";
-const PAIR_COUNT: u64 = 2000;
+const KV_PAIR_COUNT: u64 = 2000;
 
 /// Bytes that do not compress.
 fn random_bytes(seed: u64) -> Vec<u8> {
@@ -34,7 +34,7 @@ fn random_bytes(seed: u64) -> Vec<u8> {
 /// A state with many pairs that no checkpoint contains, and their point.
 fn filled_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
     let (checkpoints, LoadedState { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
-    (0..PAIR_COUNT).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(n).into()));
+    (0..KV_PAIR_COUNT).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(n).into()));
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
     let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
     (checkpoints, kv, point)
@@ -121,7 +121,7 @@ async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_spa
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let by = c.node(0).open_in_lobby("client").await;
     c.stop(0).await;
     let snapshots = c.data_dir(0).join("snapshots");
@@ -132,7 +132,7 @@ async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
     c.reopen(0).await;
     c.wait_started().await;
     for n in 0..ENTRIES_PER_SNAPSHOT * 3 {
-        c.node(0).call(publish(&by, format!("{n} {}", "x".repeat(1000)))).await;
+        c.node(0).execute_with_retry(publish_command(&by, format!("{n} {}", "x".repeat(1000)))).await;
     }
     assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "one was begun");
     disk.resize("128m");

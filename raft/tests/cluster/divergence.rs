@@ -5,11 +5,11 @@ use std::{cell::Cell, collections::BTreeSet, fs, path::Path, pin::pin, time::Dur
 
 use bytes::Bytes;
 use moim_raft::{
-    Change, NodeId, Store, codec,
-    codec::Kind,
+    MembershipChange, NodeId, Store, codec,
+    codec::EnvelopeKind,
     command::{Batch, Command},
-    disk::log::{Log, Options},
-    raft::{Entry, Payload},
+    disk::log::{Log, WalOptions},
+    raft::{LogEntry, BatchPayload},
 };
 use openraft::{
     EntryPayload,
@@ -17,14 +17,14 @@ use openraft::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Cluster, WAIT_TIMEOUT, lobby, publish, wait_until};
+use crate::harness::{StoreCluster, WAIT_TIMEOUT, lobby_room, publish_command, wait_until};
 
 /// There are four nodes with three voters. The learner is there to replace a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
-    let mut c = Cluster::with_lease(4, 3).await;
+    let mut c = StoreCluster::with_lease(4, 3).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(publish(&by, "true")).await;
+    c.node(0).execute_with_retry(publish_command(&by, "true")).await;
     c.assert_converged().await;
     let leader = c.leader().await;
     let voters = c.store(leader).status().voters;
@@ -40,7 +40,7 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
 
     wait_until(|| {
-        c.running().all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
+        c.running_nodes().all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
     })
     .await;
 
@@ -59,18 +59,18 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     assert_eq!(c.leader().await, second);
     c.store(second).transfer_leadership_to(ring[2]).await;
     assert_eq!(c.leader().await, first);
-    let replace = Change::Replace { old: ring[2], new: c.store(learner).node() };
+    let replace = MembershipChange::Replace { old: ring[2], new: c.store(learner).node() };
     let led = leaders_during_change(&c, &c.store(second), &replace).await;
     assert_eq!(led, BTreeSet::from([ring[2], ring[1]]), "{id} has the other state");
 
     // Nodes that do not respond are left out of the comparison.
     c.stop(first).await;
     c.stop(diverged).await;
-    wait_until(|| c.running().all(|node| node.store.status().diverged.is_none())).await;
+    wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
 }
 
 /// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
-async fn leaders_during_change(c: &Cluster, by: &Store, change: &Change) -> BTreeSet<NodeId> {
+async fn leaders_during_change(c: &StoreCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
     let (mut led, text) = (BTreeSet::new(), Cell::new(None));
     let changed = async {
         while let Err(why) = by.change_members(change).await {
@@ -80,7 +80,7 @@ async fn leaders_during_change(c: &Cluster, by: &Store, change: &Change) -> BTre
     };
     let mut changed = pin!(timeout(WAIT_TIMEOUT, changed));
     loop {
-        led.extend(c.running().filter_map(|node| node.store.status().leader));
+        led.extend(c.running_nodes().filter_map(|node| node.store.status().leader));
         if let Ok(done) = timeout(Duration::from_millis(5), &mut changed).await {
             assert!(done.is_ok(), "{:?}", text.take());
             return led;
@@ -90,7 +90,7 @@ async fn leaders_during_change(c: &Cluster, by: &Store, change: &Change) -> BTre
 
 /// Replaces a text in one of the log's messages by another of the same length.
 async fn forge_message(dir: &Path, text: &str, other: &str) {
-    let mut log = Log::open(dir, Options::default()).unwrap();
+    let mut log = Log::open(dir, WalOptions::default()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();
     let at =
         entries.iter().position(|entry| message_texts(entry).contains(&text.to_owned())).expect("it is in the log");
@@ -98,24 +98,24 @@ async fn forge_message(dir: &Path, text: &str, other: &str) {
     let mut batch = decode_batch(&rest[0]).unwrap();
     for command in &mut batch.commands {
         if let Command::Publish { room, text, .. } = command {
-            assert_eq!(*room, lobby());
+            assert_eq!(*room, lobby_room());
             *text = other.to_owned();
         }
     }
-    rest[0].payload = EntryPayload::Normal(Payload(Bytes::from(codec::encode(Kind::Batch, &batch).unwrap())));
+    rest[0].payload = EntryPayload::Normal(BatchPayload(Bytes::from(codec::encode(EnvelopeKind::Batch, &batch).unwrap())));
     log.truncate_after(Some(entries[at - 1].log_id)).await.unwrap();
     log.append(rest, IOFlushed::noop()).await.unwrap();
     log.close().await.unwrap();
 }
 
-fn decode_batch(entry: &Entry) -> Option<Batch> {
+fn decode_batch(entry: &LogEntry) -> Option<Batch> {
     match &entry.payload {
-        EntryPayload::Normal(Payload(bytes)) => Some(codec::decode(Kind::Batch, bytes).unwrap()),
+        EntryPayload::Normal(BatchPayload(bytes)) => Some(codec::decode(EnvelopeKind::Batch, bytes).unwrap()),
         _ => None,
     }
 }
 
-fn message_texts(entry: &Entry) -> Vec<String> {
+fn message_texts(entry: &LogEntry) -> Vec<String> {
     let commands = decode_batch(entry).map(|batch| batch.commands).unwrap_or_default();
     let text = |command| match command {
         Command::Publish { text, .. } => Some(text),

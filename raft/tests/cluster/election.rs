@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::fault_proxy::LinkMode;
-use crate::harness::{Cluster, publish, wait_until};
+use crate::harness::{StoreCluster, publish_command, wait_until};
 use crate::linked_cluster::linked_cluster;
 
 /// A time that is longer than the lease of a leader in these clusters.
@@ -22,7 +22,7 @@ async fn nodes_with_high_latency_keep_their_leader_while_idle() {
     let term = c.store(0).status().term;
     for text in ["one", "two"] {
         sleep(LONGER_THAN_LEASE).await;
-        c.node(0).call(publish(&by, text)).await;
+        c.node(0).execute_with_retry(publish_command(&by, text)).await;
     }
     assert_eq!(c.store(0).status().term, term, "nobody stood for election");
     c.assert_converged().await;
@@ -40,7 +40,7 @@ async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
     assert_eq!(c.leader().await, leader);
     links.set_both(leader, one, LinkMode::Hold);
     links.set_both(leader, two, LinkMode::Hold);
-    c.node(one).call(publish(&by, "without the old leader")).await;
+    c.node(one).execute_with_retry(publish_command(&by, "without the old leader")).await;
     c.node(reachable).open_session("two", "two").await;
     links.heal();
     c.assert_converged().await;
@@ -48,7 +48,7 @@ async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.restart_with_endless_lease().await;
     let follower = (leader + 1) % 3;
     let by = c.node(follower).open_in_lobby("one").await;
@@ -56,7 +56,7 @@ async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
     c.assert_converged().await;
     let term = c.store(follower).status().term;
     c.stop(leader).await;
-    c.node(follower).call(publish(&by, "under a new leader")).await;
+    c.node(follower).execute_with_retry(publish_command(&by, "under a new leader")).await;
     assert_eq!(c.store(follower).status().term, term + 1);
     c.assert_converged().await;
 }
@@ -73,5 +73,5 @@ async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
     c.node(other).write_entries(&by, 30).await;
     links.heal();
     c.assert_converged().await;
-    assert!(c.running().all(|node| node.store.status().term == term), "nobody stood for election");
+    assert!(c.running_nodes().all(|node| node.store.status().term == term), "nobody stood for election");
 }

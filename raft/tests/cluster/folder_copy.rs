@@ -5,10 +5,10 @@ use std::{fs, path::Path};
 use moim_raft::command::SessionEpoch;
 use tokio::{net::TcpListener, time::timeout};
 
-use crate::harness::{Cluster, Node, WAIT_TIMEOUT, ports, publish, wait_until};
+use crate::harness::{StoreCluster, StoreNode, WAIT_TIMEOUT, ports, publish_command, wait_until};
 
 /// Index of the copy among the nodes. The third node is the original.
-const COPY_INDEX: usize = 3;
+const COPIED_NODE_INDEX: usize = 3;
 
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
@@ -22,38 +22,38 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Creates a cluster of three. Its last node is stopped, and has a copy with the same name.
-async fn cluster_with_copy() -> (Cluster, SessionEpoch) {
-    let mut c = Cluster::new(3).await;
+async fn cluster_with_copy() -> (StoreCluster, SessionEpoch) {
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(publish(&by, "before")).await;
+    c.node(0).execute_with_retry(publish_command(&by, "before")).await;
     c.assert_converged().await;
     c.stop(2).await;
     c.names.push(c.names[2].clone());
     c.levels.push(c.levels[2]);
-    copy_dir(&c.data_dir(2), &c.data_dir(COPY_INDEX));
+    copy_dir(&c.data_dir(2), &c.data_dir(COPIED_NODE_INDEX));
     (c, by)
 }
 
 /// Creates a cluster in which the original runs again, and has data that its copy lacks.
-async fn cluster_with_stale_copy() -> Cluster {
+async fn cluster_with_stale_copy() -> StoreCluster {
     let (mut c, by) = cluster_with_copy().await;
     c.reopen(2).await;
     c.wait_started().await;
-    c.node(1).call(publish(&by, "after")).await;
+    c.node(1).execute_with_retry(publish_command(&by, "after")).await;
     c.assert_converged().await;
     c
 }
 
 /// Starts the copy. It advertises `addr`, or else the address at which it listens.
-async fn start_copy(c: &mut Cluster, addr: Option<String>) -> Node {
+async fn start_copy(c: &mut StoreCluster, addr: Option<String>) -> StoreNode {
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let listens = listener.local_addr().unwrap().to_string();
     c.addrs.push(addr.unwrap_or_else(|| listens.clone()));
     c.listen_addrs.push(listens);
-    c.try_open(COPY_INDEX, listener).await.expect("it searches for its cluster")
+    c.try_open(COPIED_NODE_INDEX, listener).await.expect("it searches for its cluster")
 }
 
-fn is_refused_as_copy(node: &Node) -> bool {
+fn is_refused_as_copy(node: &StoreNode) -> bool {
     let refused = node.store.status().refused;
     refused.is_some_and(|why| why.contains("runs at") && why.contains("copy of its data folder"))
 }
@@ -69,12 +69,12 @@ async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
         c.stop(away).await;
         // Two of three nodes are left and need each other. The vote of the copy would count as much as the original's.
         let by = c.node(2).open_in_lobby(&format!("client{away}")).await;
-        c.node(1 - away).call(publish(&by, format!("without {away}"))).await;
+        c.node(1 - away).execute_with_retry(publish_command(&by, format!("without {away}"))).await;
         c.reopen(away).await;
         c.wait_started().await;
     }
     assert!(!*copy.store.started().borrow() && is_refused_as_copy(&copy), "{:?}", copy.store.status());
-    for node in c.running() {
+    for node in c.running_nodes() {
         let peers = node.store.status().peers;
         assert!(peers.iter().any(|(id, peer)| *id == original && peer.addr == addr), "{peers:?}");
         wait_until(|| node.lobby_texts() == ["before", "after", "without 0", "without 1"]).await;
@@ -104,7 +104,7 @@ async fn the_original_is_refused_once_its_copy_has_become_the_node() {
     c.nodes.push(Some(copy));
     c.reopen(2).await;
     wait_until(|| is_refused_as_copy(c.node(2))).await;
-    c.node(COPY_INDEX).call(publish(&by, "after")).await;
+    c.node(COPIED_NODE_INDEX).execute_with_retry(publish_command(&by, "after")).await;
     c.stop(2).await;
     c.assert_converged().await;
 }

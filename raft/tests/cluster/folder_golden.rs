@@ -9,7 +9,7 @@ use std::{
 };
 
 use moim_raft::{
-    Config, Secret, Store,
+    StoreConfig, Secret, Store,
     command::{Command, Limits, NodeInfo, Reply, User},
     level::KNOWN,
 };
@@ -18,15 +18,15 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use crate::harness::{Node, WAIT_TIMEOUT, lobby, ns, ports, publish, wait_until};
+use crate::harness::{StoreNode, WAIT_TIMEOUT, lobby_room, test_ns, ports, publish_command, wait_until};
 
 /// Number of messages, each in its own entry: enough that the log is purged behind a snapshot.
 const MESSAGE_COUNT: usize = 40;
 
-async fn open_node(data: &Path) -> Node {
+async fn open_node(data: &Path) -> StoreNode {
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let info = NodeInfo { name: "n1".to_owned(), peer: "127.0.0.1:3200".to_owned(), ..NodeInfo::default() };
-    let config = Config {
+    let config = StoreConfig {
         data: data.to_owned(),
         info,
         join: Vec::new(),
@@ -44,7 +44,7 @@ async fn open_node(data: &Path) -> Node {
         disk: Default::default(),
     };
     let (store, feeds) = Store::open(config, listener).await.expect("the folder opens");
-    let node = Node::new(store, feeds);
+    let node = StoreNode::new(store, feeds);
     let mut started = node.store.started();
     timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
     node
@@ -73,13 +73,13 @@ async fn the_data_folder_of_the_first_version_opens_with_its_contents() {
     assert_eq!(format!("{:032x}", found.1), hash);
     assert_eq!(node.lobby_texts(), (0..MESSAGE_COUNT).map(message_text).collect::<Vec<_>>());
     node.store.read(|state| {
-        assert_eq!(state.members(&ns(), &lobby(), None, 9), [User::new("bob").unwrap()]);
+        assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), [User::new("bob").unwrap()]);
         assert!(state.level() >= Some(1));
     });
     // The node does not only read the folder. It also continues from there, like any node of this version.
     wait_until(|| node.store.status().level == Some(KNOWN.max)).await;
     let by = node.open_in_lobby("carol").await;
-    node.call(publish(&by, "\"after\"")).await;
+    node.execute_with_retry(publish_command(&by, "\"after\"")).await;
     node.store.close().await.unwrap();
 }
 
@@ -90,12 +90,12 @@ async fn write_golden() {
     let (ann, bob) = (node.open_in_lobby("ann").await, node.open_in_lobby("bob").await);
     for n in 0..MESSAGE_COUNT {
         let mid = Some(format!("mid {n}"));
-        let publish = Command::Publish { by: ann.clone(), room: lobby(), text: message_text(n), mid };
-        assert!(matches!(node.call(publish).await.reply, Reply::Published { .. }));
+        let publish = Command::Publish { by: ann.clone(), room: lobby_room(), text: message_text(n), mid };
+        assert!(matches!(node.execute_with_retry(publish).await.reply, Reply::Published { .. }));
     }
-    node.call(Command::Enter { by: bob.clone(), room: lobby() }).await;
-    node.call(Command::Leave { by: ann.clone(), room: lobby() }).await;
-    node.call(Command::Lost(vec![ann])).await;
+    node.execute_with_retry(Command::Enter { by: bob.clone(), room: lobby_room() }).await;
+    node.execute_with_retry(Command::Leave { by: ann.clone(), room: lobby_room() }).await;
+    node.execute_with_retry(Command::Lost(vec![ann])).await;
     let snapshots = || fs::read_dir(data.join("snapshots")).unwrap().count();
     wait_until(|| snapshots() > 0).await;
     node.store.close().await.unwrap();

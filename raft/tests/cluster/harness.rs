@@ -18,7 +18,7 @@ use std::{
 };
 
 use moim_raft::{
-    Config, Feeds, Play, Result, Secret, Store,
+    StoreConfig, Feeds, Play, Result, Secret, Store,
     command::{Command, Limits, Namespace, NodeInfo, Reply, Room, SessionEpoch, Sid, User},
     level::{KNOWN, Levels},
     state::AppliedCommand,
@@ -45,16 +45,16 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// steps takes on a busy machine.
 const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// `node.replace-after` of these clusters: longer than a restart.
-pub const REPLACE_DELAY: Duration = Duration::from_secs(6);
+pub const NODE_REPLACE_DELAY: Duration = Duration::from_secs(6);
 
-pub struct Cluster {
+pub struct StoreCluster {
     dir: TempDir,
     /// Addresses at which the nodes listen.
     pub listen_addrs: Vec<String>,
     /// Addresses that the nodes advertise.
     pub addrs: Vec<String>,
     pub expected_voters: usize,
-    pub nodes: Vec<Option<Node>>,
+    pub nodes: Vec<Option<StoreNode>>,
     /// Name of each node, used from its next start on.
     pub names: Vec<String>,
     /// Levels that the program of each node knows, used from its next start on.
@@ -65,7 +65,7 @@ pub struct Cluster {
     election_timeout: Duration,
 }
 
-pub struct Node {
+pub struct StoreNode {
     pub store: Store,
     pub played: Arc<Mutex<Vec<AppliedCommand>>>,
     /// True while the player reads its feed.
@@ -75,7 +75,7 @@ pub struct Node {
     player: JoinHandle<()>,
 }
 
-impl Cluster {
+impl StoreCluster {
     pub async fn new(size: usize) -> Self {
         Self::with_voters(size, size).await
     }
@@ -85,7 +85,7 @@ impl Cluster {
         Self::with_levels(KNOWN, size, expect).await
     }
 
-    /// Like [`Cluster::with_voters`], but the leader stays in office, and may change the configuration, for
+    /// Like [`StoreCluster::with_voters`], but the leader stays in office, and may change the configuration, for
     /// [`LONG_ELECTION_TIMEOUT`] after its last contact with a quorum.
     pub async fn with_lease(size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
@@ -108,7 +108,7 @@ impl Cluster {
         leader
     }
 
-    /// Like [`Cluster::with_voters`], with programs that know these levels.
+    /// Like [`StoreCluster::with_voters`], with programs that know these levels.
     pub async fn with_levels(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, levels, ELECTION_TIMEOUT).await
@@ -132,7 +132,7 @@ impl Cluster {
         let names = (0..addrs.len()).map(|i| format!("n{i}")).collect();
         let levels = vec![levels; addrs.len()];
         let limits = Limits::default();
-        let (nodes, replace_after) = (Vec::new(), REPLACE_DELAY);
+        let (nodes, replace_after) = (Vec::new(), NODE_REPLACE_DELAY);
         let mut cluster = Self {
             dir,
             listen_addrs: listens,
@@ -157,14 +157,14 @@ impl Cluster {
         self.dir.path().join(format!("node-{i}"))
     }
 
-    async fn open(&self, i: usize, listener: TcpListener) -> Node {
+    async fn open(&self, i: usize, listener: TcpListener) -> StoreNode {
         self.try_open(i, listener).await.expect("the store opens")
     }
 
-    pub async fn try_open(&self, i: usize, listener: TcpListener) -> Result<Node> {
+    pub async fn try_open(&self, i: usize, listener: TcpListener) -> Result<StoreNode> {
         let (name, peer, levels) = (self.names[i].clone(), self.addrs[i].clone(), self.levels[i]);
         let info = NodeInfo { name, peer, levels, ..NodeInfo::default() };
-        let config = Config {
+        let config = StoreConfig {
             data: self.data_dir(i),
             info,
             join: self.addrs.clone(),
@@ -185,10 +185,10 @@ impl Cluster {
         };
         // Boxed, because without optimisation the frame of each caller would contain the future again, and the stack of a
         // test has 2 MiB.
-        Box::pin(Store::open(config, listener)).await.map(|(store, feeds)| Node::new(store, feeds))
+        Box::pin(Store::open(config, listener)).await.map(|(store, feeds)| StoreNode::new(store, feeds))
     }
 
-    pub fn node(&self, i: usize) -> &Node {
+    pub fn node(&self, i: usize) -> &StoreNode {
         self.nodes[i].as_ref().expect("it runs")
     }
 
@@ -196,12 +196,12 @@ impl Cluster {
         self.node(i).store.clone()
     }
 
-    pub fn running(&self) -> impl Iterator<Item = &Node> {
+    pub fn running_nodes(&self) -> impl Iterator<Item = &StoreNode> {
         self.nodes.iter().flatten()
     }
 
     pub async fn wait_started(&self) {
-        for node in self.running() {
+        for node in self.running_nodes() {
             let mut started = node.store.started();
             let done = timeout(WAIT_TIMEOUT, started.wait_for(|started| *started)).await;
             assert!(done.is_ok(), "{:?}", node.store.status());
@@ -256,7 +256,7 @@ impl Cluster {
     /// Waits until every running node sees exactly these voters.
     pub async fn wait_for_voters(&self, wanted: impl IntoIterator<Item = u64>) {
         let wanted = wanted.into_iter().collect();
-        for node in self.running() {
+        for node in self.running_nodes() {
             let seen = async {
                 while node.store.status().voters != wanted {
                     sleep(Duration::from_millis(10)).await;
@@ -281,7 +281,7 @@ impl Cluster {
     pub async fn leader(&self) -> usize {
         let found = async {
             loop {
-                let leads = |node: &Option<Node>| {
+                let leads = |node: &Option<StoreNode>| {
                     node.as_ref().is_some_and(|node| node.store.status().leader == Some(node.store.node()))
                 };
                 if let Some(i) = self.nodes.iter().position(leads) {
@@ -296,9 +296,9 @@ impl Cluster {
     /// Waits until all nodes have reached the highest applied index among them, and compares their hashes at that
     /// index.
     pub async fn assert_converged(&self) {
-        let index = self.running().map(|node| node.store.status().applied).max().unwrap();
+        let index = self.running_nodes().map(|node| node.store.status().applied).max().unwrap();
         let mut hashes = Vec::new();
-        for node in self.running() {
+        for node in self.running_nodes() {
             wait_until(|| node.store.status().applied >= index).await;
             hashes.push(node.store.hash_at(Some(index)).expect("it is a recent one"));
         }
@@ -306,7 +306,7 @@ impl Cluster {
     }
 }
 
-impl Node {
+impl StoreNode {
     pub fn new(store: Store, mut feeds: Feeds) -> Self {
         let played = Arc::new(Mutex::new(Vec::new()));
         let (playing, mut may_play) = watch::channel(true);
@@ -341,25 +341,25 @@ impl Node {
 
     pub async fn open_session(&self, name: &str, user: &str) -> SessionEpoch {
         let user = User::new(user).unwrap();
-        let command = Command::Open { sid: sid(name), ns: ns(), user, guest: false, pid: pid(name) };
-        let done = self.call(command).await;
+        let command = Command::Open { sid: test_sid(name), ns: test_ns(), user, guest: false, pid: test_pid(name) };
+        let done = self.execute_with_retry(command).await;
         assert!(matches!(done.reply, Reply::Seated { .. }), "{done:?}");
-        SessionEpoch { sid: sid(name), generation: 1 }
+        SessionEpoch { sid: test_sid(name), generation: 1 }
     }
 
     /// The command that resumes a session which was opened here under that name, for the user with the same name.
     pub fn resume_command(&self, read: &SessionEpoch, name: &str) -> Command {
-        Command::Resume { read: read.clone(), ns: ns(), user: User::new(name).unwrap(), pid: pid(name) }
+        Command::Resume { read: read.clone(), ns: test_ns(), user: User::new(name).unwrap(), pid: test_pid(name) }
     }
 
     pub async fn open_in_lobby(&self, name: &str) -> SessionEpoch {
         let by = self.open_session(name, name).await;
-        self.call(Command::Join { by: by.clone(), room: lobby() }).await;
+        self.execute_with_retry(Command::Join { by: by.clone(), room: lobby_room() }).await;
         by
     }
 
     /// Proposes a command until it is accepted.
-    pub async fn call(&self, command: Command) -> AppliedCommand {
+    pub async fn execute_with_retry(&self, command: Command) -> AppliedCommand {
         let called = async {
             loop {
                 match self.store.execute(command.clone()).await {
@@ -374,7 +374,7 @@ impl Node {
     /// Writes `count` entries. Each message is proposed when the last one was applied, so that each is an entry of its own.
     pub async fn write_entries(&self, by: &SessionEpoch, count: u64) {
         for n in 0..count {
-            self.call(publish(by, format!("{n} {}", "x".repeat(1000)))).await;
+            self.execute_with_retry(publish_command(by, format!("{n} {}", "x".repeat(1000)))).await;
         }
     }
 
@@ -384,7 +384,7 @@ impl Node {
 }
 
 pub fn lobby_texts(state: &moim_raft::state::State) -> Vec<String> {
-    let (entries, _) = state.history(&ns(), &lobby(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
+    let (entries, _) = state.history(&test_ns(), &lobby_room(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
     let text = |entry: moim_raft::command::RoomEntry| match entry.what {
         moim_raft::command::EntryBody::Message { text, .. } => Some(text),
         _ => None,
@@ -412,24 +412,24 @@ pub fn wait_until(what: impl Fn() -> bool) -> impl Future<Output = ()> {
     async move { assert!(timeout(WAIT_TIMEOUT, seen).await.is_ok(), "{caller} waited for too long") }
 }
 
-pub fn publish(by: &SessionEpoch, text: impl Into<String>) -> Command {
-    Command::Publish { by: by.clone(), room: lobby(), text: text.into(), mid: None }
+pub fn publish_command(by: &SessionEpoch, text: impl Into<String>) -> Command {
+    Command::Publish { by: by.clone(), room: lobby_room(), text: text.into(), mid: None }
 }
 
-pub fn ns() -> Namespace {
+pub fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
 }
 
-pub fn lobby() -> Room {
+pub fn lobby_room() -> Room {
     Room::new("lobby").unwrap()
 }
 
-fn pid(name: &str) -> [u8; 32] {
+fn test_pid(name: &str) -> [u8; 32] {
     let mut pid = [0; 32];
     pid[..name.len()].copy_from_slice(name.as_bytes());
     pid
 }
 
-pub fn sid(name: &str) -> Sid {
+pub fn test_sid(name: &str) -> Sid {
     Sid::parse(&format!("{name:_>20}")).unwrap()
 }

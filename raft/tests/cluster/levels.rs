@@ -4,26 +4,26 @@
 use bytes::Bytes;
 use moim_raft::{
     Error, codec,
-    codec::Kind,
+    codec::EnvelopeKind,
     command::{Command, Limits},
-    disk::log::{Log, Options},
+    disk::log::{Log, WalOptions},
     level::{KNOWN, Level, Levels},
     wire::{WireEntry, WireLogId, WirePayload},
 };
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use tokio::{net::TcpListener, time::timeout};
 
-use crate::harness::{Cluster, Node, WAIT_TIMEOUT, lobby, ports, publish, wait_until};
+use crate::harness::{StoreCluster, StoreNode, WAIT_TIMEOUT, lobby_room, ports, publish_command, wait_until};
 
 const FIRST_LEVELS: Levels = Levels { min: 1, max: 1 };
 const OLD_LEVELS: Levels = KNOWN;
 const NEW_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
 
-fn level(node: &Node) -> Option<Level> {
+fn cluster_level(node: &StoreNode) -> Option<Level> {
     node.store.status().level
 }
 
-async fn restart_with_levels(c: &mut Cluster, i: usize, levels: Levels) {
+async fn restart_with_levels(c: &mut StoreCluster, i: usize, levels: Levels) {
     c.stop(i).await;
     c.levels[i] = levels;
     c.reopen(i).await;
@@ -32,29 +32,29 @@ async fn restart_with_levels(c: &mut Cluster, i: usize, levels: Levels) {
 
 /// Waits until the leader has compared the levels and its decision has been applied. The limits serve as a probe: each
 /// check of the leader first restores its configured limits, if the cluster has others.
-async fn wait_for_level_check(c: &Cluster) {
-    let node = c.running().next().expect("a node that runs");
+async fn wait_for_level_check(c: &StoreCluster) {
+    let node = c.running_nodes().next().expect("a node that runs");
     let ours = node.store.read(|state| state.limits().clone());
     for _ in 0..2 {
         let others = Limits { history_size: ours.history_size + 1, ..ours.clone() };
-        node.call(Command::SetLimits(others)).await;
+        node.execute_with_retry(Command::SetLimits(others)).await;
         wait_until(|| node.store.read(|state| *state.limits() == ours)).await;
     }
 }
 
-async fn wait_for_level(c: &Cluster, wanted: Level) {
-    wait_until(|| c.running().all(|node| level(node) == Some(wanted))).await;
+async fn wait_for_level(c: &StoreCluster, wanted: Level) {
+    wait_until(|| c.running_nodes().all(|node| cluster_level(node) == Some(wanted))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of_it() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     wait_for_level(&c, OLD_LEVELS.max).await;
     for i in 0..2 {
         restart_with_levels(&mut c, i, NEW_LEVELS).await;
         wait_for_level_check(&c).await;
         assert!(
-            c.running().all(|node| level(node) == Some(OLD_LEVELS.max)),
+            c.running_nodes().all(|node| cluster_level(node) == Some(OLD_LEVELS.max)),
             "one node does not know the next level yet"
         );
     }
@@ -64,7 +64,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     restart_with_levels(&mut c, 2, NEW_LEVELS).await;
     wait_for_level(&c, NEW_LEVELS.max).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(1).call(publish(&by, "after")).await;
+    c.node(1).execute_with_retry(publish_command(&by, "after")).await;
     c.assert_converged().await;
 
     // Now no node can go back. The old version refuses its own folder.
@@ -82,7 +82,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.names.push("n3".to_owned());
     let late = c.try_open(3, listener).await.expect("it searches for its cluster");
     wait_until(|| late.store.status().waiting.contains("at level 7, but n3 knows levels 1 to 6 only")).await;
-    assert!(c.running().all(|node| node.store.status().peers.len() == 3));
+    assert!(c.running_nodes().all(|node| node.store.status().peers.len() == 3));
     late.store.close().await.unwrap();
     drop(late);
 
@@ -99,7 +99,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_knows_less_holds_the_level_back() {
-    let mut c = Cluster::new(2).await;
+    let mut c = StoreCluster::new(2).await;
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     c.listen_addrs.push(listener.local_addr().unwrap().to_string());
     c.addrs.push(c.listen_addrs[2].clone());
@@ -112,30 +112,30 @@ async fn a_learner_that_knows_less_holds_the_level_back() {
         restart_with_levels(&mut c, i, NEW_LEVELS).await;
     }
     wait_for_level_check(&c).await;
-    assert!(c.running().all(|node| level(node) == Some(OLD_LEVELS.max)));
+    assert!(c.running_nodes().all(|node| cluster_level(node) == Some(OLD_LEVELS.max)));
     restart_with_levels(&mut c, 2, NEW_LEVELS).await;
     wait_for_level(&c, NEW_LEVELS.max).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_2_commands_are_proposed_only_from_level_2_on() {
-    let mut c = Cluster::with_levels(FIRST_LEVELS, 2, 2).await;
+    let mut c = StoreCluster::with_levels(FIRST_LEVELS, 2, 2).await;
     c.limits.mid_window_ms = 300;
     restart_with_levels(&mut c, 0, FIRST_LEVELS).await;
     restart_with_levels(&mut c, 1, KNOWN).await;
     let by = c.node(0).open_in_lobby("client").await;
     let mid = Some("mid".to_owned());
-    c.node(0).call(Command::Publish { by: by.clone(), room: lobby(), text: "once".to_owned(), mid }).await;
-    let old = |c: &Cluster| c.store(1).read(|state| state.users_with_old_mids(None, 9).0.len());
+    c.node(0).execute_with_retry(Command::Publish { by: by.clone(), room: lobby_room(), text: "once".to_owned(), mid }).await;
+    let old = |c: &StoreCluster| c.store(1).read(|state| state.users_with_old_mids(None, 9).0.len());
     let ages = async {
         while old(&c) == 0 {
             // Each message advances the state's clock.
-            c.node(0).call(publish(&by, "and no more")).await;
+            c.node(0).execute_with_retry(publish_command(&by, "and no more")).await;
         }
     };
     timeout(WAIT_TIMEOUT, ages).await.expect("the `mid` grows old");
     wait_for_level_check(&c).await;
-    assert_eq!((level(c.node(1)), old(&c)), (Some(1), 1), "a cluster at level 1 must not forget it");
+    assert_eq!((cluster_level(c.node(1)), old(&c)), (Some(1), 1), "a cluster at level 1 must not forget it");
     let node = c.store(1).node();
     assert_eq!(c.store(1).undrain_command(1), Command::EndDrain { node });
     restart_with_levels(&mut c, 0, KNOWN).await;
@@ -147,7 +147,7 @@ async fn level_2_commands_are_proposed_only_from_level_2_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_applies_an_unknown_level_stops_with_an_explanation() {
-    let c = Cluster::new(1).await;
+    let c = StoreCluster::new(1).await;
     let _ = c.store(0).execute(Command::SetLevel(NEW_LEVELS.max)).await;
     let why = timeout(WAIT_TIMEOUT, c.store(0).wait_for_fatal()).await.expect("it cannot continue").to_string();
     assert!(why.starts_with("fatal: the cluster is at level 7, but this node knows levels 1 to 6 only"), "{why}");
@@ -155,9 +155,9 @@ async fn a_node_that_applies_an_unknown_level_stops_with_an_explanation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(publish(&by, "before")).await;
+    c.node(0).execute_with_retry(publish_command(&by, "before")).await;
     c.stop(0).await;
     let index = append_unknown_command(&c).await;
     c.reopen(0).await;
@@ -168,11 +168,11 @@ async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
 }
 
 /// Appends an entry to the log of the one stopped node, as a later version would write it. Returns its index.
-async fn append_unknown_command(c: &Cluster) -> u64 {
-    let mut log = Log::open(&c.data_dir(0).join("log"), Options::default()).unwrap();
+async fn append_unknown_command(c: &StoreCluster) -> u64 {
+    let mut log = Log::open(&c.data_dir(0).join("log"), WalOptions::default()).unwrap();
     let last = WireLogId::from(&log.get_log_state().await.unwrap().last_log_id.expect("it has entries"));
     // A batch with one command of an unknown number.
-    let batch = codec::encode(Kind::Batch, &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice())).unwrap();
+    let batch = codec::encode(EnvelopeKind::Batch, &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice())).unwrap();
     let id = WireLogId { index: last.index + 1, ..last };
     let entry = WireEntry { id, payload: WirePayload::Normal(Bytes::from(batch)) };
     log.append([entry.try_into().unwrap()], IOFlushed::noop()).await.unwrap();

@@ -6,18 +6,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::{Change, Error, NodeId, Store, command::Command};
+use moim_raft::{MembershipChange, Error, NodeId, Store, command::Command};
 use tokio::time::timeout;
 
 use crate::fault_proxy::LinkMode;
-use crate::harness::{self, Cluster, REPLACE_DELAY, WAIT_TIMEOUT, publish, sid, wait_until};
+use crate::harness::{self, StoreCluster, NODE_REPLACE_DELAY, WAIT_TIMEOUT, publish_command, test_sid, wait_until};
 use crate::linked_cluster::linked_cluster;
 
-fn node_ids(c: &Cluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
+fn node_ids(c: &StoreCluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
     nodes.into_iter().map(|i| c.store(i).node()).collect()
 }
 
-async fn try_change(by: &Store, change: Change) -> Result<(), String> {
+async fn try_change_members(by: &Store, change: MembershipChange) -> Result<(), String> {
     match by.change_members(&change).await {
         Ok(()) => Ok(()),
         Err(Error::Refused(why)) => Err(why),
@@ -26,13 +26,13 @@ async fn try_change(by: &Store, change: Change) -> Result<(), String> {
 }
 
 /// Retries a change until it succeeds, because a node that has just started has not caught up yet.
-async fn change_with_retry(by: &Store, wanted: Change) {
+async fn change_with_retry(by: &Store, wanted: MembershipChange) {
     let done = async {
-        while try_change(by, wanted.clone()).await.is_err() {
+        while try_change_members(by, wanted.clone()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let text = try_change(by, wanted.clone()).await;
+    let text = try_change_members(by, wanted.clone()).await;
     assert!(timeout(WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {text:?}");
 }
 
@@ -43,37 +43,37 @@ async fn wait_until_removed(store: &Store) {
     assert!(store.is_removed());
 }
 
-fn learners(c: &Cluster) -> Vec<usize> {
-    let voters = c.running().next().unwrap().store.status().voters;
+fn learner_indexes(c: &StoreCluster) -> Vec<usize> {
+    let voters = c.running_nodes().next().unwrap().store.status().voters;
     (0..c.nodes.len()).filter(|i| c.nodes[*i].is_some() && !voters.contains(&c.store(*i).node())).collect()
 }
 
-fn voters(c: &Cluster) -> Vec<usize> {
-    let learners = learners(c);
+fn voter_indexes(c: &StoreCluster) -> Vec<usize> {
+    let learners = learner_indexes(c);
     (0..c.nodes.len()).filter(|i| c.nodes[*i].is_some() && !learners.contains(i)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
-    let mut c = Cluster::with_voters(5, 3).await;
-    assert_eq!(learners(&c).len(), 2, "more nodes than expected, and the rest learn");
-    wait_until(|| learners(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
+    let mut c = StoreCluster::with_voters(5, 3).await;
+    assert_eq!(learner_indexes(&c).len(), 2, "more nodes than expected, and the rest learn");
+    wait_until(|| learner_indexes(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
     let leader = c.leader().await;
-    let gone = voters(&c).into_iter().find(|i| *i != leader).unwrap();
-    let spare = learners(&c);
-    try_change(&c.store(spare[0]), Change::Remove { node: c.store(gone).node() }).await.unwrap();
+    let gone = voter_indexes(&c).into_iter().find(|i| *i != leader).unwrap();
+    let spare = learner_indexes(&c);
+    try_change_members(&c.store(spare[0]), MembershipChange::Remove { node: c.store(gone).node() }).await.unwrap();
     wait_until_removed(&c.store(gone)).await;
     c.stop(gone).await;
     let promoted = async {
-        while voters(&c).len() < 3 {
+        while voter_indexes(&c).len() < 3 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(WAIT_TIMEOUT, promoted).await.expect("a learner takes the free voter slot");
-    let left = learners(&c);
+    let left = learner_indexes(&c);
     assert_eq!(left.len(), 1);
     // Only an operator adds voters beyond the expected number.
-    try_change(&c.store(left[0]), Change::Promote { node: c.store(left[0]).node() }).await.unwrap();
+    try_change_members(&c.store(left[0]), MembershipChange::Promote { node: c.store(left[0]).node() }).await.unwrap();
     c.wait_for_voters(node_ids(&c, (0..5).filter(|i| *i != gone))).await;
     wait_until(|| c.store(left[0]).status().learner.is_empty()).await;
     c.assert_converged().await;
@@ -82,16 +82,16 @@ async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
 /// A learner that is far behind must not become a voter, because it would delay every commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
-    let mut c = Cluster::with_voters(4, 3).await;
-    let (leader, learner) = (c.leader().await, learners(&c)[0]);
+    let mut c = StoreCluster::with_voters(4, 3).await;
+    let (leader, learner) = (c.leader().await, learner_indexes(&c)[0]);
     let by = c.node(leader).open_in_lobby("client").await;
     let (id, store) = (c.store(learner).node(), c.store(leader));
     c.stop(learner).await;
     // One at a time, so that each is an entry of its own.
     for n in 0..1100 {
-        c.node(leader).call(publish(&by, n.to_string())).await;
+        c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
-    let promote = || try_change(&store, Change::Promote { node: id });
+    let promote = || try_change_members(&store, MembershipChange::Promote { node: id });
     let missed = async {
         while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard of")) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -119,11 +119,11 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
 /// it is a learner. The test wipes the disk twice in a row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let lost = (c.leader().await + 1) % 3;
     let keeps = (lost + 1) % 3;
     let by = c.node(keeps).open_in_lobby("client").await;
-    c.node(keeps).call(publish(&by, "before")).await;
+    c.node(keeps).execute_with_retry(publish_command(&by, "before")).await;
     for round in 0..2 {
         let old = c.store(lost).node();
         let down = Instant::now();
@@ -139,12 +139,12 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
         let why = c.store(lost).status().learner;
         assert!(why.contains(&format!("n{lost}")) && why.contains(&old.to_string()), "{why}");
         c.wait_for_voters([c.store(lost).node(), c.store(keeps).node(), c.store((lost + 2) % 3).node()]).await;
-        assert!(down.elapsed() >= REPLACE_DELAY, "replaced after {:?}", down.elapsed());
-        for node in c.running() {
+        assert!(down.elapsed() >= NODE_REPLACE_DELAY, "replaced after {:?}", down.elapsed());
+        for node in c.running_nodes() {
             wait_until(|| node.store.read(|state| state.is_removed(old))).await;
         }
         wait_until(|| c.store(lost).status().learner.is_empty()).await;
-        c.node(keeps).call(publish(&by, format!("after {round}"))).await;
+        c.node(keeps).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
         c.assert_converged().await;
     }
     assert_eq!(c.node(lost).lobby_texts(), ["before", "after 0", "after 1"]);
@@ -158,7 +158,7 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_can_replace_a_dead_node_at_once() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     // The automatic replacement would come only after an hour.
     c.replace_after = Duration::from_secs(3600);
     for i in 0..3 {
@@ -172,11 +172,11 @@ async fn an_operator_can_replace_a_dead_node_at_once() {
     c.wipe(lost).await;
     c.wait_started().await;
     let new = c.store(lost).node();
-    change_with_retry(&c.store(keeps), Change::Replace { old, new }).await;
+    change_with_retry(&c.store(keeps), MembershipChange::Replace { old, new }).await;
     c.wait_for_voters(node_ids(&c, 0..3)).await;
     assert!(c.store(keeps).status().peers.iter().all(|(id, _)| *id != old));
     assert_eq!(
-        try_change(&c.store(keeps), Change::Replace { old, new }).await,
+        try_change_members(&c.store(keeps), MembershipChange::Replace { old, new }).await,
         Ok(()),
         "a second request succeeds at once"
     );
@@ -184,15 +184,15 @@ async fn an_operator_can_replace_a_dead_node_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_the_leader_transfers_leadership_first() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     c.node(leader).open_session("client", "client").await;
     let attached =
-        |i: usize| c.store(i).read(|state| state.session(&sid("client")).map(|session| state.is_attached(&session)));
+        |i: usize| c.store(i).read(|state| state.session(&test_sid("client")).map(|session| state.is_attached(&session)));
     assert_eq!(attached(leader), Some(true));
     let before = c.store(leader).status().term;
-    try_change(&c.store(others[0]), Change::Remove { node: c.store(leader).node() }).await.unwrap();
+    try_change_members(&c.store(others[0]), MembershipChange::Remove { node: c.store(leader).node() }).await.unwrap();
     wait_until_removed(&c.store(leader)).await;
     let two = node_ids(&c, others);
     for i in others {
@@ -202,7 +202,7 @@ async fn removing_the_leader_transfers_leadership_first() {
     }
     assert!(c.store(others[0]).status().term > before);
     // There is one voter less, and both that are left are needed.
-    let why = try_change(&c.store(others[0]), Change::Remove { node: 1 }).await.unwrap_err();
+    let why = try_change_members(&c.store(others[0]), MembershipChange::Remove { node: 1 }).await.unwrap_err();
     assert!(why.contains("no such node"), "{why}");
     c.node(others[1]).open_session("another", "another").await;
 }
@@ -210,50 +210,50 @@ async fn removing_the_leader_transfers_leadership_first() {
 /// The next leader has to observe for itself that the learner keeps up, before it can promote it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_request_is_enough_to_replace_the_leader() {
-    let c = Cluster::with_voters(4, 3).await;
-    let (leader, learner) = (c.leader().await, learners(&c)[0]);
+    let c = StoreCluster::with_voters(4, 3).await;
+    let (leader, learner) = (c.leader().await, learner_indexes(&c)[0]);
     wait_until(|| c.store(learner).status().learner.contains("3 were expected")).await;
     let (old, new) = (c.store(leader).node(), c.store(learner).node());
-    assert_eq!(try_change(&c.store(learner), Change::Replace { old, new }).await, Ok(()));
+    assert_eq!(try_change_members(&c.store(learner), MembershipChange::Replace { old, new }).await, Ok(()));
     wait_until_removed(&c.store(leader)).await;
     wait_until(|| c.store(learner).status().voters.contains(&new)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_voters_become_one_although_the_one_that_leaves_must_agree() {
-    let c = Cluster::new(2).await;
+    let c = StoreCluster::new(2).await;
     let leader = c.leader().await;
     let other = 1 - leader;
-    try_change(&c.store(other), Change::Remove { node: c.store(other).node() }).await.unwrap();
+    try_change_members(&c.store(other), MembershipChange::Remove { node: c.store(other).node() }).await.unwrap();
     wait_until_removed(&c.store(other)).await;
     let only = c.store(leader).node();
     wait_until(|| c.store(leader).status().voters.iter().eq([&only])).await;
     c.node(leader).open_session("client", "client").await;
-    let why = try_change(&c.store(leader), Change::Remove { node: only }).await.unwrap_err();
+    let why = try_change_members(&c.store(leader), MembershipChange::Remove { node: only }).await.unwrap_err();
     assert!(why.contains("only voter"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_be_removed() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
     let dead_id = c.store(dead).node();
     c.stop(dead).await;
     let store = c.store(alive);
     let why = loop {
-        match try_change(&store, Change::Remove { node: 0 }).await {
+        match try_change_members(&store, MembershipChange::Remove { node: 0 }).await {
             Err(_) => {}
             Ok(()) => panic!("nobody has that id"),
         }
         let members = store.members().await.expect("there is a leader");
         if members.iter().any(|member| member.node == dead_id && member.silent_ms > 1000) {
-            break try_change(&store, Change::Remove { node: store.node() }).await.unwrap_err();
+            break try_change_members(&store, MembershipChange::Remove { node: store.node() }).await.unwrap_err();
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert!(why.contains("1 of 2 voters would be up, and 2 are needed"), "{why}");
-    try_change(&store, Change::Remove { node: dead_id }).await.unwrap();
+    try_change_members(&store, MembershipChange::Remove { node: dead_id }).await.unwrap();
     c.wait_for_voters(node_ids(&c, [leader, alive])).await;
     assert!(c.store(leader).read(|state| state.is_removed(dead_id)));
 }
@@ -261,12 +261,12 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
 /// The folder of a removed node is put back. It must not take part again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let gone = (leader + 1) % 3;
     let old = c.store(gone).node();
     c.stop(gone).await; // It misses its removal.
-    change_with_retry(&c.store(leader), Change::Remove { node: old }).await;
+    change_with_retry(&c.store(leader), MembershipChange::Remove { node: old }).await;
     let before = c.store(leader).status().term;
     c.reopen(gone).await;
     wait_until_removed(&c.store(gone)).await;
@@ -290,7 +290,7 @@ async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is
     let away = (leader + 1) % 3;
     let id = c.store(away).node();
     links.set_all_of(away, LinkMode::Hold);
-    change_with_retry(&c.store(leader), Change::Remove { node: id }).await;
+    change_with_retry(&c.store(leader), MembershipChange::Remove { node: id }).await;
     let term = c.store(leader).status().term;
     // The removed node keeps requesting votes while it has no contact with a leader. That must not disturb the others
     // later.
@@ -309,14 +309,14 @@ async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is
 /// The second of two concurrent changes waits for the first, and is validated against its result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_removals_are_serialized() {
-    let c = Cluster::with_voters(5, 5).await;
+    let c = StoreCluster::with_voters(5, 5).await;
     let leader = c.leader().await;
     let gone = [(leader + 1) % 5, (leader + 2) % 5];
     let (one, two) = (c.store(gone[0]).node(), c.store(gone[1]).node());
     // The two changes are requested at different nodes.
     let (a, b) = (c.store(leader), c.store((leader + 3) % 5));
     let (first, second) =
-        tokio::join!(try_change(&a, Change::Remove { node: one }), try_change(&b, Change::Remove { node: two }));
+        tokio::join!(try_change_members(&a, MembershipChange::Remove { node: one }), try_change_members(&b, MembershipChange::Remove { node: two }));
     assert_eq!((first, second), (Ok(()), Ok(())));
     for i in gone {
         wait_until_removed(&c.store(i)).await;
@@ -332,9 +332,9 @@ async fn concurrent_removals_are_serialized() {
 /// The nodes listen at each other's addresses. Both ends of a connection check which node they have reached.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(publish(&by, "before")).await;
+    c.node(0).execute_with_retry(publish_command(&by, "before")).await;
     let right = c.listen_addrs.clone();
     for rotation in [1, 0] {
         for i in 0..3 {
@@ -354,8 +354,8 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
         let response = c.store(2).request(wanted, bytes::Bytes::new(), WAIT_TIMEOUT).await;
         let why = response.unwrap_err().to_string();
         assert!(why.contains(&format!("node {wanted:016x} is wanted, but node {here:016x} is here")), "{why}");
-        wait_until(|| c.running().all(|node| node.store.status().refused.is_some())).await;
-        for node in c.running() {
+        wait_until(|| c.running_nodes().all(|node| node.store.status().refused.is_some())).await;
+        for node in c.running_nodes() {
             let status = node.store.status();
             assert!(status.silent_for.is_none() && !status.started, "{status:?}");
             assert!(node.store.linearizable().await.is_err());
@@ -370,10 +370,10 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
 /// again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     for i in 0..3 {
         let by = c.node(i).open_in_lobby(&format!("client{i}")).await;
-        c.node(i).call(publish(&by, format!("mine {i}"))).await;
+        c.node(i).execute_with_retry(publish_command(&by, format!("mine {i}"))).await;
         let served = c.store(i).read(|state| state.position());
         c.stop(i).await;
         c.reopen(i).await;
@@ -387,7 +387,7 @@ async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_gone() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let taken = (c.leader().await + 1) % 3;
     let second = c.add_node(&format!("n{taken}")).await;
     wait_until(|| c.store(second).status().waiting.contains(&format!("has the name n{taken}"))).await;
@@ -402,7 +402,7 @@ async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_go
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     for round in 0..2 {
         // The first round moves the leader.
@@ -412,7 +412,7 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
         c.reopen_at_new_addrs(&[moved]).await;
         c.wait_started().await;
         let (node, addr) = (c.store(moved).node(), c.addrs[moved].clone());
-        for node_of in c.running() {
+        for node_of in c.running_nodes() {
             wait_until(|| {
                 let peers = node_of.store.status().peers;
                 peers.iter().any(|(id, peer)| *id == node && peer.addr == addr && peer.name == format!("moved{round}"))
@@ -420,7 +420,7 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
             .await;
         }
         assert_eq!(c.store(moved).status().voters.len(), 3);
-        c.node((moved + 1) % 3).call(publish(&by, format!("after {round}"))).await;
+        c.node((moved + 1) % 3).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
         c.assert_converged().await;
     }
     // A node cannot take the name of another one that is up.
@@ -441,7 +441,7 @@ async fn a_node_that_comes_back_with_another_name_or_address_is_known_by_it() {
 /// own address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_changes_addresses_at_once_reconnects() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     // Cases: all three nodes move; two move, and one of them led; one moves while another is down.
     for (moved, down) in [(3, 0), (2, 0), (1, 1)] {
         let leader = c.leader().await;
@@ -451,13 +451,13 @@ async fn a_majority_that_changes_addresses_at_once_reconnects() {
         }
         c.reopen_at_new_addrs(&stopped[..moved]).await;
         c.wait_started().await;
-        let wrote = c.running().next().expect("most run");
+        let wrote = c.running_nodes().next().expect("most run");
         wrote.open_in_lobby(&format!("client{moved}")).await;
         for i in &stopped[moved..] {
             c.reopen(*i).await;
         }
         c.wait_started().await;
-        for node in c.running() {
+        for node in c.running_nodes() {
             let known = || node.store.status().peers.into_iter().map(|(_, peer)| peer.addr).collect::<BTreeSet<_>>();
             wait_until(|| known() == c.addrs.iter().cloned().collect()).await;
         }
@@ -468,7 +468,7 @@ async fn a_majority_that_changes_addresses_at_once_reconnects() {
 /// The leader has moved, or was never in the `join` list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_without_knowing_the_leaders_address() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let addr = std::mem::replace(&mut c.addrs[leader], "127.0.0.1:1".to_owned());
     let new = c.add_node("n3").await;

@@ -9,7 +9,7 @@ use moim_raft::{
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::fault_proxy::LinkMode;
-use crate::harness::{Cluster, WAIT_TIMEOUT, lobby, ns, publish, sid, wait_until};
+use crate::harness::{StoreCluster, WAIT_TIMEOUT, lobby_room, test_ns, publish_command, test_sid, wait_until};
 use crate::linked_cluster::linked_cluster;
 
 /// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
@@ -19,7 +19,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 const TIME_TOLERANCE: Duration = Duration::from_millis(200);
 
 fn is_attached(store: &Store, name: &str) -> Option<bool> {
-    store.read(|state| state.session(&sid(name)).map(|session| state.is_attached(&session)))
+    store.read(|state| state.session(&test_sid(name)).map(|session| state.is_attached(&session)))
 }
 
 async fn run_partition_scenario(leads: bool) {
@@ -35,7 +35,7 @@ async fn run_partition_scenario(leads: bool) {
 
     let (sender, receiver) = oneshot::channel();
     let ticket = Ticket::new(move |outcome| _ = sender.send(outcome.map(|applied| applied.position)));
-    c.store(away).propose(publish(&moves, "late"), ticket);
+    c.store(away).propose(publish_command(&moves, "late"), ticket);
     wait_until(|| is_attached(&c.store(connected), "stays") == Some(false)).await;
     let down_at = Instant::now();
     assert!(cut_at.elapsed() >= NODE_TIMEOUT - TIME_TOLERANCE, "declared down after {:?}", cut_at.elapsed());
@@ -44,10 +44,10 @@ async fn run_partition_scenario(leads: bool) {
     let mut pid = [0; 32];
     pid[..5].copy_from_slice(b"moves");
     let user = User::new("moves").unwrap();
-    let resumed = c.node(connected).call(Command::Resume { read: moves.clone(), ns: ns(), user, pid }).await;
+    let resumed = c.node(connected).execute_with_retry(Command::Resume { read: moves.clone(), ns: test_ns(), user, pid }).await;
     assert!(matches!(resumed.reply, Reply::Seated { generation: 2, .. }), "{resumed:?}");
     let moved = SessionEpoch { generation: 2, ..moves };
-    c.node(connected).call(publish(&moved, "from here")).await;
+    c.node(connected).execute_with_retry(publish_command(&moved, "from here")).await;
     assert!(c.store(away).linearizable().await.is_err());
 
     wait_until(|| is_attached(&c.store(connected), "stays").is_none()).await;
@@ -60,7 +60,7 @@ async fn run_partition_scenario(leads: bool) {
     wait_until(|| c.store(away).incarnation() > before).await;
     c.wait_started().await;
     c.node(away).open_in_lobby("again").await;
-    c.node(connected).call(publish(&moved, "end")).await;
+    c.node(connected).execute_with_retry(publish_command(&moved, "end")).await;
     c.assert_converged().await;
     assert_eq!(c.node(away).lobby_texts(), ["from here", "end"], "its queued command has no effect");
     assert_eq!(is_attached(&c.store(away), "moves"), Some(true));
@@ -78,11 +78,11 @@ async fn a_partitioned_leader_gets_a_new_incarnation_and_its_queued_commands_hav
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let other = c.store((leader + 1) % 3);
     let by = c.node((leader + 1) % 3).open_session("lost", "lost").await;
-    c.node((leader + 1) % 3).call(Command::Lost(vec![by])).await;
+    c.node((leader + 1) % 3).execute_with_retry(Command::Lost(vec![by])).await;
     // Part of the session's lifetime passes under the first leader.
     tokio::time::sleep(TIME_TOLERANCE * 3).await;
     let stopped = Instant::now();
@@ -94,5 +94,5 @@ async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
         stopped.elapsed()
     );
     c.assert_converged().await;
-    assert!(other.read(|state| state.sids_in_room(&ns(), &lobby())).is_empty());
+    assert!(other.read(|state| state.sids_in_room(&test_ns(), &lobby_room())).is_empty());
 }

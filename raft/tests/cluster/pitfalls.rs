@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::harness::{Cluster, publish};
+use crate::harness::{StoreCluster, publish_command};
 
 struct Pitfall {
     problem: &'static str,
@@ -368,13 +368,13 @@ fn every_pitfall_names_tests_that_exist() {
         assert!(!design.is_empty() && !shown_by.is_empty(), "{trap}");
         for (file, name) in *shown_by {
             let source = fs::read_to_string(crate_folder().join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
-            assert!(is_test(&source, name), "\"{trap}\" is said to be shown by {name}, which is no test in {file}");
+            assert!(has_test_function(&source, name), "\"{trap}\" is said to be shown by {name}, which is no test in {file}");
         }
     }
 }
 
 /// True if there is a function of that name with a test's attribute above it.
-fn is_test(source: &str, name: &str) -> bool {
+fn has_test_function(source: &str, name: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(str::trim_start).collect();
     let found = lines.iter().position(|line| {
         let line = line.strip_prefix("async ").unwrap_or(line);
@@ -387,8 +387,8 @@ fn is_test(source: &str, name: &str) -> bool {
 #[test]
 fn only_functions_with_a_test_attribute_count_as_tests() {
     let source = "#[test]\nfn one() {}\n\nfn two() {}\n\n#[tokio::test]\n#[ignore]\nasync fn three() {}\n";
-    assert!(is_test(source, "one") && is_test(source, "three"));
-    assert!(!is_test(source, "two") && !is_test(source, "on") && !is_test(source, "four"));
+    assert!(has_test_function(source, "one") && has_test_function(source, "three"));
+    assert!(!has_test_function(source, "two") && !has_test_function(source, "on") && !has_test_function(source, "four"));
 }
 
 /// All sources of the crate, without comments.
@@ -435,7 +435,7 @@ fn borrowed_metrics_are_released_in_the_same_statement() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_restarts_is_elected_again() {
     // A single node, because others would elect a new leader meanwhile.
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let by = c.node(0).open_in_lobby("client").await;
     for n in 0..3 {
         let term = c.store(0).status().term;
@@ -443,6 +443,6 @@ async fn a_leader_that_restarts_is_elected_again() {
         c.reopen(0).await;
         c.wait_started().await;
         assert!(c.store(0).status().term > term);
-        c.node(0).call(publish(&by, n.to_string())).await;
+        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
 }

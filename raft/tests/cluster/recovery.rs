@@ -5,11 +5,11 @@ use std::{fs, path::Path};
 use moim_raft::{Error, backup::SurvivingNode};
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, WAIT_TIMEOUT, publish, wait_until};
+use crate::harness::{StoreCluster, WAIT_TIMEOUT, publish_command, wait_until};
 
 /// Starts three nodes, and makes the first one the leader.
-async fn three_node_cluster() -> Cluster {
-    let c = Cluster::new(3).await;
+async fn three_node_cluster() -> StoreCluster {
+    let c = StoreCluster::new(3).await;
     wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
     let first = c.store(0).node();
     while c.leader().await != 0 {
@@ -18,12 +18,12 @@ async fn three_node_cluster() -> Cluster {
     c
 }
 
-async fn recover(data: &Path) {
+async fn recover_node(data: &Path) {
     SurvivingNode::open(data).await.unwrap().recover().await.unwrap();
 }
 
 /// Waits until a node stops by itself with a refusal, and returns the reason.
-async fn wait_for_refusal(c: &Cluster, i: usize) -> String {
+async fn wait_for_refusal(c: &StoreCluster, i: usize) -> String {
     match timeout(WAIT_TIMEOUT, c.store(i).wait_for_fatal()).await.expect("it ends") {
         Error::Refused(why) => why,
         other => panic!("{other}"),
@@ -42,14 +42,14 @@ fn copy_dir(from: &Path, to: &Path) {
 async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let mut c = three_node_cluster().await;
     let ann = c.node(0).open_in_lobby("ann").await;
-    c.node(0).call(publish(&ann, "1")).await;
+    c.node(0).execute_with_retry(publish_command(&ann, "1")).await;
     c.stop(2).await;
     // Only the leader has this message in its log. The other nodes could have acknowledged it before they were lost, so
     // it must be kept.
     let two = "2".repeat(10_000);
     let pending = loop {
         c.stop(1).await;
-        let (uncertain, publish_two) = (c.store(0), publish(&ann, two.clone()));
+        let (uncertain, publish_two) = (c.store(0), publish_command(&ann, two.clone()));
         let log_bytes = || c.store(0).status().log_bytes;
         let with_two = log_bytes() + two.len() as u64;
         let pending = tokio::spawn(async move { uncertain.execute(publish_two).await });
@@ -93,7 +93,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     );
     c.wipe(2).await;
     c.wait_started().await;
-    c.wait_for_voters(c.running().map(|node| node.store.node()).collect::<Vec<_>>()).await;
+    c.wait_for_voters(c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>()).await;
     c.assert_converged().await;
 
     c.stop(0).await;
@@ -130,7 +130,7 @@ async fn a_recovered_node_yields_to_a_live_majority() {
     for i in 0..3 {
         c.stop(i).await;
     }
-    recover(&c.data_dir(0)).await;
+    recover_node(&c.data_dir(0)).await;
     c.reopen(1).await;
     c.reopen(2).await;
     c.store(1).started().wait_for(|started| *started).await.unwrap();

@@ -16,11 +16,11 @@ use tokio::{
     time::timeout,
 };
 
-use crate::harness::{Cluster, ENTRIES_PER_SNAPSHOT, ports, publish, wait_until};
+use crate::harness::{StoreCluster, ENTRIES_PER_SNAPSHOT, ports, publish_command, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_briefly_absent_node_catches_up_from_the_log() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;
@@ -79,7 +79,7 @@ async fn generate_load(store: Store, by: SessionEpoch, keep_running: Arc<AtomicB
         let permit = window.clone().acquire_owned().await.unwrap();
         let count = count.clone();
         store.propose(
-            publish(&by, "load"),
+            publish_command(&by, "load"),
             Ticket::new(move |outcome| {
                 count.fetch_add(usize::from(outcome.is_ok()), Ordering::SeqCst);
                 drop(permit);
@@ -101,7 +101,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
         tokio::spawn(throttle_snapshots(before, behind_at, bulk.clone(), opened.clone()));
         listeners.push(behind);
     }
-    let mut c = Cluster::with_listeners(listeners, addrs, 3).await;
+    let mut c = StoreCluster::with_listeners(listeners, addrs, 3).await;
     let leader = c.leader().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;

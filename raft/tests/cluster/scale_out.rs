@@ -1,17 +1,17 @@
 //! Growth from one node to three, with nodes that were started alone first.
 
-use crate::harness::{Cluster, wait_until};
+use crate::harness::{StoreCluster, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let by = c.node(0).open_in_lobby("ada").await;
     c.node(0).write_entries(&by, 3).await;
     // The first node keeps its old setting. The new nodes expect three voters.
     c.expected_voters = 3;
     c.add_node("n1").await;
     c.add_node("n2").await;
-    let all = c.running().map(|node| node.store.node()).collect::<Vec<_>>();
+    let all = c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>();
     c.wait_for_voters(all).await;
     c.assert_converged().await;
     // A smaller number demotes no voter.
@@ -25,11 +25,11 @@ async fn a_larger_expected_number_makes_a_single_node_one_of_three_voters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other() {
-    let (mut kept, mut other) = (Cluster::new(1).await, Cluster::new(1).await);
+    let (mut kept, mut other) = (StoreCluster::new(1).await, StoreCluster::new(1).await);
     other.names[0] = "m0".to_owned();
     // Each node gets the address of the other one.
     let addresses = (kept.addrs[0].clone(), other.addrs[0].clone());
-    let elsewhere = |c: &Cluster| c.store(0).status().elsewhere;
+    let elsewhere = |c: &StoreCluster| c.store(0).status().elsewhere;
     for (c, address) in [(&mut kept, addresses.1), (&mut other, addresses.0)] {
         c.stop(0).await;
         c.addrs.push(address);
@@ -48,7 +48,7 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
 /// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues() {
-    let (mut serves, mut newcomer) = (Cluster::new(1).await, Cluster::new(1).await);
+    let (mut serves, mut newcomer) = (StoreCluster::new(1).await, StoreCluster::new(1).await);
     newcomer.names[0] = "m0".to_owned();
     newcomer.stop(0).await;
     serves.addrs.push(newcomer.addrs[0].clone());

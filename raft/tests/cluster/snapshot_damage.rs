@@ -9,13 +9,13 @@ use std::{
 
 use moim_raft::{
     command::SessionEpoch,
-    disk::{log::Log, snapshot::SnapshotReader, wal::Options},
+    disk::{log::Log, snapshot::SnapshotReader, wal::WalOptions},
     wire::{WireEntry, WireLogId, WirePayload},
 };
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, ENTRIES_PER_SNAPSHOT, Node, WAIT_TIMEOUT, wait_until};
+use crate::harness::{StoreCluster, ENTRIES_PER_SNAPSHOT, StoreNode, WAIT_TIMEOUT, wait_until};
 
 /// Complete snapshot files, newest first.
 fn snapshot_files(data: &Path) -> Vec<PathBuf> {
@@ -32,7 +32,7 @@ fn snapshot_index(snapshot: &Path) -> u64 {
 
 /// Writes enough entries for another snapshot, and some more, so that the log alone does not reach back to the one
 /// before it.
-async fn write_next_snapshot(node: &Node, by: &SessionEpoch, data: &Path) -> PathBuf {
+async fn write_next_snapshot(node: &StoreNode, by: &SessionEpoch, data: &Path) -> PathBuf {
     let before = snapshot_files(data).first().cloned();
     node.write_entries(by, ENTRIES_PER_SNAPSHOT + 50).await;
     // No further snapshot is being written once the newest covers all but the last entries.
@@ -44,7 +44,7 @@ async fn write_next_snapshot(node: &Node, by: &SessionEpoch, data: &Path) -> Pat
 
 /// Indexes of the first and the last entry in the log of a stopped node.
 async fn log_bounds(data: &Path) -> (u64, u64) {
-    let log = Log::open(&data.join("log"), Options::default()).unwrap();
+    let log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let (last, entries) = (log.last_index().unwrap(), log.counts().1 as u64);
     log.close().await.unwrap();
     (last + 1 - entries, last)
@@ -52,7 +52,7 @@ async fn log_bounds(data: &Path) -> (u64, u64) {
 
 /// Replaces all entries of a stopped node by those of an earlier leader, and adds some more.
 async fn write_stale_entries(data: &Path) {
-    let mut log = Log::open(&data.join("log"), Options::default()).unwrap();
+    let mut log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let id = |index| WireLogId { term: 0, node: 1, index };
     let entry = |index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap();
     let entries: Vec<_> = (0..log.last_index().unwrap() + 5).map(entry).collect();
@@ -70,7 +70,7 @@ fn corrupt_file(file: &Path) {
 }
 
 /// Adds a node, which must get the state of the others.
-async fn assert_joins_by_snapshot(c: &mut Cluster) {
+async fn assert_joins_by_snapshot(c: &mut StoreCluster) {
     let new = c.add_node("new").await;
     c.wait_started().await;
     c.assert_converged().await;
@@ -82,7 +82,7 @@ async fn assert_joins_by_snapshot(c: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_one() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
     let first = write_next_snapshot(c.node(0), &by, &data).await;
     let kept = data.join("kept");
@@ -107,7 +107,7 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
     let snapshot = write_next_snapshot(c.node(0), &by, &data).await;
     c.node(0).write_entries(&by, 10).await;
@@ -135,7 +135,7 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
 /// The log has lost unsynced entries after a power cut, and still has the older ones that they replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
     c.node(0).write_entries(&by, 10).await;
     let texts = c.node(0).lobby_texts();
@@ -151,7 +151,7 @@ async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     // A single voter leads for as long as it runs, so no other node can send its snapshot instead.
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
     for _ in 0..3 {
         write_next_snapshot(c.node(0), &by, &data).await;
@@ -168,7 +168,7 @@ async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
 async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previous_one() {
     // While there is only one snapshot, the state before it is the beginning of the log.
     for count in [1, 2] {
-        let mut c = Cluster::new(1).await;
+        let mut c = StoreCluster::new(1).await;
         let (by, data) = (c.node(0).open_in_lobby("client").await, c.data_dir(0));
         for _ in 0..count {
             write_next_snapshot(c.node(0), &by, &data).await;

@@ -14,14 +14,14 @@ use std::{
 use moim_raft::{
     Error, Store, Ticket,
     command::{Command, Effect, Limits, Position, Reply, SessionEpoch, Sid, UnseatReason, User},
-    disk::marker,
+    disk::folder_marker,
     state::AppliedCommand,
 };
 use tokio::time::timeout;
 
 use crate::{
     harness::{
-        Cluster, ENTRIES_PER_SNAPSHOT, Node, PRESENCE_GRACE, WAIT_TIMEOUT, lobby, lobby_texts, ns, ports, publish, sid,
+        StoreCluster, ENTRIES_PER_SNAPSHOT, StoreNode, PRESENCE_GRACE, WAIT_TIMEOUT, lobby_room, lobby_texts, test_ns, ports, publish_command, test_sid,
         wait_until,
     },
     test_size::test_size,
@@ -29,20 +29,20 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_one_cluster_and_play_one_order() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     assert!(
-        c.running().all(|node| node.store.cluster() == c.store(0).cluster() && node.store.status().voters.len() == 3)
+        c.running_nodes().all(|node| node.store.cluster() == c.store(0).cluster() && node.store.status().voters.len() == 3)
     );
     let mut clients = Vec::new();
     for i in 0..3 {
         clients.push(c.node(i).open_in_lobby(&format!("client{i}")).await);
     }
-    let start = c.node(2).call(publish(&clients[2], "go")).await.position;
+    let start = c.node(2).execute_with_retry(publish_command(&clients[2], "go")).await.position;
     let proposers = (0..3).map(|i| {
         let (store, by) = (c.store(i), clients[i].clone());
         tokio::spawn(async move {
             for n in 0..20 {
-                let done = store.execute(publish(&by, format!("{i}:{n}"))).await.expect("a quorum is there");
+                let done = store.execute(publish_command(&by, format!("{i}:{n}"))).await.expect("a quorum is there");
                 assert!(matches!(done.reply, Reply::Published { position, .. } if position == done.position));
                 // The proposer reads its own writes.
                 assert!(store.read(lobby_texts).contains(&format!("{i}:{n}")));
@@ -66,12 +66,12 @@ async fn three_nodes_form_one_cluster_and_play_one_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_leader_stores_the_limits_also_when_they_are_the_defaults() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     wait_until(|| (0..3).all(|i| c.store(i).read(|state| *state.limits() == Limits::default()))).await;
 }
 
 /// Presence changes that a node has played, in order: the user, and whether it is online.
-fn presence_events(node: &Node) -> Vec<(String, bool)> {
+fn presence_events(node: &StoreNode) -> Vec<(String, bool)> {
     let played = node.played.lock().unwrap();
     let effects = played.iter().flat_map(|applied| &applied.effects);
     let presence = effects.filter_map(|effect| match effect {
@@ -83,7 +83,7 @@ fn presence_events(node: &Node) -> Vec<(String, bool)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_restart() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let (stays, restarted) = ((leader + 1) % 3, (leader + 2) % 3);
     let back = c.node(restarted).open_in_lobby("back").await;
@@ -92,21 +92,21 @@ async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_resta
     c.reopen(restarted).await;
     c.wait_started().await;
     let resume = c.node(restarted).resume_command(&back, "back");
-    assert!(matches!(c.node(restarted).call(resume).await.reply, Reply::Seated { generation: 2, .. }));
+    assert!(matches!(c.node(restarted).execute_with_retry(resume).await.reply, Reply::Seated { generation: 2, .. }));
     let lost = Instant::now();
-    c.node(stays).call(Command::Lost(vec![gone])).await;
-    wait_until(|| c.running().all(|node| !presence_events(node).is_empty())).await;
+    c.node(stays).execute_with_retry(Command::Lost(vec![gone])).await;
+    wait_until(|| c.running_nodes().all(|node| !presence_events(node).is_empty())).await;
     assert!(lost.elapsed() >= PRESENCE_GRACE);
-    let online = |name: &str| c.store(0).read(|state| state.is_online(&ns(), &User::new(name).unwrap()));
+    let online = |name: &str| c.store(0).read(|state| state.is_online(&test_ns(), &User::new(name).unwrap()));
     wait_until(|| !online("gone")).await;
     assert!(online("back"));
     // This took longer than the leader needs for a user that was lost with its node.
-    assert!(c.running().all(|node| presence_events(node) == [("gone".to_owned(), false)]));
+    assert!(c.running_nodes().all(|node| presence_events(node) == [("gone".to_owned(), false)]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_completes_once_when_its_command_is_played() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     let node = c.node(0);
     node.playing.send_replace(false);
@@ -117,26 +117,26 @@ async fn a_ticket_completes_once_when_its_command_is_played() {
             assert!(outcome.is_ok());
             completions.fetch_add(1, Ordering::SeqCst);
         });
-        node.store.propose(publish(&by, n.to_string()), ticket);
+        node.store.propose(publish_command(&by, n.to_string()), ticket);
     }
     wait_until(|| node.lobby_texts().len() == 20).await;
     assert_eq!(completions.load(Ordering::SeqCst), 0, "applied is not played");
     node.playing.send_replace(true);
     wait_until(|| completions.load(Ordering::SeqCst) == 20).await;
-    node.call(publish(&by, "after")).await;
+    node.execute_with_retry(publish_command(&by, "after")).await;
     assert_eq!(completions.load(Ordering::SeqCst), 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let slow = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;
-    let start = c.node(slow).call(Command::EndDrain { node: 0 }).await.position;
+    let start = c.node(slow).execute_with_retry(Command::EndDrain { node: 0 }).await.position;
     c.node(slow).playing.send_replace(false);
     for n in 0..400 {
-        c.store(leader).execute(publish(&by, n.to_string())).await.expect("the other two are a quorum");
+        c.store(leader).execute(publish_command(&by, n.to_string())).await.expect("the other two are a quorum");
     }
     let applied = c.node(slow).lobby_texts().len();
     assert!((1..=300).contains(&applied), "{applied} of 400 were applied without a player");
@@ -152,17 +152,17 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_that_waits_for_a_player_is_in_the_log_once() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let slow = (leader + 1) % 3;
     let (by, local_session) = (c.node(leader).open_in_lobby("client").await, c.node(slow).open_in_lobby("own").await);
     c.node(slow).playing.send_replace(false);
     for n in 0..300 {
-        c.store(leader).execute(publish(&by, n.to_string())).await.expect("the other two are a quorum");
+        c.store(leader).execute(publish_command(&by, n.to_string())).await.expect("the other two are a quorum");
     }
     let outcomes = Arc::new(AtomicUsize::new(0));
     let (store, captured) = (c.store(slow), outcomes.clone());
-    store.propose(publish(&local_session, "mine"), Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)));
+    store.propose(publish_command(&local_session, "mine"), Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)));
     wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == "mine")).await;
     let before = c.store(leader).status().committed;
     // This is longer than the timeout for a leader's response.
@@ -170,25 +170,25 @@ async fn a_batch_that_waits_for_a_player_is_in_the_log_once() {
     assert_eq!(c.store(leader).status().committed, before);
     c.node(slow).playing.send_replace(true);
     wait_until(|| outcomes.load(Ordering::SeqCst) == 1).await;
-    c.node(slow).call(publish(&local_session, "after")).await;
+    c.node(slow).execute_with_retry(publish_command(&local_session, "after")).await;
     c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_sweeps_rooms_that_everybody_left() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     c.limits.history_ttl_ms = 300;
     c.stop(0).await;
     c.reopen(0).await;
     c.wait_started().await;
     let by = c.node(0).open_in_lobby("client").await;
-    c.node(0).call(publish(&by, "last words")).await;
-    c.node(0).call(Command::Leave { by, room: lobby() }).await;
-    assert!(c.store(0).read(|state| state.room(&ns(), &lobby()).is_some()));
+    c.node(0).execute_with_retry(publish_command(&by, "last words")).await;
+    c.node(0).execute_with_retry(Command::Leave { by, room: lobby_room() }).await;
+    assert!(c.store(0).read(|state| state.room(&test_ns(), &lobby_room()).is_some()));
     let swept = async {
-        while c.store(0).read(|state| state.room(&ns(), &lobby()).is_some()) {
+        while c.store(0).read(|state| state.room(&test_ns(), &lobby_room()).is_some()) {
             // The clock of the state advances with the log.
-            c.node(0).call(Command::EndDrain { node: 0 }).await;
+            c.node(0).execute_with_retry(Command::EndDrain { node: 0 }).await;
         }
     };
     timeout(WAIT_TIMEOUT, swept).await.expect("nobody can read it any more");
@@ -197,17 +197,17 @@ async fn the_leader_sweeps_rooms_that_everybody_left() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command() {
     let sessions: usize = test_size(3000, 6000);
-    let c = Cluster::new(1).await;
+    let c = StoreCluster::new(1).await;
     let sid = |n: usize| Sid::parse(&format!("{n:020}")).unwrap();
     let opened = (0..sessions).map(|n| {
         let mut pid = [0; 32];
         pid[..8].copy_from_slice(&n.to_be_bytes());
         let user = User::new(n.to_string()).unwrap();
-        c.node(0).call(Command::Open { sid: sid(n), ns: ns(), user, guest: false, pid })
+        c.node(0).execute_with_retry(Command::Open { sid: sid(n), ns: test_ns(), user, guest: false, pid })
     });
     futures_util::future::join_all(opened).await;
     let lost = (0..sessions).map(|n| SessionEpoch { sid: sid(n), generation: 1 }).collect();
-    c.node(0).call(Command::Lost(lost)).await;
+    c.node(0).execute_with_retry(Command::Lost(lost)).await;
     let expired = |applied: &AppliedCommand| {
         let ends = applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: UnseatReason::Expired, .. }));
         Some(ends.count()).filter(|ends| *ends > 0)
@@ -219,15 +219,15 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_closes_although_nobody_reads_its_feed() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     c.node(1).playing.send_replace(false);
     for n in 0..400 {
-        c.node(0).call(publish(&by, n.to_string())).await;
+        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     let waiting = tokio::spawn({
         let (store, by) = (c.store(1), by.clone());
-        async move { store.execute(publish(&by, "mine")).await.map(|_| ()) }
+        async move { store.execute(publish_command(&by, "mine")).await.map(|_| ()) }
     });
     let (store, playing) = (c.store(1), c.node(1).playing.clone());
     timeout(WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
@@ -242,14 +242,14 @@ async fn a_node_closes_although_nobody_reads_its_feed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_continue_without_one_node_and_it_catches_up() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     for stopped in [c.leader().await, (c.leader().await + 1) % 3] {
         let other = (stopped + 1) % 3;
         let by = c.node(other).open_in_lobby(&format!("client{stopped}")).await;
-        c.node(stopped).call(Command::EndDrain { node: 0 }).await;
+        c.node(stopped).execute_with_retry(Command::EndDrain { node: 0 }).await;
         c.stop(stopped).await;
         for n in 0..10 {
-            c.node(other).call(publish(&by, n.to_string())).await;
+            c.node(other).execute_with_retry(publish_command(&by, n.to_string())).await;
         }
         c.store(other).linearizable().await.expect("two are a quorum");
         let end = c.store(other).read(|state| state.position());
@@ -265,7 +265,7 @@ async fn writes_continue_without_one_node_and_it_catches_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     let leader = c.leader().await;
     let alone = c.nodes.iter().position(|node| node.as_ref().unwrap().store.node() == c.store(leader).node()).unwrap();
@@ -274,13 +274,13 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     }
     let store = c.store(alone);
     for n in 0..3 {
-        let result = store.execute(publish(&by, format!("lost {n}"))).await;
+        let result = store.execute(publish_command(&by, format!("lost {n}"))).await;
         assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
     }
     assert!(store.linearizable().await.is_err());
     // The node knows by now that there is no quorum, so no proposal waits for a response.
     let refused = async {
-        while !matches!(store.execute(publish(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
+        while !matches!(store.execute(publish_command(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
         {
         }
     };
@@ -292,20 +292,20 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     node.open_in_lobby("another").await;
     wait_until(|| *store.started().borrow()).await;
     assert!(timeout(WAIT_TIMEOUT, async { while store.linearizable().await.is_err() {} }).await.is_ok());
-    c.node(alone).call(Command::EndDrain { node: 0 }).await;
+    c.node(alone).execute_with_retry(Command::EndDrain { node: 0 }).await;
     c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let by = c.node(0).open_in_lobby("client").await;
     for n in 0..50 {
-        c.node(0).call(publish(&by, n.to_string())).await;
+        c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     c.assert_converged().await;
     let (incarnations, before) =
-        (c.running().map(|n| n.store.incarnation()).collect::<Vec<_>>(), c.node(0).lobby_texts());
+        (c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>(), c.node(0).lobby_texts());
     for damage in
         [CheckpointDamage::None, CheckpointDamage::Removed, CheckpointDamage::CurrentFile, CheckpointDamage::DataFiles]
     {
@@ -319,15 +319,15 @@ async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
         }
         c.wait_started().await;
         c.assert_converged().await;
-        for node in c.running() {
+        for node in c.running_nodes() {
             assert_eq!(node.lobby_texts(), before);
-            let attached = node.store.read(|state| state.session(&sid("client")).map(|s| state.is_attached(&s)));
+            let attached = node.store.read(|state| state.session(&test_sid("client")).map(|s| state.is_attached(&s)));
             assert!(!attached.unwrap_or(false), "its node's incarnation is over");
             let played = node.played.lock().unwrap();
             assert!(played.iter().all(|applied| applied.position > end), "{damage:?}");
         }
     }
-    let after = c.running().map(|n| n.store.incarnation());
+    let after = c.running_nodes().map(|n| n.store.incarnation());
     assert!(after.zip(incarnations).all(|(after, before)| after >= before + 4));
 }
 
@@ -368,8 +368,8 @@ fn files_below(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_changes() {
     const PROPOSALS_PER_NODE: usize = 667;
-    let c = Cluster::new(3).await;
-    let outcomes: Outcomes = Arc::default();
+    let c = StoreCluster::new(3).await;
+    let outcomes: ProposalOutcomes = Arc::default();
     let mut proposers = Vec::new();
     for i in 0..3 {
         let by = c.node(i).open_in_lobby(&format!("client{i}")).await;
@@ -381,7 +381,7 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         wait_until(|| outcomes.lock().unwrap().len() > 300).await;
         c.store(leader).transfer_leadership().await;
         let status: Vec<_> = c
-            .running()
+            .running_nodes()
             .map(|n| {
                 let s = n.store.status();
                 (s.node, s.leader, s.term)
@@ -421,12 +421,12 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
 }
 
 /// The outcome of each proposal by its text: its position, or the reason why it was refused.
-type Outcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
+type ProposalOutcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
 
 fn lobby_message(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
     use moim_raft::command::{Effect, EntryBody};
     match effect {
-        Effect::Entry { entry, room, .. } if *room == lobby() => match &entry.what {
+        Effect::Entry { entry, room, .. } if *room == lobby_room() => match &entry.what {
             EntryBody::Message { text, .. } => Some((entry.position, text.clone())),
             _ => None,
         },
@@ -440,7 +440,7 @@ async fn propose_numbered(
     by: moim_raft::command::SessionEpoch,
     i: usize,
     count: usize,
-    outcomes: Outcomes,
+    outcomes: ProposalOutcomes,
 ) {
     let window = Arc::new(tokio::sync::Semaphore::new(32));
     for n in 0..count {
@@ -452,21 +452,21 @@ async fn propose_numbered(
             outcomes.lock().unwrap().insert(captured, result);
             drop(permit);
         });
-        store.propose(publish(&by, text), ticket);
+        store.propose(publish_command(&by, text), ticket);
     }
     drop(timeout(WAIT_TIMEOUT, window.acquire_many(32)).await.expect("all tickets complete"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapshot() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_in_lobby("client").await;
     c.stop(away).await;
     for n in 0..ENTRIES_PER_SNAPSHOT * 4 {
         // One at a time, so that each is an entry of its own.
-        c.node(leader).call(publish(&by, n.to_string())).await;
+        c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     // A leader keeps the entries that a node still needs, if it had contact with that node a moment ago. A follower has
     // purged them already.
@@ -479,7 +479,7 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     assert_eq!(c.node(away).lobby_texts(), c.node(leader).lobby_texts());
     // The node works on the installed snapshot: its proposals take effect, and its next start continues from there.
     let local_session = c.node(away).open_in_lobby("own").await;
-    c.node(away).call(publish(&local_session, "after")).await;
+    c.node(away).execute_with_retry(publish_command(&local_session, "after")).await;
     c.stop(away).await;
     c.reopen(away).await;
     c.wait_started().await;
@@ -490,23 +490,23 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_reports_it_and_proposes_nothing_more() {
-    let c = Cluster::new(3).await;
+    let c = StoreCluster::new(3).await;
     let removed = (c.leader().await + 1) % 3;
     let (store, other) = (c.store(removed), c.node((removed + 1) % 3));
     c.node(removed).open_session("client", "client").await;
-    other.call(Command::Removed { node: store.node() }).await;
+    other.execute_with_retry(Command::Removed { node: store.node() }).await;
     let why = store.execute(Command::EndDrain { node: 0 }).await;
     assert!(why.is_err(), "{why:?}");
     let why = timeout(WAIT_TIMEOUT, store.wait_for_fatal()).await.expect("it cannot continue");
     assert!(why.to_string().contains("removed"), "{why}");
     assert_eq!(other.store.read(|state| state.nodes().len()), 2);
-    let attached = other.store.read(|state| state.session(&sid("client")).map(|s| state.is_attached(&s)));
+    let attached = other.store.read(|state| state.session(&test_sid("client")).map(|s| state.is_attached(&s)));
     assert_ne!(attached, Some(true), "its sessions count down, or their time is over already, like any lost ones");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
-    let mut cluster = Cluster::new(1).await;
+    let mut cluster = StoreCluster::new(1).await;
     cluster.wait_started().await;
     cluster.stop(0).await;
     let (log, aside) = (cluster.data_dir(0).join("log"), cluster.data_dir(0).with_extension("aside"));
@@ -529,7 +529,7 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
 /// The node's next incarnation number was used before, by a start that its folder does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
-    let mut cluster = Cluster::new(3).await;
+    let mut cluster = StoreCluster::new(3).await;
     cluster.wait_started().await;
     let identity = cluster.data_dir(0).join("identity");
     let old = std::fs::read(&identity).unwrap();
@@ -539,7 +539,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     cluster.stop(0).await;
     let before = cluster.store(1).status().applied;
     std::fs::write(&identity, old).unwrap();
-    std::fs::remove_file(marker::path(&cluster.data_dir(0))).unwrap();
+    std::fs::remove_file(folder_marker::path(&cluster.data_dir(0))).unwrap();
     cluster.reopen(0).await;
     cluster.wait_started().await;
     assert_eq!(cluster.store(0).incarnation(), 3);
@@ -559,7 +559,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-async fn open_error(cluster: &Cluster, i: usize) -> String {
+async fn open_error(cluster: &StoreCluster, i: usize) -> String {
     let listener = ports::listen(&cluster.listen_addrs[i]).await;
     match cluster.try_open(i, listener).await {
         Ok(_) => panic!("it votes with less than it acknowledged"),
@@ -570,7 +570,7 @@ async fn open_error(cluster: &Cluster, i: usize) -> String {
 /// The old copy and another node that lagged behind would be a majority that lacks acknowledged commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_data_folder_does_not_start() {
-    let mut c = Cluster::new(1).await;
+    let mut c = StoreCluster::new(1).await;
     let data = c.data_dir(0);
     let [early, running, last] = ["early", "running", "last"].map(|name| data.with_extension(name));
     c.stop(0).await;
@@ -579,7 +579,7 @@ async fn an_old_copy_of_a_data_folder_does_not_start() {
     let by = c.node(0).open_in_lobby("client").await;
     copy_dir(&data, &running);
     for n in 0..10 {
-        c.node(0).call(publish(&by, format!("acknowledged {n}"))).await;
+        c.node(0).execute_with_retry(publish_command(&by, format!("acknowledged {n}"))).await;
     }
     c.stop(0).await;
     copy_dir(&data, &last);
@@ -596,7 +596,7 @@ async fn an_old_copy_of_a_data_folder_does_not_start() {
     c.stop(0).await;
     // An operator can still start the copy by deleting the marker.
     copy_dir(&running, &data);
-    fs::remove_file(marker::path(&data)).unwrap();
+    fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen(0).await;
     c.wait_started().await;
     assert!(c.node(0).lobby_texts().is_empty());
@@ -605,7 +605,7 @@ async fn an_old_copy_of_a_data_folder_does_not_start() {
 /// The leader notices the old copy if there is no marker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_restored() {
-    let mut c = Cluster::new(3).await;
+    let mut c = StoreCluster::new(3).await;
     let leader = c.leader().await;
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let data = c.data_dir(follower);
@@ -617,13 +617,13 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     c.reopen(follower).await;
     c.wait_started().await;
     for n in 0..10 {
-        c.node(leader).call(publish(&by, format!("acknowledged {n}"))).await;
+        c.node(leader).execute_with_retry(publish_command(&by, format!("acknowledged {n}"))).await;
     }
     c.assert_converged().await;
     c.stop(follower).await;
     copy_dir(&data, &new);
     copy_dir(&old, &data);
-    fs::remove_file(marker::path(&data)).unwrap();
+    fs::remove_file(folder_marker::path(&data)).unwrap();
     c.reopen(follower).await;
     wait_until(|| c.store(follower).status().entering.contains("its log went back")).await;
     assert!(!c.store(follower).status().started);
@@ -631,7 +631,7 @@ async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_rest
     let members = c.store(other).members().await.unwrap();
     let note = members.into_iter().find(|member| member.node == c.store(follower).node()).unwrap().note.unwrap();
     assert!(note.contains("had acknowledged") && note.contains("moim node replace"), "{note}");
-    c.node(other).call(publish(&by, "the others continue")).await;
+    c.node(other).execute_with_retry(publish_command(&by, "the others continue")).await;
     c.stop(follower).await;
     copy_dir(&new, &data);
     c.reopen(follower).await;

@@ -18,9 +18,9 @@ pub fn temp_dir() -> TempDir {
 /// Keeps sled from running the `sync` command. sled starts it twice at each opening, and it waits for all disks of the
 /// machine. With an empty `PATH`, sled does not find it and continues.
 pub fn disable_sync_command() {
-    static ONCE: Once = Once::new();
+    static DISABLE_SYNC_ONCE: Once = Once::new();
     // SAFETY: in these programs only the start of a command reads the environment, and Rust guards that.
-    ONCE.call_once(|| unsafe { env::set_var("PATH", EMPTY_PATH) });
+    DISABLE_SYNC_ONCE.call_once(|| unsafe { env::set_var("PATH", EMPTY_PATH) });
 }
 
 /// A `PATH` without any command. If `PATH` were unset, the system would search its default folders.

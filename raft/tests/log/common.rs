@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use moim_raft::{
-    disk::log::{Log, Options},
-    raft::{Entry, LogId, Payload, TypeConfig, Vote},
+    disk::log::{Log, WalOptions},
+    raft::{LogEntry, LogId, BatchPayload, TypeConfig, Vote},
     wire::{WireEntry, WireLogId, WirePayload, WireVote},
 };
 use openraft::{
@@ -23,13 +23,13 @@ use tokio::sync::oneshot;
 
 /// Options with which time alone does not move the mark, and almost nothing is kept in memory, so that reads use the
 /// files.
-pub fn options(segment_bytes: u64) -> Options {
-    Options {
+pub fn options(segment_bytes: u64) -> WalOptions {
+    WalOptions {
         segment_bytes,
         cache_bytes: 500,
         mark_every: Duration::from_secs(3600),
         ahead_bytes: 64,
-        ..Options::default()
+        ..WalOptions::default()
     }
 }
 
@@ -46,7 +46,7 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// An entry whose payload names its term and index. Every third one is long.
-pub fn entry(term: u64, index: u64) -> Entry {
+pub fn entry(term: u64, index: u64) -> LogEntry {
     let text = format!("{term}/{index} ").repeat(if index.is_multiple_of(3) { 12 } else { 1 });
     let payload = WirePayload::Normal(Bytes::from(text));
     WireEntry { id: WireLogId { term, node: 1, index }, payload }.try_into().unwrap()
@@ -94,9 +94,9 @@ impl LogContents {
     }
 }
 
-fn term_and_payload(entry: Entry) -> (u64, Bytes) {
+fn term_and_payload(entry: LogEntry) -> (u64, Bytes) {
     match entry.payload {
-        EntryPayload::Normal(Payload(bytes)) => (entry.log_id.leader_id.term, bytes),
+        EntryPayload::Normal(BatchPayload(bytes)) => (entry.log_id.leader_id.term, bytes),
         other => panic!("{other:?} was never written"),
     }
 }
@@ -149,7 +149,7 @@ pub async fn queue_append(
     indexes: Range<u64>,
 ) -> io::Result<oneshot::Receiver<io::Result<()>>> {
     let (done, outcome) = <TypeConfig as openraft::type_config::TypeConfigExt>::oneshot();
-    let entries: Vec<Entry> = indexes.map(|index| entry(term, index)).collect();
+    let entries: Vec<LogEntry> = indexes.map(|index| entry(term, index)).collect();
     log.append(entries, IOFlushed::signal(done)).await?;
     Ok(outcome)
 }

@@ -4,9 +4,9 @@ use std::{fs, ops::Range, path::Path, sync::mpsc};
 
 use futures_util::TryStreamExt;
 use moim_raft::{
-    disk::log::{Log, Options},
+    disk::log::{Log, WalOptions},
     error::Error,
-    raft::Entry,
+    raft::LogEntry,
 };
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
@@ -17,11 +17,11 @@ use crate::{
 
 const CACHE_BYTES: usize = 4 << 10;
 
-fn small_cache() -> Options {
-    Options { cache_bytes: CACHE_BYTES, ..options(2000) }
+fn small_cache() -> WalOptions {
+    WalOptions { cache_bytes: CACHE_BYTES, ..options(2000) }
 }
 
-fn expected_entries(term: u64, indexes: Range<u64>) -> Vec<Entry> {
+fn expected_entries(term: u64, indexes: Range<u64>) -> Vec<LogEntry> {
     indexes.map(|index| entry(term, index)).collect()
 }
 
@@ -80,7 +80,7 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
 #[tokio::test]
 async fn apply_reads_a_long_log_in_parts() {
     let dir = temp_folder::temp_dir();
-    let mut log = Log::open(dir.path(), Options { segment_bytes: 3 << 20, ..small_cache() }).unwrap();
+    let mut log = Log::open(dir.path(), WalOptions { segment_bytes: 3 << 20, ..small_cache() }).unwrap();
     let big = |index| {
         let payload = moim_raft::wire::WirePayload::Normal(vec![index as u8; 1 << 20].into());
         let id = moim_raft::wire::WireLogId { term: 1, node: 1, index };
@@ -90,9 +90,9 @@ async fn apply_reads_a_long_log_in_parts() {
         log.append([big(index)], openraft::storage::IOFlushed::noop()).await.unwrap();
     }
     assert!(log.limited_get_log_entries(3, 14).await.unwrap().len() < 5);
-    let all: Vec<Entry> = log.entries_stream(3..14).await.try_collect().await.unwrap();
-    assert!(all == (3..14).map(big).collect::<Vec<Entry>>());
-    let none: Vec<Entry> = log.entries_stream(14..).await.try_collect().await.unwrap();
+    let all: Vec<LogEntry> = log.entries_stream(3..14).await.try_collect().await.unwrap();
+    assert!(all == (3..14).map(big).collect::<Vec<LogEntry>>());
+    let none: Vec<LogEntry> = log.entries_stream(14..).await.try_collect().await.unwrap();
     assert!(none.is_empty());
 }
 
@@ -108,7 +108,7 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
         let _ = gate.lock().unwrap().recv();
         file.sync_data()
     };
-    let options = Options { cache_bytes: 0, sync: std::sync::Arc::new(sync), ..options(300) };
+    let options = WalOptions { cache_bytes: 0, sync: std::sync::Arc::new(sync), ..options(300) };
     log = Log::open(dir.path(), options).unwrap();
     drop(queue_append(&mut log, 1, 0..4).await.unwrap());
     drop(queue_append(&mut log, 3, 4..20).await.unwrap());

@@ -14,7 +14,7 @@ use std::{
 };
 
 use moim_raft::{
-    disk::log::{Log, Options},
+    disk::log::{Log, WalOptions},
     error::Error,
     wire::WireVote,
 };
@@ -29,13 +29,13 @@ use crate::{
 fn options_with_sync_hook(
     segment_bytes: u64,
     gate: impl Fn(&File) -> io::Result<()> + Send + Sync + 'static,
-) -> Options {
-    Options { sync: Arc::new(move |file| gate(file).and_then(|()| file.sync_data())), ..options(segment_bytes) }
+) -> WalOptions {
+    WalOptions { sync: Arc::new(move |file| gate(file).and_then(|()| file.sync_data())), ..options(segment_bytes) }
 }
 
 #[tokio::test]
 async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
-    const APPENDS: u64 = 100;
+    const APPEND_COUNT: u64 = 100;
     let dir = temp_folder::temp_dir();
     let (open_gate, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
@@ -49,7 +49,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
     });
     let mut log = Log::open(dir.path(), options).unwrap();
     let mut outcomes = Vec::new();
-    for index in 0..APPENDS {
+    for index in 0..APPEND_COUNT {
         let mut outcome = queue_append(&mut log, 1, index..index + 1).await.unwrap();
         assert!(outcome.try_recv().is_err(), "completed before its sync");
         assert_eq!(log.try_get_log_entries(index..=index).await.unwrap(), [entry(1, index)], "readable at once");
@@ -61,7 +61,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
         outcome.try_recv().expect("completed before the last one").unwrap();
     }
     let syncs = syncs.load(Ordering::SeqCst);
-    assert!(syncs <= 3, "{syncs} syncs for {APPENDS} appends");
+    assert!(syncs <= 3, "{syncs} syncs for {APPEND_COUNT} appends");
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
 #[tokio::test]
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
     for (segment_bytes, cache_bytes) in [1, 300, 1 << 20].into_iter().flat_map(|s| [0, 700, 1 << 20].map(|c| (s, c))) {
-        let options = |segment_bytes| Options { cache_bytes, ..options(segment_bytes) };
+        let options = |segment_bytes| WalOptions { cache_bytes, ..options(segment_bytes) };
         let dir = temp_folder::temp_dir();
         let mut rig = LogTestRig::new(Log::open(dir.path(), options(segment_bytes)).unwrap());
         rig.append(2, 0..10).await;
@@ -303,7 +303,7 @@ async fn a_random_history_reads_back_as_its_model() {
         let dir = temp_folder::temp_dir();
         let mut rng = SeededRng(seed);
         let cache_bytes = [0, 400, 1 << 20, 1500][seed as usize % 4];
-        let options = || Options { cache_bytes, ..options([1, 200, 2000][seed as usize % 3]) };
+        let options = || WalOptions { cache_bytes, ..options([1, 200, 2000][seed as usize % 3]) };
         let mut rig = LogTestRig::new(Log::open(dir.path(), options()).unwrap());
         let (mut term, mut first, mut next) = (1, 0, 0);
         for step in 0..120 {

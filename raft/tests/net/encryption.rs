@@ -15,7 +15,7 @@ use hmac::{Hmac, Mac};
 use moim_raft::{
     Error, NodeId, Result,
     level::{KNOWN, Level, Levels},
-    net::{CallResponse, ClusterView, Lane, Secret, Stream, dial, protocol::frame},
+    net::{CallResponse, ClusterView, Lane, Secret, PeerStream, dial, protocol::frame},
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,
@@ -32,24 +32,24 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::ports;
-use crate::support::Node;
+use crate::network_node::NetworkNode;
 use crate::temp_folder;
 
-const SECRET: &str = "secret";
+const CLUSTER_SECRET: &str = "secret";
 /// Timeout of each wait. It only ends a test that hangs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Levels of the last version without TLS.
 const PRE_TLS_LEVELS: Levels = Levels { min: 1, max: 2 };
-const LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
+const ALL_LANES: [Lane; 6] = [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel];
 
-async fn start_member(dir: &Path, secret: &str) -> Node {
-    Node::start_member(dir, "one", secret).await
+async fn start_member(dir: &Path, secret: &str) -> NetworkNode {
+    NetworkNode::start_member(dir, "one", secret).await
 }
 
 /// The applied state of a cluster of which all nodes announced the same levels.
-struct FixedView(Level, Levels);
+struct FixedLevelsView(Level, Levels);
 
-impl ClusterView for FixedView {
+impl ClusterView for FixedLevelsView {
     fn level(&self) -> Option<Level> {
         Some(self.0)
     }
@@ -85,7 +85,7 @@ fn refusal_reason<T>(result: Result<T>) -> String {
 
 /// Starts a proxy in front of a node. `handler` gets each pair of streams.
 async fn start_proxy<F>(
-    node: &Node,
+    node: &NetworkNode,
     handler: impl Fn(TcpStream, TcpStream) -> F + Send + 'static,
 ) -> (String, JoinHandle<()>)
 where
@@ -106,12 +106,12 @@ where
 #[tokio::test]
 async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
     let temp = temp_folder::temp_dir();
-    for (secret, encrypted) in [(SECRET, true), ("", false)] {
+    for (secret, encrypted) in [(CLUSTER_SECRET, true), ("", false)] {
         let a = start_member(&temp.path().join(format!("a{encrypted}")), secret).await;
         let b = start_member(&temp.path().join(format!("b{encrypted}")), secret).await;
-        for lane in LANES {
+        for lane in ALL_LANES {
             let (stream, remote) = dial(&a.local, &b.addr, lane, Some(b.id)).await.unwrap();
-            assert_eq!((matches!(stream, Stream::Tls(_)), remote.node), (encrypted, b.id), "{lane:?}");
+            assert_eq!((matches!(stream, PeerStream::Tls(_)), remote.node), (encrypted, b.id), "{lane:?}");
         }
     }
 }
@@ -121,7 +121,7 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
 async fn an_eavesdropper_sees_no_plaintext() {
     let temp = temp_folder::temp_dir();
     let (a, b) =
-        (start_member(&temp.path().join("alice"), SECRET).await, start_member(&temp.path().join("bob"), SECRET).await);
+        (start_member(&temp.path().join("alice"), CLUSTER_SECRET).await, start_member(&temp.path().join("bob"), CLUSTER_SECRET).await);
     let seen = Arc::new(Mutex::new(Vec::new()));
     let recorded = seen.clone();
     let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
@@ -146,7 +146,7 @@ async fn an_eavesdropper_sees_no_plaintext() {
     assert_eq!(response, CallResponse::Ask(words.as_bytes().to_vec().into()));
     let seen = seen.lock().unwrap();
     assert!(seen.len() > 500);
-    for secret in [words, "alice", "bob", "moimpeer", SECRET] {
+    for secret in [words, "alice", "bob", "moimpeer", CLUSTER_SECRET] {
         assert!(!seen.windows(secret.len()).any(|window| window == secret.as_bytes()), "{secret}");
     }
 }
@@ -156,7 +156,7 @@ async fn an_eavesdropper_sees_no_plaintext() {
 async fn an_altered_byte_ends_the_connection() {
     let temp = temp_folder::temp_dir();
     let (a, b) =
-        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
     let alter = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
     let switches = alter.clone();
     let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
@@ -205,7 +205,7 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     for (step, files) in steps.into_iter().enumerate() {
         let dir = temp.path().join(format!("n{step}"));
         nodes.push(
-            Node::start_member_with(&dir, &ports::reserve_address().to_string(), "one", Secret::open(files).unwrap())
+            NetworkNode::start_member_with(&dir, &ports::reserve_address().to_string(), "one", Secret::open(files).unwrap())
                 .await,
         );
     }
@@ -280,7 +280,7 @@ fn impostor_tls() -> (TlsAcceptor, TlsConnector) {
 async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     let temp = temp_folder::temp_dir();
     let (a, b) =
-        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
     let passed = Arc::new(AtomicUsize::new(0));
     let (counted, (acceptor, connector)) = (passed.clone(), impostor_tls());
     let (addr, _task) = start_proxy(&b, move |dialer, node| {
@@ -293,10 +293,10 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
         }
     })
     .await;
-    for lane in LANES {
+    for lane in ALL_LANES {
         assert!(refusal_reason(dial(&a.local, &addr, lane, Some(b.id)).await).contains("secrets differ"), "{lane:?}");
     }
-    assert_eq!(passed.load(SeqCst), LANES.len(), "TLS itself has nothing against it");
+    assert_eq!(passed.load(SeqCst), ALL_LANES.len(), "TLS itself has nothing against it");
     // A proxy that only forwards the bytes does no harm.
     let (addr, _task) = start_proxy(&b, |mut dialer, mut node| async move {
         _ = copy_bidirectional(&mut dialer, &mut node).await;
@@ -310,7 +310,7 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
 async fn a_downgrade_to_plaintext_is_refused() {
     let temp = temp_folder::temp_dir();
     let (a, b) =
-        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
+        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
     let plain = Arc::new(AtomicUsize::new(0));
     let counted = plain.clone();
     let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
@@ -330,7 +330,7 @@ async fn a_downgrade_to_plaintext_is_refused() {
 
     // The other end refuses it too, if a dialer continues.
     let mut old = TcpStream::connect(&b.addr).await.unwrap();
-    let why = old_dialer(&mut old, SECRET, &old_hello(Lane::Raft, KNOWN)).await.unwrap_err();
+    let why = old_dialer(&mut old, CLUSTER_SECRET, &old_hello(Lane::Raft, KNOWN)).await.unwrap_err();
     assert!(why.contains("takes encrypted connections only"), "{why}");
 }
 
@@ -355,7 +355,7 @@ enum OldHandshakeStep {
     Refuse(String),
 }
 
-const PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
+const OLD_PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
 
 fn old_hello(lane: Lane, levels: Levels) -> OldHello {
     let (cluster, name) = (Some("one".to_owned()), "old".to_owned());
@@ -370,23 +370,23 @@ fn old_proof(secret: &str, role: &str, dialer: &OldHello, listener: &OldHello) -
     mac.finalize().into_bytes().into()
 }
 
-async fn receive_step(stream: &mut TcpStream) -> OldHandshakeStep {
+async fn read_handshake_step(stream: &mut TcpStream) -> OldHandshakeStep {
     frame::read(stream, 4096).await.unwrap().expect("it says something")
 }
 
 /// The released version's handshake on a connection that it made. The error is the reason of a refusal.
 async fn old_dialer(stream: &mut TcpStream, secret: &str, mine: &OldHello) -> Result<OldHello, String> {
-    stream.write_all(PREAMBLE).await.unwrap();
+    stream.write_all(OLD_PREAMBLE).await.unwrap();
     stream.write_all(&frame::encode(&OldHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();
-    assert_eq!(preamble, *PREAMBLE);
-    let OldHandshakeStep::Hello(theirs) = receive_step(stream).await else { panic!() };
+    assert_eq!(preamble, *OLD_PREAMBLE);
+    let OldHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
     stream
         .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(secret, "dialer", mine, &theirs))).unwrap())
         .await
         .unwrap();
-    match receive_step(stream).await {
+    match read_handshake_step(stream).await {
         OldHandshakeStep::Proof(got) => assert_eq!(got, old_proof(secret, "listener", mine, &theirs)),
         OldHandshakeStep::Refuse(why) => return Err(why),
         OldHandshakeStep::Hello(_) => panic!(),
@@ -398,18 +398,18 @@ async fn old_dialer(stream: &mut TcpStream, secret: &str, mine: &OldHello) -> Re
 async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();
-    understood.lock().unwrap().push(preamble == *PREAMBLE);
-    if preamble != *PREAMBLE {
+    understood.lock().unwrap().push(preamble == *OLD_PREAMBLE);
+    if preamble != *OLD_PREAMBLE {
         return;
     }
-    stream.write_all(PREAMBLE).await.unwrap();
-    let OldHandshakeStep::Hello(theirs) = receive_step(stream).await else { panic!() };
+    stream.write_all(OLD_PREAMBLE).await.unwrap();
+    let OldHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
     let mine = old_hello(theirs.lane, PRE_TLS_LEVELS);
     stream.write_all(&frame::encode(&OldHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
-    let OldHandshakeStep::Proof(got) = receive_step(stream).await else { panic!() };
-    assert_eq!(got, old_proof(SECRET, "dialer", &theirs, &mine));
+    let OldHandshakeStep::Proof(got) = read_handshake_step(stream).await else { panic!() };
+    assert_eq!(got, old_proof(CLUSTER_SECRET, "dialer", &theirs, &mine));
     stream
-        .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(SECRET, "listener", &theirs, &mine))).unwrap())
+        .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(CLUSTER_SECRET, "listener", &theirs, &mine))).unwrap())
         .await
         .unwrap();
 }
@@ -418,16 +418,16 @@ async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
 async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
     let temp = temp_folder::temp_dir();
     let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
-    let (before, after) = (start_member(&before, SECRET).await, start_member(&after, SECRET).await);
-    before.local.set_view(FixedView(2, PRE_TLS_LEVELS));
-    after.local.set_view(FixedView(3, KNOWN));
-    let reach = async |node: &Node, secret: &str, lane: Lane| {
+    let (before, after) = (start_member(&before, CLUSTER_SECRET).await, start_member(&after, CLUSTER_SECRET).await);
+    before.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
+    after.local.set_view(FixedLevelsView(3, KNOWN));
+    let reach = async |node: &NetworkNode, secret: &str, lane: Lane| {
         let mut stream = TcpStream::connect(&node.addr).await.unwrap();
         old_dialer(&mut stream, secret, &old_hello(lane, PRE_TLS_LEVELS)).await.map(|theirs| theirs.node)
     };
-    for lane in LANES {
-        assert_eq!(reach(&before, SECRET, lane).await, Ok(before.id));
-        let why = reach(&after, SECRET, lane).await.unwrap_err();
+    for lane in ALL_LANES {
+        assert_eq!(reach(&before, CLUSTER_SECRET, lane).await, Ok(before.id));
+        let why = reach(&after, CLUSTER_SECRET, lane).await.unwrap_err();
         assert!(why.contains("needs a newer version"), "{why}");
         for node in [&before, &after] {
             assert!(reach(node, "wrong", lane).await.unwrap_err().contains("secrets differ"));
@@ -447,20 +447,20 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
             old_listener(&mut stream, &recorded).await;
         }
     });
-    let tried = async |node: &Node| {
+    let tried = async |node: &NetworkNode| {
         let dialed = dial(&node.local, &addr, Lane::Raft, Some(7)).await;
-        (dialed.map(|(stream, _)| matches!(stream, Stream::Tls(_))), std::mem::take(&mut *understood.lock().unwrap()))
+        (dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_))), std::mem::take(&mut *understood.lock().unwrap()))
     };
     let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
     let (known, unknown, late) =
-        (start_member(&known, SECRET).await, start_member(&unknown, SECRET).await, start_member(&late, SECRET).await);
-    known.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+        (start_member(&known, CLUSTER_SECRET).await, start_member(&unknown, CLUSTER_SECRET).await, start_member(&late, CLUSTER_SECRET).await);
+    known.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
     let (dialed, understood) = tried(&known).await;
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[true][..]));
     // A node that has announced nothing is tried with TLS first.
     let (dialed, understood) = tried(&unknown).await;
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[false, true][..]));
-    late.local.set_view(FixedView(3, KNOWN));
+    late.local.set_view(FixedLevelsView(3, KNOWN));
     let (dialed, understood) = tried(&late).await;
     assert!(dialed.is_err_and(|e| e.why().contains("an old version may run there")));
     assert_eq!(understood, [false]);
@@ -471,8 +471,8 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
 async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
     let temp = temp_folder::temp_dir();
     let (a, b) =
-        (start_member(&temp.path().join("a"), SECRET).await, start_member(&temp.path().join("b"), SECRET).await);
-    a.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
+    a.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
     let (stream, _) = dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
-    assert!(matches!(stream, Stream::Tls(_)));
+    assert!(matches!(stream, PeerStream::Tls(_)));
 }

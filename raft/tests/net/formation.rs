@@ -12,19 +12,19 @@ use moim_raft::{
     cluster::formation::{Formation, FormationOutcome},
     disk::{
         identity::{ClusterBinding, Identity},
-        marker,
+        folder_marker,
     },
     error::{Error, Result},
-    net::{CallRequest, CallResponse, Lane, Remote},
+    net::{CallRequest, CallResponse, Lane, RemoteNode},
     raft::{NodeId, Peer},
 };
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 
-use crate::{ports, support::Node, temp_folder};
+use crate::{ports, network_node::NetworkNode, temp_folder};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-const SECRET: &str = "a secret that is long enough for a new cluster";
+const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
 
 /// Folder, address and id of a node, which stay the same over restarts.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ struct NodeSetup {
 
 /// A running node that is forming a cluster.
 struct FormingNode {
-    node: Node,
+    node: NetworkNode,
     formation: JoinHandle<Result<FormationOutcome>>,
 }
 
@@ -53,19 +53,19 @@ fn node_setups(temp: &TempDir, n: usize) -> Vec<NodeSetup> {
     setups
 }
 
-fn addrs(setups: &[&NodeSetup]) -> Vec<String> {
+fn setup_addrs(setups: &[&NodeSetup]) -> Vec<String> {
     setups.iter().map(|setup| setup.addr.clone()).collect()
 }
 
 impl FormingNode {
     async fn start(setup: &NodeSetup, join: &[String], expect: usize) -> FormingNode {
-        let node = Node::start(&setup.dir, &setup.addr, SECRET, expect).await;
+        let node = NetworkNode::start(&setup.dir, &setup.addr, CLUSTER_SECRET, expect).await;
         let formation = spawn_formation(&node, join);
         FormingNode { node, formation }
     }
 
     /// Waits for the outcome. The node then adds learners, as a leader would.
-    async fn outcome(&mut self) -> FormationOutcome {
+    async fn wait_for_outcome(&mut self) -> FormationOutcome {
         let ended = timeout(WAIT_TIMEOUT, &mut self.formation).await;
         let text = self.node.formation.waiting().borrow().clone();
         let outcome = ended.unwrap_or_else(|_| panic!("still {text}")).unwrap().unwrap();
@@ -87,12 +87,12 @@ impl FormingNode {
         self.node.stop().await;
     }
 
-    fn belongs(&self) -> ClusterBinding {
+    fn cluster_binding(&self) -> ClusterBinding {
         self.node.local.identity().binding().clone()
     }
 }
 
-fn spawn_formation(node: &Node, join: &[String]) -> JoinHandle<Result<FormationOutcome>> {
+fn spawn_formation(node: &NetworkNode, join: &[String]) -> JoinHandle<Result<FormationOutcome>> {
     let (former, join): (Arc<Formation>, _) = (Arc::clone(&node.formation), join.to_vec());
     tokio::spawn(async move { former.run(&join).await })
 }
@@ -105,7 +105,7 @@ fn cluster_of(outcome: &FormationOutcome) -> &str {
 
 /// Waits for all nodes and checks that they are in one cluster with one founder. Returns the ids of its members.
 async fn expect_one_cluster(nodes: &mut [FormingNode]) -> (String, Vec<NodeId>) {
-    let outcomes = futures_util::future::join_all(nodes.iter_mut().map(FormingNode::outcome)).await;
+    let outcomes = futures_util::future::join_all(nodes.iter_mut().map(FormingNode::wait_for_outcome)).await;
     let clusters: BTreeSet<&str> = outcomes.iter().map(cluster_of).collect();
     assert_eq!(clusters.len(), 1, "{outcomes:?}");
     let mut founded = outcomes.iter().filter_map(|outcome| match outcome {
@@ -116,8 +116,8 @@ async fn expect_one_cluster(nodes: &mut [FormingNode]) -> (String, Vec<NodeId>) 
     assert!(founded.next().is_none(), "{outcomes:?}");
     let cluster = cluster_of(&outcomes[0]).to_owned();
     for forming in nodes {
-        assert!(matches!(forming.belongs(), ClusterBinding::Settled { cluster: held, .. } if held == cluster));
-        let text = fs::read_to_string(marker::path(forming.node.local.dir())).unwrap();
+        assert!(matches!(forming.cluster_binding(), ClusterBinding::Settled { cluster: held, .. } if held == cluster));
+        let text = fs::read_to_string(folder_marker::path(forming.node.local.dir())).unwrap();
         assert_eq!(text.lines().next(), Some(cluster.as_str()));
     }
     (cluster, members)
@@ -128,7 +128,7 @@ async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let temp = temp_folder::temp_dir();
         let setups = node_setups(&temp, 3);
-        let join = addrs(&setups.iter().collect::<Vec<_>>());
+        let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
         let mut nodes = Vec::new();
         for i in order {
             nodes.push(FormingNode::start(&setups[i], &join, 3).await);
@@ -145,7 +145,7 @@ async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
 async fn a_waiting_node_names_the_missing_node() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 3);
-    let join = addrs(&setups.iter().collect::<Vec<_>>());
+    let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
     let _a = FormingNode::start(&setups[0], &join, 3).await;
     let b = FormingNode::start(&setups[1], &join, 3).await;
     let text = b.wait_for_status("waiting for 1 of 3").await;
@@ -159,14 +159,14 @@ async fn a_restart_during_formation_continues_with_the_same_cluster() {
     for stopped in 0..3 {
         let temp = temp_folder::temp_dir();
         let setups = node_setups(&temp, 3);
-        let join = addrs(&setups.iter().collect::<Vec<_>>());
+        let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
         let mut nodes = Vec::new();
         for (i, setup) in setups.iter().enumerate() {
             nodes.push(FormingNode::start(setup, &join, 3).await);
             nodes[i].node.app.rejects_form.store(i == 2, Ordering::SeqCst);
         }
         nodes[1].wait_for_status("to form cluster").await; // It has agreed; the third has not.
-        let ClusterBinding::Proposed { cluster: proposed, founder, .. } = nodes[1].belongs() else { panic!() };
+        let ClusterBinding::Proposed { cluster: proposed, founder, .. } = nodes[1].cluster_binding() else { panic!() };
         assert_eq!(founder, setups[0].id);
         nodes.remove(stopped).stop().await;
         for forming in &nodes {
@@ -183,11 +183,11 @@ async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
     let temp = temp_folder::temp_dir();
     let setup = node_setups(&temp, 1).remove(0);
     let mut forming = FormingNode::start(&setup, &[], 1).await;
-    let first = forming.outcome().await;
+    let first = forming.wait_for_outcome().await;
     assert!(matches!(&first, FormationOutcome::Found { members, .. } if members.len() == 1));
     forming.stop().await;
     let mut forming = FormingNode::start(&setup, &[], 1).await;
-    assert_eq!(forming.outcome().await, first);
+    assert_eq!(forming.wait_for_outcome().await, first);
     forming.node.raft.initialized.store(true, Ordering::SeqCst);
     let again = spawn_formation(&forming.node, &[]).await.unwrap().unwrap();
     assert_eq!(again, FormationOutcome::Member { cluster: cluster_of(&first).to_owned() });
@@ -199,8 +199,8 @@ async fn a_founder_with_a_lower_id_in_the_middle_makes_no_second_cluster() {
     for _ in 0..5 {
         let temp = temp_folder::temp_dir();
         let setups = node_setups(&temp, 4);
-        let three = addrs(&[&setups[1], &setups[2], &setups[3]]);
-        let four = addrs(&setups.iter().collect::<Vec<_>>());
+        let three = setup_addrs(&[&setups[1], &setups[2], &setups[3]]);
+        let four = setup_addrs(&setups.iter().collect::<Vec<_>>());
         let mut nodes = Vec::new();
         for setup in &setups[1..] {
             nodes.push(FormingNode::start(setup, &three, 3).await);
@@ -216,8 +216,8 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
     for round in 0..6 {
         let temp = temp_folder::temp_dir();
         let setups = node_setups(&temp, 5);
-        let one = addrs(&[&setups[0], &setups[2], &setups[4]]);
-        let two = addrs(&[&setups[1], &setups[3], &setups[4]]);
+        let one = setup_addrs(&[&setups[0], &setups[2], &setups[4]]);
+        let two = setup_addrs(&[&setups[1], &setups[3], &setups[4]]);
         let mut nodes = Vec::new();
         for i in [0, 2, 1, 3] {
             nodes.push(FormingNode::start(&setups[i], if i % 2 == 0 { &one } else { &two }, 3).await);
@@ -234,8 +234,8 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
 async fn a_bound_node_accepts_no_other_founder() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 5);
-    let one = addrs(&[&setups[0], &setups[2], &setups[4]]);
-    let two = addrs(&[&setups[1], &setups[3], &setups[4]]);
+    let one = setup_addrs(&[&setups[0], &setups[2], &setups[4]]);
+    let two = setup_addrs(&[&setups[1], &setups[3], &setups[4]]);
     let first = FormingNode::start(&setups[0], &one, 3).await;
     let deaf = FormingNode::start(&setups[2], &one, 3).await;
     deaf.node.app.rejects_form.store(true, Ordering::SeqCst);
@@ -258,7 +258,7 @@ async fn a_bound_node_accepts_no_other_founder() {
 async fn bind_to_proposal(of: &FormingNode, cluster: &str) {
     let peer = |name: &str| Peer { name: name.into(), addr: "127.0.0.1:1".into() };
     let members = vec![(1, peer("founder")), (of.node.id, peer("this")), (NodeId::MAX, peer("third"))];
-    let from = Remote { node: 1, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
+    let from = RemoteNode { node: 1, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
     let request = CallRequest::Form { cluster: cluster.into(), members };
     assert_eq!(of.node.formation.respond(&from, &request).await, Some(CallResponse::Form(Ok(()))));
 }
@@ -268,20 +268,20 @@ async fn bind_to_proposal(of: &FormingNode, cluster: &str) {
 async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 3);
-    let join = addrs(&setups.iter().collect::<Vec<_>>());
+    let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
     let second = FormingNode::start(&setups[1], &join, 3).await;
     let third = FormingNode::start(&setups[2], &join, 3).await;
     third.node.app.delay_ms.store(500, Ordering::SeqCst);
     let founder = FormingNode::start(&setups[0], &join, 3).await;
     wait_until(|| {
-        matches!(third.belongs(), ClusterBinding::Proposed { .. })
-            && matches!(second.belongs(), ClusterBinding::Proposed { .. })
+        matches!(third.cluster_binding(), ClusterBinding::Proposed { .. })
+            && matches!(second.cluster_binding(), ClusterBinding::Proposed { .. })
     })
     .await;
     bind_to_proposal(&founder, "other").await;
     founder.wait_for_status("waiting for the founder").await;
     assert!(
-        matches!(founder.belongs(), ClusterBinding::Proposed { founder: 1, .. }) && !founder.formation.is_finished()
+        matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }) && !founder.formation.is_finished()
     );
 }
 
@@ -290,13 +290,13 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
 async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 1);
-    let formed = Node::start_member(&temp.path().join("formed"), "formed", SECRET).await;
+    let formed = NetworkNode::start_member(&temp.path().join("formed"), "formed", CLUSTER_SECRET).await;
     formed.app.delay_ms.store(500, Ordering::SeqCst);
     let forming = FormingNode::start(&setups[0], std::slice::from_ref(&formed.addr), 3).await;
     wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await; // The response is delayed by half a second.
     bind_to_proposal(&forming, "other").await;
     forming.wait_for_status("waiting for the founder").await;
-    assert!(matches!(forming.belongs(), ClusterBinding::Proposed { founder: 1, .. }), "{:?}", forming.belongs());
+    assert!(matches!(forming.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }), "{:?}", forming.cluster_binding());
 }
 
 async fn wait_until(done: impl Fn() -> bool) {
@@ -312,13 +312,13 @@ async fn wait_until(done: impl Fn() -> bool) {
 async fn a_short_secret_forms_no_cluster_but_joins_one() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 2);
-    let alone = Node::start(&setups[0].dir, &setups[0].addr, "short", 1).await;
+    let alone = NetworkNode::start(&setups[0].dir, &setups[0].addr, "short", 1).await;
     let refused = timeout(WAIT_TIMEOUT, spawn_formation(&alone, &[])).await.unwrap().unwrap().unwrap_err();
     assert!(refused.why().contains("has 5 characters"), "{refused}");
 
-    let formed = Node::start_member(&temp.path().join("formed"), "formed", "short").await;
+    let formed = NetworkNode::start_member(&temp.path().join("formed"), "formed", "short").await;
     formed.app.leads.store(true, Ordering::SeqCst);
-    let joins = Node::start(&setups[1].dir, &setups[1].addr, "short", 1).await;
+    let joins = NetworkNode::start(&setups[1].dir, &setups[1].addr, "short", 1).await;
     let outcome =
         timeout(WAIT_TIMEOUT, spawn_formation(&joins, std::slice::from_ref(&formed.addr))).await.unwrap().unwrap();
     assert_eq!(outcome.unwrap(), FormationOutcome::Member { cluster: "formed".to_owned() });
@@ -328,7 +328,7 @@ async fn a_short_secret_forms_no_cluster_but_joins_one() {
 async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 6);
-    let join = addrs(&setups.iter().collect::<Vec<_>>());
+    let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
     let mut nodes = Vec::new();
     for setup in &setups[..5] {
         nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -349,7 +349,7 @@ async fn random_restarts_while_forming_make_one_cluster() {
     for seed in 0..8_u64 {
         let temp = temp_folder::temp_dir();
         let setups = node_setups(&temp, 4);
-        let join = addrs(&setups.iter().collect::<Vec<_>>());
+        let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
         let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut next = |below: u64| {
             random ^= random << 13;
@@ -376,7 +376,7 @@ async fn random_restarts_while_forming_make_one_cluster() {
 async fn folders_lost_beside_their_markers_form_nothing_and_one_may_join() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 3);
-    let join = addrs(&setups.iter().collect::<Vec<_>>());
+    let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
     let mut nodes = Vec::new();
     for setup in &setups {
         nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -397,7 +397,7 @@ async fn folders_lost_beside_their_markers_form_nothing_and_one_may_join() {
         forming.wait_for_status(&format!("belonged to cluster {cluster}. Restore the folder")).await;
         nodes.push(forming);
     }
-    assert!(nodes.iter().all(|forming| forming.belongs() == ClusterBinding::Nowhere));
+    assert!(nodes.iter().all(|forming| forming.cluster_binding() == ClusterBinding::Nowhere));
     // One disk is mounted again. The other two nodes join its cluster as new ones.
     nodes.remove(0).stop().await;
     fs::remove_dir_all(&setups[0].dir).unwrap();
@@ -406,7 +406,7 @@ async fn folders_lost_beside_their_markers_form_nothing_and_one_may_join() {
     first.node.raft.initialized.store(true, Ordering::SeqCst);
     first.node.app.leads.store(true, Ordering::SeqCst);
     for forming in &mut nodes {
-        assert_eq!(forming.outcome().await, FormationOutcome::Member { cluster: cluster.clone() });
+        assert_eq!(forming.wait_for_outcome().await, FormationOutcome::Member { cluster: cluster.clone() });
     }
 }
 
@@ -415,7 +415,7 @@ async fn a_lost_folder_alone_is_refused_with_what_to_do() {
     let temp = temp_folder::temp_dir();
     let setup = node_setups(&temp, 1).remove(0);
     let mut forming = FormingNode::start(&setup, &[], 1).await;
-    forming.outcome().await;
+    forming.wait_for_outcome().await;
     forming.stop().await;
     fs::remove_dir_all(&setup.dir).unwrap();
     let forming = FormingNode::start(&setup, &[], 1).await;
@@ -427,7 +427,7 @@ async fn a_lost_folder_alone_is_refused_with_what_to_do() {
 async fn differing_expect_settings_are_reported() {
     let temp = temp_folder::temp_dir();
     let setups = node_setups(&temp, 2);
-    let join = addrs(&setups.iter().collect::<Vec<_>>());
+    let join = setup_addrs(&setups.iter().collect::<Vec<_>>());
     let a = FormingNode::start(&setups[0], &join, 2).await;
     let _b = FormingNode::start(&setups[1], &join, 3).await;
     let text = a.wait_for_status("was started with").await;

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use moim_raft::{
     error::Error,
-    net::{CallRequest, CallResponse, Lane, Network, SnapshotFile, Stream, connect::accept::accept, dial},
-    raft::{LogId, Payload, Peer, SnapshotMeta, TypeConfig, Vote},
+    net::{CallRequest, CallResponse, Lane, PeerClientFactory, SnapshotFile, PeerStream, connect::accept::accept, dial},
+    raft::{LogId, BatchPayload, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload,
@@ -32,10 +32,10 @@ use tokio::{
 };
 
 use crate::ports;
-use crate::support::Node;
+use crate::network_node::NetworkNode;
 use crate::temp_folder;
 
-const SECOND: Duration = Duration::from_secs(1);
+const ONE_SECOND: Duration = Duration::from_secs(1);
 /// Timeout of each wait. It only ends a test that hangs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -51,13 +51,13 @@ fn refusal_reason<T>(result: Result<T, Error>) -> String {
     }
 }
 
-fn peer(of: &Node) -> Peer {
+fn peer_info(of: &NetworkNode) -> Peer {
     Peer { name: "peer".into(), addr: of.addr.clone() }
 }
 
-async fn start_pair(temp: &TempDir) -> (Node, Node) {
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start_member(&temp.path().join("b"), "one", "secret").await;
+async fn start_node_pair(temp: &TempDir) -> (NetworkNode, NetworkNode) {
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkNode::start_member(&temp.path().join("b"), "one", "secret").await;
     (a, b)
 }
 
@@ -69,7 +69,7 @@ fn append_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
     let entries = payloads
         .iter()
         .zip(5..)
-        .map(|(payload, index)| openraft::Entry::new(log_id(index), EntryPayload::Normal(Payload(payload.clone()))));
+        .map(|(payload, index)| openraft::Entry::new(log_id(index), EntryPayload::Normal(BatchPayload(payload.clone()))));
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 7),
         prev_log_id: Some(log_id(4)),
@@ -81,9 +81,9 @@ fn append_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
 #[tokio::test]
 async fn a_wrong_secret_is_refused_on_every_lane() {
     let temp = temp_folder::temp_dir();
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
     for (name, secret) in [("b", "wrong"), ("c", "")] {
-        let b = Node::start_member(&temp.path().join(name), "one", secret).await;
+        let b = NetworkNode::start_member(&temp.path().join(name), "one", secret).await;
         for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
             assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("secrets differ"));
             assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains("secrets differ"));
@@ -95,8 +95,8 @@ async fn a_wrong_secret_is_refused_on_every_lane() {
 #[tokio::test]
 async fn a_byte_order_mark_does_not_change_the_secret() {
     let temp = temp_folder::temp_dir();
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start_member(&temp.path().join("b"), "one", "\u{feff}secret").await;
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkNode::start_member(&temp.path().join("b"), "one", "\u{feff}secret").await;
     dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
     dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
 }
@@ -104,8 +104,8 @@ async fn a_byte_order_mark_does_not_change_the_secret() {
 #[tokio::test]
 async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
     let temp = temp_folder::temp_dir();
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start_member(&temp.path().join("b"), "two", "secret").await;
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkNode::start_member(&temp.path().join("b"), "two", "secret").await;
     for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
         for (from, to) in [(&a, &b), (&b, &a)] {
             let why = refusal_reason(dial(&from.local, &to.addr, lane, None).await);
@@ -118,7 +118,7 @@ async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
 #[tokio::test]
 async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let nobody = "127.0.0.1:1";
     assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
     a.peers.set_address_hint(b.id, &b.addr);
@@ -134,7 +134,7 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     let (id, addr, folder) = (b.id, b.addr.clone(), temp.path().join("b"));
     b.stop().await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
-    let b = Node::start_member_at(&folder, &addr, "one", "secret").await;
+    let b = NetworkNode::start_member_at(&folder, &addr, "one", "secret").await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
     a.peers.set_address_hint(b.id, &b.addr);
     assert_eq!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.unwrap().1.node, b.id);
@@ -144,11 +144,11 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
 #[tokio::test]
 async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let temp = temp_folder::temp_dir();
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start_member(&temp.path().join("b"), "two", "secret").await;
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkNode::start_member(&temp.path().join("b"), "two", "secret").await;
     let (proxy, dials) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
     let (addr, behind, counted) = (proxy.local_addr().unwrap().to_string(), b.addr.clone(), dials.clone());
-    let mut network = Network::new(Arc::clone(&a.local));
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     let forwarding = tokio::spawn(async move {
         loop {
             let (mut dialer, _) = proxy.accept().await.unwrap();
@@ -168,7 +168,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // Dials come after 0, 100, 300, 700 and 1500 ms, or later.
-    assert!(began.elapsed() >= SECOND, "5 dials for {tries} requests in {:?}", began.elapsed());
+    assert!(began.elapsed() >= ONE_SECOND, "5 dials for {tries} requests in {:?}", began.elapsed());
     assert!(
         a.local.last_refusal().is_some_and(|why| why.contains("different clusters")),
         "{:?}",
@@ -178,7 +178,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     // The right node is there now.
     forwarding.abort();
     _ = forwarding.await;
-    let c = Node::start_member_at(&temp.path().join("c"), &addr, "one", "secret").await;
+    let c = NetworkNode::start_member_at(&temp.path().join("c"), &addr, "one", "secret").await;
     dial(&a.local, &addr, Lane::Beat, Some(c.id)).await.expect("another node is dialed without backoff");
     let began = Instant::now();
     while let Err(why) = dial(&a.local, &addr, Lane::Beat, Some(b.id)).await {
@@ -193,8 +193,8 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
 #[tokio::test]
 async fn a_node_without_a_cluster_may_only_call() {
     let temp = temp_folder::temp_dir();
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start(&temp.path().join("b"), &ports::reserve_address().to_string(), "secret", 3).await;
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkNode::start(&temp.path().join("b"), &ports::reserve_address().to_string(), "secret", 3).await;
     dial(&b.local, &a.addr, Lane::Call, None).await.unwrap();
     for lane in [Lane::Raft, Lane::Beat, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
         assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains("different clusters"));
@@ -204,7 +204,7 @@ async fn a_node_without_a_cluster_may_only_call() {
 #[tokio::test]
 async fn a_node_is_never_its_own_peer() {
     let temp = temp_folder::temp_dir();
-    let (a, _b) = start_pair(&temp).await;
+    let (a, _b) = start_node_pair(&temp).await;
     assert!(refusal_reason(dial(&a.local, &a.addr, Lane::Raft, None).await).contains("both ends"));
 }
 
@@ -212,17 +212,17 @@ async fn a_node_is_never_its_own_peer() {
 #[tokio::test]
 async fn swapped_nodes_are_told_apart() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let c = Node::start_member(&temp.path().join("c"), "one", "secret").await;
-    let mut network = Network::new(Arc::clone(&a.local));
+    let (a, b) = start_node_pair(&temp).await;
+    let c = NetworkNode::start_member(&temp.path().join("c"), "one", "secret").await;
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     for (wanted, there) in [(&b, &c), (&c, &b)] {
         let why = refusal_reason(dial(&a.local, &there.addr, Lane::Raft, Some(wanted.id)).await);
         assert!(why.contains(&format!("{:016x} is wanted", wanted.id)), "{why}");
-        let mut client = network.new_client(wanted.id, &peer(there)).await;
+        let mut client = network.new_client(wanted.id, &peer_info(there)).await;
         let sent = client.append_entries(append_request(&[]), rpc_option()).await;
         assert!(matches!(sent, Err(RPCError::Unreachable(_))), "{sent:?}");
         assert!(there.raft.appended.lock().unwrap().is_empty());
-        let called = a.peers.call(wanted.id, &there.addr, &CallRequest::Probe, SECOND).await;
+        let called = a.peers.call(wanted.id, &there.addr, &CallRequest::Probe, ONE_SECOND).await;
         assert!(refusal_reason(called).contains("is wanted"));
     }
 }
@@ -230,7 +230,7 @@ async fn swapped_nodes_are_told_apart() {
 #[tokio::test]
 async fn another_protocol_version_is_refused_and_named_at_both_ends() {
     let temp = temp_folder::temp_dir();
-    let (a, _b) = start_pair(&temp).await;
+    let (a, _b) = start_node_pair(&temp).await;
     // A later version connects to us.
     let mut stream = TcpStream::connect(&a.addr).await.unwrap();
     stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
@@ -258,7 +258,7 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
 #[tokio::test]
 async fn garbage_is_closed_without_a_response() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     for garbage in [&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], &[0; 64], &[0xff; 64]] {
         let mut stream = TcpStream::connect(&a.addr).await.unwrap();
         stream.write_all(garbage).await.unwrap();
@@ -272,13 +272,13 @@ async fn garbage_is_closed_without_a_response() {
 #[tokio::test]
 async fn four_gibibytes_declared_are_refused_before_and_after_the_handshake() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let declared = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
     let mut unauthenticated = TcpStream::connect(&a.addr).await.unwrap();
     unauthenticated.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &declared].concat()).await.unwrap();
     let (mut authenticated, _) = dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
     authenticated.write_all(&declared).await.unwrap();
-    for mut stream in [Stream::Plain(unauthenticated), authenticated] {
+    for mut stream in [PeerStream::Plain(unauthenticated), authenticated] {
         let closed = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok(), "it waits for the bytes");
     }
@@ -288,7 +288,7 @@ async fn four_gibibytes_declared_are_refused_before_and_after_the_handshake() {
 #[tokio::test]
 async fn a_silent_handshake_times_out_at_both_ends() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let mut silent = TcpStream::connect(&a.addr).await.unwrap();
     let closes = async { timeout(WAIT_TIMEOUT, silent.read_to_end(&mut Vec::new())).await.is_ok() };
     // A listener that never responds.
@@ -302,7 +302,7 @@ async fn a_silent_handshake_times_out_at_both_ends() {
 #[tokio::test]
 async fn responses_out_of_order_reach_their_callers() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let first = a.call(&b, "gate", WAIT_TIMEOUT);
     let others = (1..300_u64).map(|n| {
         let (a, b) = (&a, &b);
@@ -323,7 +323,7 @@ async fn responses_out_of_order_reach_their_callers() {
 #[tokio::test]
 async fn a_call_ends_by_its_deadline_and_a_link_is_made_anew() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let late = a.call(&b, "gate", Duration::from_millis(100)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
     a.call(&b, "0", WAIT_TIMEOUT).await.unwrap();
@@ -331,9 +331,9 @@ async fn a_call_ends_by_its_deadline_and_a_link_is_made_anew() {
     b.stop().await;
     drop(late);
     // A node is restarted at the same address. The next call reaches the new process, or the one after it does.
-    let b = restart(&dir, &addr).await;
+    let b = restart_node(&dir, &addr).await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while a.call(&b, "0", SECOND).await.is_err() {
+    while a.call(&b, "0", ONE_SECOND).await.is_err() {
         assert!(Instant::now() < deadline);
     }
 }
@@ -342,7 +342,7 @@ async fn a_call_ends_by_its_deadline_and_a_link_is_made_anew() {
 #[tokio::test]
 async fn a_handshake_that_takes_longer_than_a_call_serves_the_next_one() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let proxy = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let addr = proxy.local_addr().unwrap().to_string();
     let call = |within| a.peers.call(b.id, &addr, &CallRequest::Probe, within);
@@ -355,16 +355,16 @@ async fn a_handshake_that_takes_longer_than_a_call_serves_the_next_one() {
     forwarding.abort();
 }
 
-async fn restart(dir: &std::path::Path, addr: &str) -> Node {
-    Node::start(dir, addr, "secret", 3).await
+async fn restart_node(dir: &std::path::Path, addr: &str) -> NetworkNode {
+    NetworkNode::start(dir, addr, "secret", 3).await
 }
 
 #[tokio::test]
 async fn raft_requests_and_responses_arrive_unchanged() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let mut network = Network::new(Arc::clone(&a.local));
-    let mut client = network.new_client(b.id, &peer(&b)).await;
+    let (a, b) = start_node_pair(&temp).await;
+    let mut network = PeerClientFactory::new(Arc::clone(&a.local));
+    let mut client = network.new_client(b.id, &peer_info(&b)).await;
     let rpc = append_request(&[Bytes::from_static(b"x"), Bytes::from(vec![7; 100_000])]);
     let reply = client.append_entries(rpc.clone(), rpc_option()).await.unwrap();
     assert_eq!(reply, AppendEntriesResponse::Success);
@@ -372,7 +372,7 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     assert_eq!((got.vote, got.prev_log_id, got.leader_commit), (rpc.vote, rpc.prev_log_id, rpc.leader_commit));
     assert_eq!(got.entries, rpc.entries);
 
-    let mut beat = network.new_heartbeat_client(b.id, &peer(&b)).await;
+    let mut beat = network.new_heartbeat_client(b.id, &peer_info(&b)).await;
     beat.append_entries(append_request(&[]), rpc_option()).await.unwrap();
     let mut rpc = VoteRequest::<TypeConfig>::new(Vote::new(3, a.id), Some(log_id(9)));
     rpc.leadership_transfer = true;
@@ -389,8 +389,8 @@ async fn raft_requests_and_responses_arrive_unchanged() {
 #[tokio::test]
 async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let mut client = Network::new(Arc::clone(&a.local)).new_client(b.id, &peer(&b)).await;
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let (entry, committed) = (append_request(&[Bytes::from_static(b"x")]), append_request(&[]));
     let mut responses = async |requests: Vec<_>| {
         let responses = client.stream_append(stream::iter(requests), rpc_option()).await.unwrap();
@@ -408,10 +408,10 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
 #[tokio::test]
 async fn entries_over_the_byte_bound_go_in_parts() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let mut client = Network::new(Arc::clone(&a.local)).new_client(b.id, &peer(&b)).await;
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
-    let reply = client.append_entries(append_request(&entries), RPCOption::new(30 * SECOND)).await.unwrap();
+    let reply = client.append_entries(append_request(&entries), RPCOption::new(30 * ONE_SECOND)).await.unwrap();
     assert_eq!(reply, AppendEntriesResponse::PartialSuccess(Some(log_id(6))));
     assert_eq!(b.raft.appended.lock().unwrap()[0].entries.len(), 2);
 }
@@ -419,10 +419,10 @@ async fn entries_over_the_byte_bound_go_in_parts() {
 #[tokio::test]
 async fn a_stopped_peer_is_unreachable() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let (id, at) = (b.id, peer(&b));
+    let (a, b) = start_node_pair(&temp).await;
+    let (id, at) = (b.id, peer_info(&b));
     b.stop().await;
-    let mut client = Network::new(Arc::clone(&a.local)).new_heartbeat_client(id, &at).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_heartbeat_client(id, &at).await;
     let reply = client.append_entries(append_request(&[]), rpc_option()).await;
     assert!(matches!(reply, Err(RPCError::Unreachable(_))), "{reply:?}");
 }
@@ -438,7 +438,7 @@ fn make_snapshot(
     (bytes, Snapshot { meta, snapshot: SnapshotFile { path } })
 }
 
-fn count_incoming_files(node: &Node) -> usize {
+fn count_incoming_files(node: &NetworkNode) -> usize {
     let names = fs::read_dir(node.local.dir()).unwrap().map(|entry| entry.unwrap().file_name());
     names.filter(|name| name.to_string_lossy().starts_with("incoming-")).count()
 }
@@ -446,14 +446,14 @@ fn count_incoming_files(node: &Node) -> usize {
 #[tokio::test]
 async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     for len in [20 << 20, 0, 1, (1 << 20) + 1] {
         let (bytes, snapshot) = make_snapshot(&temp, len);
         let meta = snapshot.meta.clone();
         let vote = Vote::new_committed(4, a.id);
         let never = std::future::pending::<ReplicationClosed>();
-        let reply = client.full_snapshot(vote, snapshot, never, RPCOption::new(20 * SECOND)).await.unwrap();
+        let reply = client.full_snapshot(vote, snapshot, never, RPCOption::new(20 * ONE_SECOND)).await.unwrap();
         assert_eq!(reply.vote, vote);
         let (got_meta, file) = b.raft.installed.lock().unwrap().pop().unwrap();
         assert_eq!(got_meta, meta);
@@ -467,11 +467,11 @@ async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
 #[tokio::test]
 async fn a_snapshot_is_refused_without_enough_free_space() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let (_, snapshot) = make_snapshot(&temp, 1);
     // The file is sparse: it takes no disk space here, but would on the receiver.
     fs::File::options().write(true).open(&snapshot.snapshot.path).unwrap().set_len(4 << 40).unwrap();
-    let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     let never = std::future::pending::<ReplicationClosed>();
     let option = RPCOption::new(WAIT_TIMEOUT);
     let sent = timeout(WAIT_TIMEOUT, client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option)).await;
@@ -483,8 +483,8 @@ async fn a_snapshot_is_refused_without_enough_free_space() {
 #[tokio::test]
 async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let mut client = Network::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer(&b)).await;
+    let (a, b) = start_node_pair(&temp).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     let (_, snapshot) = make_snapshot(&temp, 20 << 20);
     let dir = b.local.dir().to_owned();
     // The transfer is cancelled after part of it has arrived.
@@ -514,8 +514,8 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
 #[tokio::test]
 async fn the_bus_delivers_in_order() {
     let temp = temp_folder::temp_dir();
-    let (a, mut b) = start_pair(&temp).await;
-    a.peers.set_peers([(a.id, peer(&a)), (b.id, peer(&b))]);
+    let (a, mut b) = start_node_pair(&temp).await;
+    a.peers.set_peers([(a.id, peer_info(&a)), (b.id, peer_info(&b))]);
     for n in 0..500_u32 {
         a.peers.bus_send(None, &Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
     }
@@ -529,8 +529,8 @@ async fn the_bus_delivers_in_order() {
 #[tokio::test]
 async fn a_broadcast_arrives_or_is_refused() {
     let temp = temp_folder::temp_dir();
-    let (a, mut b) = start_pair(&temp).await;
-    a.peers.set_peers([(b.id, peer(&b))]);
+    let (a, mut b) = start_node_pair(&temp).await;
+    a.peers.set_peers([(b.id, peer_info(&b))]);
     // Nothing is sent before this test waits, so the queue fills.
     let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![1; 1 << 20]));
     let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
@@ -546,7 +546,7 @@ async fn a_broadcast_arrives_or_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_bus_drops_counts_and_does_not_block() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
+    let (a, b) = start_node_pair(&temp).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let stuck = tokio::spawn({
@@ -571,7 +571,7 @@ async fn a_full_bus_drops_counts_and_does_not_block() {
 #[tokio::test]
 async fn a_tunnel_is_a_plain_stream_of_bytes_for_as_long_as_both_hold_it() {
     let temp = temp_folder::temp_dir();
-    let (a, mut b) = start_pair(&temp).await;
+    let (a, mut b) = start_node_pair(&temp).await;
     let mut here = a.peers.tunnel(b.id, &b.addr).await.unwrap();
     let mut there = timeout(WAIT_TIMEOUT, b.tunnels.recv()).await.unwrap().unwrap();
     here.write_all(b"GET / HTTP/1.1").await.unwrap();

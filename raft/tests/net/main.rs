@@ -3,7 +3,7 @@
 mod memory_storage;
 #[path = "../common/ports.rs"]
 mod ports;
-mod support;
+mod network_node;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 

@@ -14,7 +14,7 @@ use futures_util::{Stream, TryStreamExt};
 use moim_raft::{
     codec,
     net::SnapshotFile,
-    raft::{EmptyResponse, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{EmptyResponse, LogEntry, LogId, BatchPayload, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -27,13 +27,13 @@ pub struct MemoryLog(Arc<Mutex<LogContents>>);
 
 #[derive(Default)]
 struct LogContents {
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, LogEntry>,
     vote: Option<Vote>,
     purged: Option<LogId>,
 }
 
 impl RaftLogReader<TypeConfig> for MemoryLog {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -65,7 +65,7 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         self.0.lock().unwrap().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
@@ -125,7 +125,7 @@ impl RaftStateMachine<TypeConfig> for MemoryMachine {
             state.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(Payload(bytes)) => state.payloads.push(bytes),
+                EntryPayload::Normal(BatchPayload(bytes)) => state.payloads.push(bytes),
                 EntryPayload::Membership(membership) => {
                     state.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }

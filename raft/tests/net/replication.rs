@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use moim_raft::{
     disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
-    net::{App, CallRequest, CallResponse, LeaderContact, Local, Network, RaftConsensus, Remote, Secret, serve},
-    raft::{NodeId, Payload, Peer, TypeConfig},
+    net::{PeerApp, CallRequest, CallResponse, LeaderContact, LocalNode, PeerClientFactory, RaftConsensus, RemoteNode, Secret, serve},
+    raft::{NodeId, BatchPayload, Peer, TypeConfig},
 };
 use openraft::{Config, Raft, SnapshotPolicy, async_runtime::WatchReceiver};
 use tempfile::TempDir;
@@ -26,8 +26,8 @@ use crate::{
 
 struct NoopApp;
 
-impl App for NoopApp {
-    fn call(&self, _: Remote, _: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
+impl PeerApp for NoopApp {
+    fn call(&self, _: RemoteNode, _: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
         Box::pin(async { Err(Error::refused("not in this test")) })
     }
 
@@ -52,7 +52,7 @@ async fn start_node(temp: &TempDir, name: &str) -> RaftNode {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = Peer { name: name.into(), addr: listener.local_addr().unwrap().to_string() };
     let machine = MemoryMachine::new(identity.dir().to_owned());
-    let local = Arc::new(Local::new(identity, peer.clone(), Secret::new("secret")));
+    let local = Arc::new(LocalNode::new(identity, peer.clone(), Secret::new("secret")));
     let config = Config {
         heartbeat_interval: 50,
         // Nobody stands for election by itself in this test.
@@ -63,7 +63,7 @@ async fn start_node(temp: &TempDir, name: &str) -> RaftNode {
         max_in_snapshot_log_to_keep: 0,
         ..Config::default()
     };
-    let network = Network::new(Arc::clone(&local));
+    let network = PeerClientFactory::new(Arc::clone(&local));
     let config = Arc::new(config.validate().unwrap());
     let raft = Raft::new(local.node(), config, network, MemoryLog::default(), machine.clone()).await.unwrap();
     let (leader_contact, stop) = (LeaderContact::default(), CancellationToken::new());
@@ -75,7 +75,7 @@ async fn start_node(temp: &TempDir, name: &str) -> RaftNode {
 
 impl RaftNode {
     async fn write(&self, payload: Bytes) {
-        self.raft.client_write(Payload(payload)).await.unwrap();
+        self.raft.client_write(BatchPayload(payload)).await.unwrap();
     }
 
     fn payloads(&self) -> Vec<Bytes> {

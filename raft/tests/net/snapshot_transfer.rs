@@ -13,7 +13,7 @@ use std::{
 };
 
 use moim_raft::{
-    net::{Network, SnapshotFile},
+    net::{PeerClientFactory, SnapshotFile},
     raft::{Peer, SnapshotMeta, TypeConfig, Vote},
     wire::WireLogId,
 };
@@ -30,7 +30,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::support::Node;
+use crate::network_node::NetworkNode;
 use crate::temp_folder;
 
 const MIB: u64 = 1 << 20;
@@ -39,9 +39,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 type TestSnapshot = Snapshot<openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>, u64, Peer, SnapshotFile>;
 
-async fn start_pair(temp: &TempDir) -> (Node, Node) {
-    let a = Node::start_member(&temp.path().join("a"), "one", "secret").await;
-    let b = Node::start_member(&temp.path().join("b"), "one", "secret").await;
+async fn start_node_pair(temp: &TempDir) -> (NetworkNode, NetworkNode) {
+    let a = NetworkNode::start_member(&temp.path().join("a"), "one", "secret").await;
+    let b = NetworkNode::start_member(&temp.path().join("b"), "one", "secret").await;
     (a, b)
 }
 
@@ -100,7 +100,7 @@ async fn start_proxy(to: &str) -> BreakingProxy {
     BreakingProxy { addr, forwarded, breaks_at }
 }
 
-async fn send_snapshot(network: &Network, to: &Node, addr: &str, what: TestSnapshot) -> Result<(), String> {
+async fn send_snapshot(network: &PeerClientFactory, to: &NetworkNode, addr: &str, what: TestSnapshot) -> Result<(), String> {
     let peer = Peer { name: "peer".into(), addr: addr.to_owned() };
     let mut client = network.clone().new_snapshot_client(to.id, &peer).await;
     let never = std::future::pending::<ReplicationClosed>();
@@ -108,15 +108,15 @@ async fn send_snapshot(network: &Network, to: &Node, addr: &str, what: TestSnaps
     sent.map(|_| ()).map_err(|e| e.to_string())
 }
 
-fn take_installed(node: &Node) -> Vec<SnapshotFile> {
+fn take_installed(node: &NetworkNode) -> Vec<SnapshotFile> {
     node.raft.installed.lock().unwrap().drain(..).map(|(_, file)| file).collect()
 }
 
 #[tokio::test]
 async fn a_broken_transfer_resumes_at_its_offset() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let (network, proxy) = (Network::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
+    let (a, b) = start_node_pair(&temp).await;
+    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
     for break_at in [12 * MIB, 20 * MIB] {
         proxy.breaks_at.store(break_at, Ordering::SeqCst);
         send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
@@ -136,8 +136,8 @@ async fn a_broken_transfer_resumes_at_its_offset() {
 #[tokio::test]
 async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let (network, proxy) = (Network::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
+    let (a, b) = start_node_pair(&temp).await;
+    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_proxy(&b.addr).await);
     proxy.breaks_at.store(5 * MIB, Ordering::SeqCst);
     send_snapshot(&network, &b, &proxy.addr, make_snapshot(&temp, 1, 10 * MIB)).await.unwrap_err();
     proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
@@ -183,8 +183,8 @@ fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
 async fn send_beside_heartbeats() {
     const SNAPSHOT_BYTES: u64 = 150 * MIB;
     let temp = temp_folder::temp_dir();
-    let (a, b) = start_pair(&temp).await;
-    let network = Network::new(Arc::clone(&a.local));
+    let (a, b) = start_node_pair(&temp).await;
+    let network = PeerClientFactory::new(Arc::clone(&a.local));
     let what = make_snapshot(&temp, 3, SNAPSHOT_BYTES);
     let before = resident_bytes();
     let (sending, addr) = (network.clone(), b.addr.clone());

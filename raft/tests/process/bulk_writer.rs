@@ -6,7 +6,7 @@ use moim_raft::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::{child_node::open_session_in, load::RETRY_DELAY, random::Random};
+use crate::{child_node::open_session_in, load::RETRY_DELAY, random::FaultRng};
 
 /// Largest number of messages that wait for their commit.
 const IN_FLIGHT_MAX: usize = 32;
@@ -17,7 +17,7 @@ pub async fn fill_state(store: &Store, name: String, bytes: usize, each: usize) 
     let (sid, _) = retry_until_quorum(open).await?;
     let (by, room) = (SessionEpoch { sid, generation: 1 }, Room::new(&name).expect("a short name"));
     retry_until_quorum(|| store.execute(Command::Join { by: by.clone(), room: room.clone() })).await?;
-    let mut random = Random::new(store.incarnation());
+    let mut random = FaultRng::new(store.incarnation());
     let mut waiting = JoinSet::new();
     for _ in 0..bytes / each {
         if waiting.len() == IN_FLIGHT_MAX {
@@ -55,7 +55,7 @@ fn check_accepted(
 }
 
 /// Random text with six random bits per byte, so that it hardly compresses.
-fn random_text(random: &mut Random, bytes: usize) -> String {
+fn random_text(random: &mut FaultRng, bytes: usize) -> String {
     let mut text = String::with_capacity(bytes + 4);
     while text.len() < bytes {
         let bits = random.below(1 << 30);

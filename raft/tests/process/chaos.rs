@@ -20,9 +20,9 @@ use tokio::time::sleep;
 use crate::{
     child_handle::parse_field,
     fault_proxy::LinkMode,
-    fleet::{Fleet, FleetOptions},
-    load::Load,
-    random::Random,
+    fleet::{ProcessFleet, FleetOptions},
+    load::LoadOptions,
+    random::FaultRng,
 };
 
 /// Duration of one episode.
@@ -32,11 +32,11 @@ const ROUND_DURATION: Duration = Duration::from_secs(9);
 /// One-way delays of links, in milliseconds. Loopback alone is so fast that no fault would hit a message in flight.
 const LINK_DELAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
 /// Time after which a silent node is replaced. It is longer than some pauses of a node, and shorter than others.
-const REPLACE_DELAY: Duration = Duration::from_secs(2);
+const NODE_REPLACE_DELAY: Duration = Duration::from_secs(2);
 /// Smallest number of acks in a round. A round continues until it has that many.
-const ACKED_MIN: usize = 100;
+const ROUND_ACKS_MIN: usize = 100;
 /// Smallest number of terms in an episode.
-const TERMS_MIN: usize = 5;
+const EPISODE_TERMS_MIN: usize = 5;
 /// Time without contact after which a node counts as having lost its leader.
 const LEADER_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -61,7 +61,7 @@ async fn acknowledged_writes_survive_random_faults() {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fault {
+enum ChaosFault {
     Kill,
     KillAll,
     /// The node is killed, and its disk is replaced by an empty one. A second disk is lost only after the first node
@@ -74,10 +74,10 @@ enum Fault {
     Isolate,
 }
 
-use Fault::{CutBothWays, CutOneWay, Isolate, Kill, KillAll, LoseDisk, Pause, TransferLeadership};
+use ChaosFault::{CutBothWays, CutOneWay, Isolate, Kill, KillAll, LoseDisk, Pause, TransferLeadership};
 
 /// Faults to choose from. One that is listed twice comes twice as often.
-const FAULTS: [Fault; 14] = [
+const ALL_FAULTS: [ChaosFault; 14] = [
     Kill,
     Kill,
     Kill,
@@ -96,39 +96,39 @@ const FAULTS: [Fault; 14] = [
 
 /// The action that ends a fault.
 #[derive(Clone, Copy, Debug)]
-enum Repair {
+enum FaultRepair {
     Start(usize),
     Resume(usize),
     HealLink(usize, usize),
 }
 
 struct ChaosRun {
-    fleet: Fleet,
-    random: Random,
+    fleet: ProcessFleet,
+    random: FaultRng,
     /// Active faults, with the time at which each is repaired.
-    repairs: Vec<(Instant, Repair)>,
+    repairs: Vec<(Instant, FaultRepair)>,
     paused: [bool; 3],
     /// True if a disk was lost in this round.
     disk_lost: bool,
     /// Faults that are still to come.
-    pending_faults: Vec<Fault>,
-    fault_counts: BTreeMap<Fault, usize>,
+    pending_faults: Vec<ChaosFault>,
+    fault_counts: BTreeMap<ChaosFault, usize>,
     began: Instant,
 }
 
 impl ChaosRun {
     async fn new(seed: u64) -> Self {
-        let load = Load { proposers: 2, pause_ms: 30, ..Load::default() };
-        let fleet = Fleet::new(FleetOptions {
+        let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
+        let fleet = ProcessFleet::new(FleetOptions {
             load,
-            replace_after: REPLACE_DELAY,
+            replace_after: NODE_REPLACE_DELAY,
             snapshot_every: 300,
             ..FleetOptions::default()
         })
         .await;
         Self {
             fleet,
-            random: Random::new(seed),
+            random: FaultRng::new(seed),
             repairs: Vec::new(),
             paused: [false; 3],
             disk_lost: false,
@@ -179,7 +179,7 @@ impl ChaosRun {
     async fn run_episode(mut self) {
         let is_done = |chaos: &Self| {
             let terms = chaos.fleet.ledger.lock().unwrap().term_count();
-            terms >= TERMS_MIN && FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
+            terms >= EPISODE_TERMS_MIN && ALL_FAULTS.iter().all(|fault| chaos.fault_counts.contains_key(fault))
         };
         while self.began.elapsed() < EPISODE_DURATION || !is_done(&self) {
             self.run_round().await;
@@ -203,12 +203,12 @@ impl ChaosRun {
         self.fleet.start_all_loads().await;
         let end = Instant::now() + ROUND_DURATION;
         let mut first = self.missing_fault();
-        while Instant::now() < end || self.fleet.ack_count() - acked < ACKED_MIN {
+        while Instant::now() < end || self.fleet.ack_count() - acked < ROUND_ACKS_MIN {
             // Faults at this rate may leave no quorum for many minutes, above all when a disk is lost. So once the
             // round's duration is over, the cluster is repaired before each further fault.
             if Instant::now() >= end {
                 self.repair_all().await;
-                self.fleet.wait_for_acks(ACKED_MIN / 5).await;
+                self.fleet.wait_for_acks(ROUND_ACKS_MIN / 5).await;
             }
             let pause = self.random.between(100, 1500);
             sleep(Duration::from_millis(pause)).await;
@@ -232,14 +232,14 @@ impl ChaosRun {
 
     /// A fault that had no effect in the earlier rounds. A new round begins with it, because every fault can have its
     /// effect while all nodes are healthy.
-    fn missing_fault(&self) -> Option<Fault> {
-        FAULTS.into_iter().find(|fault| !self.fault_counts.is_empty() && !self.fault_counts.contains_key(fault))
+    fn missing_fault(&self) -> Option<ChaosFault> {
+        ALL_FAULTS.into_iter().find(|fault| !self.fault_counts.is_empty() && !self.fault_counts.contains_key(fault))
     }
 
     /// Draws a fault without replacement, so that each one occurs.
-    fn next_fault(&mut self) -> Fault {
+    fn next_fault(&mut self) -> ChaosFault {
         if self.pending_faults.is_empty() {
-            self.pending_faults = FAULTS.to_vec();
+            self.pending_faults = ALL_FAULTS.to_vec();
         }
         let at = self.random.below(self.pending_faults.len() as u64) as usize;
         self.pending_faults.swap_remove(at)
@@ -260,36 +260,36 @@ impl ChaosRun {
     async fn repair_due(&mut self, now: Instant) {
         let (due, later) = std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
         self.repairs = later;
-        let mut due: Vec<(Instant, Repair)> = due;
+        let mut due: Vec<(Instant, FaultRepair)> = due;
         due.sort_by_key(|(at, _)| *at);
         for (_, repair) in due {
             self.log(&format!("{repair:?}"));
             match repair {
-                Repair::Start(i) => {
+                FaultRepair::Start(i) => {
                     self.fleet.start(i).await.unwrap_or_else(|why| panic!("node {i} does not start: {why}"));
                     self.fleet.start_load(i).await;
                 }
-                Repair::Resume(i) => {
+                FaultRepair::Resume(i) => {
                     self.fleet.node(i).signal("CONT");
                     self.paused[i] = false;
                 }
-                Repair::HealLink(from, to) => self.fleet.links().set(from, to, LinkMode::Pass),
+                FaultRepair::HealLink(from, to) => self.fleet.links().set(from, to, LinkMode::Pass),
             }
         }
     }
 
-    fn schedule_repair(&mut self, from_ms: u64, to_ms: u64, repair: Repair) {
+    fn schedule_repair(&mut self, from_ms: u64, to_ms: u64, repair: FaultRepair) {
         let at = Instant::now() + Duration::from_millis(self.random.between(from_ms, to_ms));
         self.repairs.push((at, repair));
     }
 
     /// Nodes that run and are not paused.
     fn active_nodes(&self) -> Vec<usize> {
-        self.fleet.running().into_iter().filter(|i| !self.paused[*i]).collect()
+        self.fleet.running_indexes().into_iter().filter(|i| !self.paused[*i]).collect()
     }
 
     /// Injects a fault at node `i`, which runs and is not paused. Returns false if the fault is not possible now.
-    async fn inject_fault(&mut self, fault: Fault, i: usize) -> bool {
+    async fn inject_fault(&mut self, fault: ChaosFault, i: usize) -> bool {
         let (active, mode) =
             (self.active_nodes(), self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]));
         let other = (i + 1 + self.random.below(2) as usize) % 3;
@@ -311,7 +311,7 @@ impl ChaosRun {
                 self.log(&format!("pause {i}"));
                 self.fleet.node(i).signal("STOP");
                 self.paused[i] = true;
-                self.schedule_repair(1000, 5000, Repair::Resume(i));
+                self.schedule_repair(1000, 5000, FaultRepair::Resume(i));
             }
             TransferLeadership => {
                 let Some(leader) = self.leader(&active).await else { return false };
@@ -331,7 +331,7 @@ impl ChaosRun {
     async fn kill(&mut self, i: usize) {
         self.log(&format!("kill {i}"));
         self.fleet.kill(i).await;
-        self.schedule_repair(100, 3000, Repair::Start(i));
+        self.schedule_repair(100, 3000, FaultRepair::Start(i));
     }
 
     fn cut_links(&mut self, directions: &[(usize, usize)], mode: LinkMode) {
@@ -339,7 +339,7 @@ impl ChaosRun {
         let end = Instant::now() + Duration::from_millis(self.random.between(500, 4000));
         for (from, to) in directions {
             self.fleet.links().set(*from, *to, mode);
-            self.repairs.push((end, Repair::HealLink(*from, *to)));
+            self.repairs.push((end, FaultRepair::HealLink(*from, *to)));
         }
     }
 

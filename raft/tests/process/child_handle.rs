@@ -1,12 +1,12 @@
 //! Nodes as separate processes, so that they can be killed, paused and cut off like real ones.
 //!
-//! A node is this very program, started again: it runs its test [`ENTRY_TEST`] with [`NODE_ADDR_VAR`] in its
+//! A node is this very program, started again: it runs its test [`CHILD_ENTRY_TEST`] with [`NODE_ADDR_VAR`] in its
 //! environment.
 //!
 //! Requests and responses are lines on the child's stdin and stdout. See [`child_node`]. Invariants:
 //!
 //! * A node responds only for itself. Its requests come through a pipe that no other process has, it opens its own
-//!   listener, and each start has a higher incarnation than the one before, which [`Fleet`] checks.
+//!   listener, and each start has a higher incarnation than the one before, which [`ProcessFleet`] checks.
 //! * A node exits with its parent, however the parent ends, because its stdin is closed. If the node is paused at that
 //!   moment, the kernel wakes it with a hang-up: it leads a process group that has lost its parent.
 //! * Everything that a node printed before it was killed is read. The pipe is read to its end before
@@ -35,14 +35,14 @@ use crate::{child_node, temp_folder};
 /// Variable that makes a process a node. Its value is the address at which to listen.
 pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";
 /// The test that turns this program into a node.
-pub const ENTRY_TEST: &str = "process_node";
+pub const CHILD_ENTRY_TEST: &str = "process_node";
 /// Timeout of each wait. It only ends a test that hangs.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Becomes a node and never returns, if this process was started as one.
 pub fn run_if_child() {
     if let Ok(listen) = std::env::var(NODE_ADDR_VAR) {
-        child_node::run(&listen);
+        child_node::run_child_node(&listen);
     }
 }
 
@@ -65,7 +65,7 @@ impl NodeProcess {
     /// those that are not responses, go to `boxed_handler`.
     pub async fn spawn(listen: &str, on_event: impl Fn(&str) + Send + 'static) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", ENTRY_TEST, "--nocapture"])
+            .args(["--exact", CHILD_ENTRY_TEST, "--nocapture"])
             .env(NODE_ADDR_VAR, listen)
             .env("PATH", temp_folder::EMPTY_PATH)
             .stdin(Stdio::piped())
@@ -140,7 +140,7 @@ async fn read_output(
     let mut listening = Some(listening);
     while let Ok(Some(line)) = lines.next_line().await {
         // libtest prints on the same pipe.
-        let Some(line) = line.strip_prefix(child_node::LINE_PREFIX) else { continue };
+        let Some(line) = line.strip_prefix(child_node::OUTPUT_LINE_PREFIX) else { continue };
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word.parse::<u64>() {
             Ok(number) => {

@@ -11,7 +11,7 @@
 //! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` (milliseconds, entries) | `node=` |
 //! | `status` | | `node= leader= term= committed= applied= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
 //! | `hash` | an index | `index= hash=`, once that much is applied |
-//! | `load` | see [`Load`] | |
+//! | `load` | see [`LoadOptions`] | |
 //! | `acked` | | `acked=` of that load, so far |
 //! | `unload` | | see [`crate::load::LoadStats`] |
 //! | `fill` | bytes, bytes of each | messages of that size were written, in a namespace that is not dumped |
@@ -41,7 +41,7 @@ use std::{
 };
 
 use moim_raft::{
-    Config, Feeds, Play, Secret, Store,
+    StoreConfig, Feeds, Play, Secret, Store,
     command::{Command, EntryBody, Limits, Namespace, NodeInfo, Sid, User},
     state::AppliedCommand,
 };
@@ -55,14 +55,14 @@ use tokio::{
 use crate::{
     bulk_writer,
     child_handle::{field_value, parse_field},
-    load::{Load, RunningLoad},
+    load::{LoadOptions, RunningLoad},
 };
 
 /// True once the request `go` has ended all pauses at failpoints.
 static FAILPOINTS_RESUMED: AtomicBool = AtomicBool::new(false);
 
 /// First character of every line that a node prints.
-pub const LINE_PREFIX: char = '@';
+pub const OUTPUT_LINE_PREFIX: char = '@';
 
 /// Interval of polling, such as for a new term or leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -73,7 +73,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prints one line. It is a single write to a pipe and shorter than a page, so it arrives completely or not at all.
 pub fn print_line(line: impl Display) {
-    let line = format!("{LINE_PREFIX}{line}\n");
+    let line = format!("{OUTPUT_LINE_PREFIX}{line}\n");
     let mut out = std::io::stdout().lock();
     if out.write_all(line.as_bytes()).and_then(|()| out.flush()).is_err() {
         exit(3);
@@ -81,7 +81,7 @@ pub fn print_line(line: impl Display) {
 }
 
 /// Runs as a node until the parent sends `close` or exits.
-pub fn run(listen: &str) -> ! {
+pub fn run_child_node(listen: &str) -> ! {
     // libtest may have printed half a line.
     println!();
     let (sender, requests) = mpsc::unbounded_channel();
@@ -93,11 +93,11 @@ pub fn run(listen: &str) -> ! {
         exit(3);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(serve(listen, requests));
+    runtime.block_on(serve_parent_requests(listen, requests));
     exit(0);
 }
 
-async fn serve(listen: &str, mut requests: mpsc::UnboundedReceiver<String>) {
+async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind(listen).await.expect("the address is free");
     print_line(format_args!("listening {}", listener.local_addr().unwrap()));
     let mut listener = Some(listener);
@@ -106,7 +106,7 @@ async fn serve(listen: &str, mut requests: mpsc::UnboundedReceiver<String>) {
         let (number, request) = line.split_once(' ').expect("number and request");
         let (verb, words) = request.split_once(' ').unwrap_or((request, ""));
         match (verb, &node) {
-            ("open", None) => match open(words, listener.take().expect("opened once")).await {
+            ("open", None) => match open_child_node(words, listener.take().expect("opened once")).await {
                 Ok(opened) => {
                     print_line(format_args!("{number} ok node={}", opened.store.node()));
                     node = Some(Arc::new(opened));
@@ -169,17 +169,17 @@ fn arm_failpoint(words: &str) {
 
 struct ChildNode {
     store: Store,
-    name: String,
+    unique_name: String,
     load: Arc<Mutex<Option<RunningLoad>>>,
     writes: AtomicU64,
     /// Waits for a fatal error of the store.
     fatal_watcher: JoinHandle<()>,
 }
 
-async fn open(words: &str, listener: TcpListener) -> moim_raft::Result<ChildNode> {
+async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Result<ChildNode> {
     let ms = |key| Duration::from_millis(parse_field(words, key));
     let (name, at): (String, String) = (parse_field(words, "name"), parse_field(words, "at"));
-    let config = Config {
+    let config = StoreConfig {
         data: parse_field::<PathBuf>(words, "data"),
         info: NodeInfo { name: name.clone(), peer: at, ..NodeInfo::default() },
         join: field_value(words, "join").unwrap_or_default().split(',').map(str::to_owned).collect(),
@@ -217,7 +217,7 @@ async fn open(words: &str, listener: TcpListener) -> moim_raft::Result<ChildNode
     });
     // A node with the same name on another disk counts its incarnations from 1 again.
     let name = format!("{name}.{:x}", store.node());
-    Ok(ChildNode { store, name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
+    Ok(ChildNode { store, unique_name: name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
 }
 
 /// Completes the tickets of all commands, and does nothing else.
@@ -249,15 +249,15 @@ impl ChildNode {
         let (verb, words) = request.split_once(' ').unwrap_or((request, ""));
         match verb {
             "status" => Ok(self.status()),
-            "hash" => self.hash(words.parse().map_err(|_| "no index")?).await,
+            "hash" => self.state_hash(words.parse().map_err(|_| "no index")?).await,
             "load" => {
-                let running = RunningLoad::start(self.store.clone(), self.name.clone(), Load::parse(words));
+                let running = RunningLoad::start(self.store.clone(), self.unique_name.clone(), LoadOptions::parse(words));
                 let before = self.load.lock().unwrap().replace(running);
                 if before.is_some() { Err("there was a load".to_owned()) } else { Ok(String::new()) }
             }
             "acked" => {
                 let running = self.load.lock().unwrap();
-                Ok(format!("acked={}", running.as_ref().map_or(0, RunningLoad::acked)))
+                Ok(format!("acked={}", running.as_ref().map_or(0, RunningLoad::ack_count)))
             }
             "unload" => {
                 let running = self.load.lock().unwrap().take().ok_or("there is no load")?;
@@ -266,7 +266,7 @@ impl ChildNode {
             "fill" => {
                 let (bytes, each) = words.split_once(' ').ok_or("fill BYTES EACH")?;
                 let (bytes, each) = (bytes.parse().map_err(|_| "no bytes")?, each.parse().map_err(|_| "no bytes")?);
-                bulk_writer::fill_state(&self.store, self.name(), bytes, each)
+                bulk_writer::fill_state(&self.store, self.unique_name(), bytes, each)
                     .await
                     .map(|()| String::new())
                     .map_err(|e| e.to_string())
@@ -288,7 +288,7 @@ impl ChildNode {
                 FAILPOINTS_RESUMED.store(true, Ordering::SeqCst);
                 Ok(String::new())
             }
-            "write" => self.write().await,
+            "write" => self.write_once().await,
             "transfer" => {
                 match words.parse() {
                     Ok(id) => self.store.transfer_leadership_to(id).await,
@@ -297,7 +297,7 @@ impl ChildNode {
                 Ok(String::new())
             }
             "dump" => {
-                std::fs::write(words, self.dump()).map_err(|e| e.to_string())?;
+                std::fs::write(words, self.dump_messages()).map_err(|e| e.to_string())?;
                 Ok(String::new())
             }
             "close" => {
@@ -325,7 +325,7 @@ impl ChildNode {
         )
     }
 
-    async fn hash(&self, index: u64) -> Result<String, String> {
+    async fn state_hash(&self, index: u64) -> Result<String, String> {
         while self.store.status().applied < index {
             sleep(POLL_INTERVAL).await;
         }
@@ -334,18 +334,18 @@ impl ChildNode {
     }
 
     /// A name that was not used yet.
-    fn name(&self) -> String {
+    fn unique_name(&self) -> String {
         let n = self.writes.fetch_add(1, Ordering::Relaxed);
-        format!("w.{}.{}.{n}", self.name, self.store.incarnation())
+        format!("w.{}.{}.{n}", self.unique_name, self.store.incarnation())
     }
 
-    async fn write(&self) -> Result<String, String> {
-        open_session(&self.store, &self.name()).await.map(|_| String::new()).map_err(|e| e.to_string())
+    async fn write_once(&self) -> Result<String, String> {
+        open_session(&self.store, &self.unique_name()).await.map(|_| String::new()).map_err(|e| e.to_string())
     }
 
-    fn dump(&self) -> String {
+    fn dump_messages(&self) -> String {
         self.store.read(|state| {
-            let (ns, mut out) = (ns(), String::new());
+            let (ns, mut out) = (test_ns(), String::new());
             for (room, _) in state.rooms_after(&ns, "", None) {
                 let (entries, _) =
                     state.history(&ns, &room, None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
@@ -360,13 +360,13 @@ impl ChildNode {
     }
 }
 
-pub fn ns() -> Namespace {
+pub fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
 }
 
 /// Opens a session for a user with that name, which must be new.
 pub async fn open_session(store: &Store, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {
-    open_session_in(store, ns(), name).await
+    open_session_in(store, test_ns(), name).await
 }
 
 pub async fn open_session_in(store: &Store, ns: Namespace, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {

@@ -6,9 +6,9 @@ use std::{os::unix::process::ExitStatusExt, time::Instant};
 
 use crate::{
     child_handle::parse_field,
-    fleet::{Fleet, FleetOptions},
-    load::Load,
-    random::Random,
+    fleet::{ProcessFleet, FleetOptions},
+    load::LoadOptions,
+    random::FaultRng,
     test_size::test_size,
 };
 
@@ -18,30 +18,30 @@ const SIGABRT: i32 = 6;
 const ENTRIES_PER_SNAPSHOT: u64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Role {
+enum VictimRole {
     Leader,
     Follower,
 }
 
 /// A fleet in which one node after another dies.
 struct CrashRun {
-    fleet: Fleet,
-    random: Random,
+    fleet: ProcessFleet,
+    random: FaultRng,
 }
 
 impl CrashRun {
     async fn new() -> Self {
-        let load = Load { proposers: 2, pause_ms: 30, ..Load::default() };
+        let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
         let fleet =
-            Fleet::new(FleetOptions { load, snapshot_every: ENTRIES_PER_SNAPSHOT, ..FleetOptions::default() }).await;
-        Self { fleet, random: Random::new(0) }
+            ProcessFleet::new(FleetOptions { load, snapshot_every: ENTRIES_PER_SNAPSHOT, ..FleetOptions::default() }).await;
+        Self { fleet, random: FaultRng::new(0) }
     }
 
-    async fn pick_victim(&mut self, role: Role) -> usize {
+    async fn pick_victim(&mut self, role: VictimRole) -> usize {
         let leader = self.fleet.leader().await;
         match role {
-            Role::Leader => leader,
-            Role::Follower => (leader + 1 + self.random.below(2) as usize) % 3,
+            VictimRole::Leader => leader,
+            VictimRole::Follower => (leader + 1 + self.random.below(2) as usize) % 3,
         }
     }
 
@@ -50,7 +50,7 @@ impl CrashRun {
     }
 
     /// Crashes one node under load.
-    async fn crash_one(&mut self, point: &str, role: Role, within: u64) {
+    async fn crash_one(&mut self, point: &str, role: VictimRole, within: u64) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
         let (victim, nth) = (self.pick_victim(role).await, 1 + self.random.below(within));
@@ -79,13 +79,13 @@ impl CrashRun {
     }
 
     /// Crashes a node while it votes for itself, as the next leader, or for another node.
-    async fn crash_during_vote(&mut self, point: &str, role: Role) {
+    async fn crash_during_vote(&mut self, point: &str, role: VictimRole) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
         let leader = self.fleet.leader().await;
         let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
         self.arm_failpoint(victim, point, 1).await;
-        let to = self.fleet.ids[if role == Role::Leader { victim } else { other }];
+        let to = self.fleet.ids[if role == VictimRole::Leader { victim } else { other }];
         // The response depends on which node dies when.
         _ = self.fleet.node(leader).request(&format!("transfer {to}")).await;
         self.restart_after_crash(victim, point, &format!("{role:?}")).await;
@@ -137,13 +137,13 @@ impl CrashRun {
 
 /// The roles in which a failpoint is tested. Leader and follower alternate, or both are tested at each failpoint if
 /// `MOIM_TEST_NIGHTLY` is set. Only a lagging node installs snapshots.
-fn roles_for_failpoint(nth: usize, point: &str) -> Vec<Role> {
+fn roles_for_failpoint(nth: usize, point: &str) -> Vec<VictimRole> {
     if point.starts_with("install-") {
-        vec![Role::Follower]
+        vec![VictimRole::Follower]
     } else if is_nightly() {
-        vec![Role::Leader, Role::Follower]
+        vec![VictimRole::Leader, VictimRole::Follower]
     } else {
-        vec![[Role::Leader, Role::Follower][nth % 2]]
+        vec![[VictimRole::Leader, VictimRole::Follower][nth % 2]]
     }
 }
 
@@ -154,7 +154,7 @@ fn is_nightly() -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_killed_at_a_failpoint_loses_nothing() {
     let mut crashes = CrashRun::new().await;
-    for (nth, point) in moim_raft::fail::POINTS.into_iter().enumerate() {
+    for (nth, point) in moim_raft::fail::FAILPOINTS.into_iter().enumerate() {
         for role in roles_for_failpoint(nth, point) {
             match point {
                 "vote-before-save" | "vote-after-save" => crashes.crash_during_vote(point, role).await,

@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT},
-    fleet::{Fleet, FleetOptions},
-    load::Load,
+    fleet::{ProcessFleet, FleetOptions},
+    load::LoadOptions,
     mount::{self, Mount},
-    random::Random,
+    random::FaultRng,
 };
 
 fn fleet_options() -> FleetOptions {
-    let load = Load { proposers: 2, pause_ms: 30, ..Load::default() };
+    let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
     FleetOptions { load, snapshot_every: 50, ..FleetOptions::default() }
 }
 
 /// Checks that the node has exited with one line that gives the reason, after it had responded to all callers.
-async fn assert_failed(fleet: &mut Fleet, victim: usize, why: &str) {
+async fn assert_failed(fleet: &mut ProcessFleet, victim: usize, why: &str) {
     let status = fleet.wait_for_exit(victim).await;
     let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
     assert_eq!(status.code(), Some(1), "{reported:?}");
@@ -29,7 +29,7 @@ async fn assert_failed(fleet: &mut Fleet, victim: usize, why: &str) {
 
 /// Waits until the node has accepted a write, which a node with a failed log never does. Returns false if it has
 /// exited.
-async fn wait_for_write(fleet: &mut Fleet, i: usize) -> bool {
+async fn wait_for_write(fleet: &mut ProcessFleet, i: usize) -> bool {
     let began = Instant::now();
     loop {
         let Err(why) = fleet.node(i).request("write").await else { return true };
@@ -44,8 +44,8 @@ async fn wait_for_write(fleet: &mut Fleet, i: usize) -> bool {
 /// One random write or sync fails, and no other. A retry would succeed, and this test would notice it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
-    let mut fleet = Fleet::new(fleet_options()).await;
-    let mut random = Random::new(0);
+    let mut fleet = ProcessFleet::new(fleet_options()).await;
+    let mut random = FaultRng::new(0);
     for (point, what, within) in [
         // The errors come before the write, and between it and the sync, as if the sync had failed.
         ("log-before-write", "enospc", 60),
@@ -85,7 +85,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
 /// The snapshot would only have shortened the log, so the node continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
-    let mut fleet = Fleet::new(fleet_options()).await;
+    let mut fleet = ProcessFleet::new(fleet_options()).await;
     let victim = fleet.leader().await;
     fleet.node(victim).request("arm snapshot-before-rename 1 enospc").await.unwrap();
     fleet.start_all_loads().await;
@@ -109,7 +109,7 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
 /// All three nodes write a checkpoint at the same moment, to disks that stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_concurrent_checkpoints_block_no_commit() {
-    let mut fleet = Fleet::new(FleetOptions { snapshot_every: 1 << 30, ..fleet_options() }).await;
+    let mut fleet = ProcessFleet::new(FleetOptions { snapshot_every: 1 << 30, ..fleet_options() }).await;
     fleet.start_all_loads().await;
     for i in 0..3 {
         fleet.node(i).request("arm checkpoint-before-batch 1 pause").await.unwrap();
@@ -139,7 +139,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
         let dir = tempfile::tempdir().unwrap();
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
         let data = (0..nodes).map(|i| if i == 0 { disk.path.join("data") } else { dir.path().join(format!("n{i}")) });
-        let mut fleet = Fleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..fleet_options() }).await;
+        let mut fleet = ProcessFleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..fleet_options() }).await;
         fleet.make_leader(0).await;
         fleet.start_all_loads().await;
         fleet.wait_for_acks(50).await;
@@ -189,7 +189,7 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
-    let mut fleet = Fleet::new(FleetOptions { data_dirs: Some(data), ..fleet_options() }).await;
+    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..fleet_options() }).await;
     for leads in [true, false] {
         disk.resize("64m");
         fleet.start_all_loads().await;

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, field_value, parse_field},
     fault_proxy::Links,
-    ledger::Ledger,
-    load::Load,
+    write_ledger::WriteLedger,
+    load::LoadOptions,
     ports, temp_folder,
 };
 
@@ -32,8 +32,8 @@ pub struct FleetOptions {
     pub snapshot_every: u64,
     /// Data folders of the nodes. They are in a temporary folder by default.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// Load that every node's proposers create after [`Fleet::start_load`].
-    pub load: Load,
+    /// Load that every node's proposers create after [`ProcessFleet::start_load`].
+    pub load: LoadOptions,
 }
 
 impl Default for FleetOptions {
@@ -46,20 +46,20 @@ impl Default for FleetOptions {
             replace_after: Duration::from_secs(600),
             snapshot_every: 1000,
             data_dirs: None,
-            load: Load { pause_ms: 20, ..Load::default() },
+            load: LoadOptions { pause_ms: 20, ..LoadOptions::default() },
         }
     }
 }
 
 /// Processes that form one cluster.
-pub struct Fleet {
+pub struct ProcessFleet {
     pub dir: TempDir,
     pub options: FleetOptions,
     pub links: Option<Links>,
     pub nodes: Vec<Option<NodeProcess>>,
     /// Ids of the nodes, once they have one.
     pub ids: Vec<u64>,
-    pub ledger: Arc<Mutex<Ledger>>,
+    pub ledger: Arc<Mutex<WriteLedger>>,
     pub data_dirs: Vec<PathBuf>,
     /// Addresses at which the nodes are reached.
     addrs: Vec<String>,
@@ -68,14 +68,14 @@ pub struct Fleet {
     loaded: bool,
 }
 
-impl Fleet {
+impl ProcessFleet {
     /// Starts all nodes and waits until they are a cluster.
     pub async fn new(options: FleetOptions) -> Self {
         let (n, dir) = (options.nodes, temp_folder::temp_dir());
         let data = options.data_dirs.clone();
         let data = data.unwrap_or_else(|| (0..n).map(|i| dir.path().join(format!("n{i}"))).collect());
         let links = if options.links { Some(Links::new(n).await) } else { None };
-        let ledger = Arc::<Mutex<Ledger>>::default();
+        let ledger = Arc::<Mutex<WriteLedger>>::default();
         let (addrs, nodes) = (vec![String::new(); n], (0..n).map(|_| None).collect());
         let (ids, incarnations) = (vec![0; n], vec![(0, 0); n]);
         let mut fleet =
@@ -156,14 +156,14 @@ impl Fleet {
     pub fn wipe_disk(&mut self, i: usize) {
         assert!(self.nodes[i].is_none(), "it does not run");
         std::fs::remove_dir_all(&self.data_dirs[i]).unwrap();
-        std::fs::remove_file(moim_raft::disk::marker::path(&self.data_dirs[i])).unwrap();
+        std::fs::remove_file(moim_raft::disk::folder_marker::path(&self.data_dirs[i])).unwrap();
         (self.ids[i], self.incarnations[i]) = (0, (0, 0));
     }
 
     /// Waits until exactly the running nodes are voters.
     pub async fn wait_all_voters(&self) {
         let began = Instant::now();
-        for i in self.running() {
+        for i in self.running_indexes() {
             let all = |status: &str| {
                 let voters = field_value(status, "voters").unwrap_or_default();
                 voters.split(',').filter_map(|id| id.parse().ok()).collect::<BTreeSet<u64>>()
@@ -200,7 +200,7 @@ impl Fleet {
     }
 
     /// Indexes of all running nodes.
-    pub fn running(&self) -> Vec<usize> {
+    pub fn running_indexes(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|i| self.nodes[*i].is_some()).collect()
     }
 
@@ -214,7 +214,7 @@ impl Fleet {
     pub async fn leader(&self) -> usize {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            for i in self.running() {
+            for i in self.running_indexes() {
                 if self.is_leader(i).await {
                     return i;
                 }
@@ -227,8 +227,8 @@ impl Fleet {
     /// Waits until every running node has started an incarnation that is newer than its process, and accepts writes.
     pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
-        for i in self.running() {
-            let started = |status: &str| has_value(status, "started", "true");
+        for i in self.running_indexes() {
+            let started = |status: &str| has_field_value(status, "started", "true");
             let status = self.poll_until(i, "status", started, began).await;
             let incarnation = parse_field(&status, "incarnation");
             let (seen, before) = &mut self.incarnations[i];
@@ -266,14 +266,14 @@ impl Fleet {
     }
 
     pub async fn start_all_loads(&mut self) {
-        for i in self.running() {
+        for i in self.running_indexes() {
             self.start_load(i).await;
         }
     }
 
     /// Stops the proposers of all nodes.
     pub async fn stop_all_loads(&self) {
-        for i in self.running() {
+        for i in self.running_indexes() {
             _ = self.node(i).request("unload").await;
         }
     }
@@ -288,7 +288,7 @@ impl Fleet {
     }
 
     pub fn ack_count(&self) -> usize {
-        self.ledger.lock().unwrap().acked()
+        self.ledger.lock().unwrap().ack_count()
     }
 
     /// Checks all running nodes, after all faults have been repaired and the load has ended. Waits until all have
@@ -297,13 +297,13 @@ impl Fleet {
     pub async fn assert_converged(&mut self) {
         self.wait_started().await;
         let mut index = 0;
-        for i in self.running() {
+        for i in self.running_indexes() {
             let status = self.node(i).request("status").await.unwrap();
             index = index.max(parse_field(&status, "applied"));
         }
         let began = Instant::now();
         let mut hashes = BTreeMap::new();
-        for i in self.running() {
+        for i in self.running_indexes() {
             let hash = self.poll_until(i, &format!("hash {index}"), |_| true, began).await;
             hashes.entry(hash).or_insert_with(Vec::new).push(i);
         }
@@ -311,7 +311,7 @@ impl Fleet {
         if hashes.len() != 1 {
             wrong.push(format!("the states differ: {hashes:?}"));
         }
-        for i in self.running() {
+        for i in self.running_indexes() {
             let path = self.dir.path().join(format!("dump-{i}"));
             self.node(i).request(&format!("dump {}", path.display())).await.unwrap();
             let dump = std::fs::read_to_string(&path).unwrap();
@@ -324,7 +324,7 @@ impl Fleet {
 
     /// Closes all nodes.
     pub async fn close(mut self) {
-        for i in self.running() {
+        for i in self.running_indexes() {
             let mut node = self.nodes[i].take().unwrap();
             node.request("close").await.expect("it closes");
             assert!(node.wait_for_exit().await.success());
@@ -332,6 +332,6 @@ impl Fleet {
     }
 }
 
-fn has_value(words: &str, key: &str, wanted: &str) -> bool {
+fn has_field_value(words: &str, key: &str, wanted: &str) -> bool {
     field_value(words, key) == Some(wanted)
 }

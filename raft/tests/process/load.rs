@@ -33,7 +33,7 @@ const ROOM_COUNT: u64 = 100;
 
 /// Arguments of the `load` request: `proposers=8 pause=0 write=publish|join acks=yes|no`.
 #[derive(Clone, Copy, Debug)]
-pub struct Load {
+pub struct LoadOptions {
     pub proposers: usize,
     /// Milliseconds between a response and the next write.
     pub pause_ms: u64,
@@ -44,20 +44,20 @@ pub struct Load {
     pub acks: bool,
 }
 
-impl Default for Load {
+impl Default for LoadOptions {
     fn default() -> Self {
         Self { proposers: 4, pause_ms: 0, joins: false, acks: true }
     }
 }
 
-impl fmt::Display for Load {
+impl fmt::Display for LoadOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (write, acks) = (if self.joins { "join" } else { "publish" }, if self.acks { "yes" } else { "no" });
         write!(f, "proposers={} pause={} write={write} acks={acks}", self.proposers, self.pause_ms)
     }
 }
 
-impl Load {
+impl LoadOptions {
     pub fn parse(args: &str) -> Self {
         Self {
             proposers: parse_field(args, "proposers"),
@@ -124,7 +124,7 @@ pub struct RunningLoad {
 }
 
 impl RunningLoad {
-    pub fn start(store: Store, node: String, load: Load) -> Self {
+    pub fn start(store: Store, node: String, load: LoadOptions) -> Self {
         // Makes names unique within a process. The incarnation makes them unique between processes.
         static LOAD_COUNTER: AtomicU64 = AtomicU64::new(0);
         let number = LOAD_COUNTER.fetch_add(1, Ordering::Relaxed);
@@ -148,7 +148,7 @@ impl RunningLoad {
     }
 
     /// Number of acknowledged writes so far.
-    pub fn acked(&self) -> usize {
+    pub fn ack_count(&self) -> usize {
         self.stats.lock().unwrap().latencies_us.len()
     }
 
@@ -166,7 +166,7 @@ impl RunningLoad {
 async fn run_proposer(
     store: &Store,
     name: &str,
-    load: Load,
+    load: LoadOptions,
     stats: &Mutex<LoadStats>,
     stop: &CancellationToken,
 ) -> moim_raft::Result<()> {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn load_arguments_round_trip() {
-        let load = Load { proposers: 3, pause_ms: 7, joins: true, acks: false };
-        assert_eq!(Load::parse(&load.to_string()).to_string(), load.to_string());
+        let load = LoadOptions { proposers: 3, pause_ms: 7, joins: true, acks: false };
+        assert_eq!(LoadOptions::parse(&load.to_string()).to_string(), load.to_string());
     }
 }

@@ -5,7 +5,7 @@ mod child_handle;
 mod child_node;
 mod fault_proxy;
 mod fleet;
-mod ledger;
+mod write_ledger;
 mod load;
 mod mount;
 #[path = "../common/ports.rs"]

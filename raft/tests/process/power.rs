@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use crate::{
     fault_proxy::LinkMode,
-    fleet::{Fleet, FleetOptions},
-    load::Load,
+    fleet::{ProcessFleet, FleetOptions},
+    load::LoadOptions,
     mount::{self, DiskImage},
-    random::Random,
+    random::FaultRng,
     temp_folder,
 };
 
@@ -41,7 +41,7 @@ async fn acknowledged_writes_survive_power_cuts() {
             let some = left.min(30);
             let mut power = PowerCutRun::new(kind, seed).await;
             for n in 0..some {
-                power.cut_power([CutScope::One, CutScope::Two, CutScope::All][n % 3]).await;
+                power.cut_power([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
             }
             power.fleet.close().await;
             (left, seed) = (left - some, seed + 1);
@@ -50,17 +50,17 @@ async fn acknowledged_writes_survive_power_cuts() {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum CutScope {
+enum PowerCutScope {
     One,
     Two,
     All,
 }
 
 struct PowerCutRun {
-    fleet: Fleet,
+    fleet: ProcessFleet,
     /// Unmounted after the nodes have gone.
     disks: Vec<Option<DiskImage>>,
-    random: Random,
+    random: FaultRng,
     _dir: TempDir,
 }
 
@@ -70,14 +70,14 @@ impl PowerCutRun {
         let disks: Vec<DiskImage> =
             (0..3).map(|i| DiskImage::new(dir.path(), &format!("n{i}"), kind).unwrap()).collect();
         let data = disks.iter().map(|disk| disk.mount.path.join("data")).collect();
-        let load = Load { proposers: 4, pause_ms: 30, ..Load::default() };
+        let load = LoadOptions { proposers: 4, pause_ms: 30, ..LoadOptions::default() };
         let options = FleetOptions { load, snapshot_every: 100, data_dirs: Some(data), ..FleetOptions::default() };
         let disks = disks.into_iter().map(Some).collect();
-        Self { fleet: Fleet::new(options).await, disks, random: Random::new(seed), _dir: dir }
+        Self { fleet: ProcessFleet::new(options).await, disks, random: FaultRng::new(seed), _dir: dir }
     }
 
     /// Cuts the power of some nodes in such a way that the last acknowledged writes exist only on their disks.
-    async fn cut_power(&mut self, cut: CutScope) {
+    async fn cut_power(&mut self, cut: PowerCutScope) {
         self.fleet.start_all_loads().await;
         let leader = self.fleet.leader().await;
         let first = self.random.below(3) as usize;
@@ -87,13 +87,13 @@ impl PowerCutRun {
         }
         let before = self.fleet.ack_count();
         let victims = match cut {
-            CutScope::All => vec![first, second, third],
+            PowerCutScope::All => vec![first, second, third],
             // The third node is cut off first, so these two are the quorum.
-            CutScope::One => {
+            PowerCutScope::One => {
                 self.fleet.links().set_all_of(third, LinkMode::Hold);
                 vec![first]
             }
-            CutScope::Two => {
+            PowerCutScope::Two => {
                 self.fleet.links().set_all_of(third, LinkMode::Hold);
                 vec![first, second]
             }
@@ -112,7 +112,7 @@ impl PowerCutRun {
             self.disks[*i] = Some(disk);
         }
         // The other node of that quorum stays down.
-        if let CutScope::One = cut {
+        if let PowerCutScope::One = cut {
             self.fleet.kill(second).await;
         }
         self.fleet.links().heal();
@@ -125,7 +125,7 @@ impl PowerCutRun {
         self.fleet.assert_converged().await;
         let acked = self.fleet.ack_count() - before;
         eprintln!("{cut:?} of {victims:?}: {acked} acknowledged since the last one, all there");
-        if let CutScope::One = cut {
+        if let PowerCutScope::One = cut {
             self.fleet.start(second).await.expect("its disk is well");
             self.fleet.wait_started().await;
         }

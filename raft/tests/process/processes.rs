@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, parse_field},
     fault_proxy::LinkMode,
-    fleet::{Fleet, FleetOptions},
-    load::Load,
+    fleet::{ProcessFleet, FleetOptions},
+    load::LoadOptions,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_processes_keep_what_they_acknowledged() {
-    let mut fleet = Fleet::new(FleetOptions::default()).await;
+    let mut fleet = ProcessFleet::new(FleetOptions::default()).await;
     fleet.start_all_loads().await;
     fleet.wait_for_acks(200).await;
     fleet.stop_all_loads().await;
@@ -21,7 +21,7 @@ async fn three_processes_keep_what_they_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_node_comes_back_as_the_same_with_a_higher_incarnation() {
-    let mut fleet = Fleet::new(FleetOptions::default()).await;
+    let mut fleet = ProcessFleet::new(FleetOptions::default()).await;
     fleet.start_all_loads().await;
     fleet.wait_for_acks(100).await;
     let leader = fleet.leader().await;
@@ -36,8 +36,8 @@ async fn a_killed_node_comes_back_as_the_same_with_a_higher_incarnation() {
 /// Benches run without links.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_without_links_come_back_at_their_address() {
-    let load = Load { proposers: 8, joins: true, acks: false, ..Load::default() };
-    let mut fleet = Fleet::new(FleetOptions { links: false, load, ..FleetOptions::default() }).await;
+    let load = LoadOptions { proposers: 8, joins: true, acks: false, ..LoadOptions::default() };
+    let mut fleet = ProcessFleet::new(FleetOptions { links: false, load, ..FleetOptions::default() }).await;
     fleet.start_load(0).await;
     fleet.kill(1).await;
     fleet.start(1).await.unwrap();
@@ -50,7 +50,7 @@ async fn nodes_without_links_come_back_at_their_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_direction_of_a_link_can_be_cut_separately() {
-    let mut fleet = Fleet::new(FleetOptions::default()).await;
+    let mut fleet = ProcessFleet::new(FleetOptions::default()).await;
     for mode in [LinkMode::Hold, LinkMode::Drop, LinkMode::Reset] {
         let leader = fleet.leader().await;
         // No node receives from the leader, but the leader receives from all. Another node is elected.
@@ -78,7 +78,7 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
 /// return stale data here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_paused_serves_no_stale_read() {
-    let fleet = Fleet::new(FleetOptions::default()).await;
+    let fleet = ProcessFleet::new(FleetOptions::default()).await;
     for _ in 0..3 {
         let old = fleet.leader().await;
         let other = (old + 1) % 3;

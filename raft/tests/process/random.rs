@@ -1,9 +1,9 @@
 //! Reproducible random numbers.
 
 /// A seeded random number generator (xorshift64*).
-pub struct Random(u64);
+pub struct FaultRng(u64);
 
-impl Random {
+impl FaultRng {
     pub fn new(seed: u64) -> Self {
         // A seed of zero would stay zero, and small seeds would begin alike. One step of splitmix separates them.
         let mixed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::{
     child_handle::{WAIT_TIMEOUT, field_value, parse_field},
     fault_proxy::LinkMode,
-    fleet::{Fleet, FleetOptions},
-    load::Load,
+    fleet::{ProcessFleet, FleetOptions},
+    load::LoadOptions,
     test_size::test_size,
 };
 
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Three nodes. One was down while the others wrote so much that it needs a snapshot.
 struct LaggingFleet {
-    fleet: Fleet,
+    fleet: ProcessFleet,
     /// The node that was down.
     lagging: usize,
     leader: usize,
@@ -35,8 +35,8 @@ struct LaggingFleet {
 
 impl LaggingFleet {
     async fn new(state_bytes: u64, snapshot_every: u64) -> Self {
-        let load = Load { proposers: 2, pause_ms: 30, ..Load::default() };
-        let mut fleet = Fleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
+        let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
+        let mut fleet = ProcessFleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
         let old = fleet.leader().await;
         let (lagging, leader) = ((old + 1) % 3, (old + 2) % 3);
         let applied = parse_field(&fleet.node(lagging).request("status").await.unwrap(), "applied");

@@ -22,7 +22,7 @@ const PAIRS_PER_ROUND: u64 = 1500;
 /// Number of rounds for which a pair stays.
 const PAIR_LIFETIME_ROUNDS: u64 = 3;
 
-fn key(round: u64, n: u64) -> Vec<u8> {
+fn churn_key(round: u64, n: u64) -> Vec<u8> {
     // These keys lie between pairs that stay permanently, so that leaves are emptied next to full ones.
     [&[0x30][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
 }
@@ -42,16 +42,16 @@ fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
         Checkpoints::open_with_timeouts(&dir.path().join("state"), &snapshots, timeouts).unwrap();
     let mut reads = 0;
     for round in 0..test_size(40, 150) {
-        (0..PAIRS_PER_ROUND).for_each(|n| kv.put(key(round, n).into(), n.to_be_bytes().into()));
+        (0..PAIRS_PER_ROUND).for_each(|n| kv.put(churn_key(round, n).into(), n.to_be_bytes().into()));
         if let Some(old) = round.checked_sub(PAIR_LIFETIME_ROUNDS) {
-            assert!((0..PAIRS_PER_ROUND).all(|n| kv.delete(&key(old, n))));
+            assert!((0..PAIRS_PER_ROUND).all(|n| kv.delete(&churn_key(old, n))));
         }
         let point = checkpoint_point(&kv, round + 1);
         checkpoints.checkpoint(kv.freeze(), point);
         // Reads through the changes that are being written, as apply and all readers do.
         loop {
             let n = reads % PAIRS_PER_ROUND;
-            assert!(kv.has(&key(round, n)));
+            assert!(kv.has(&churn_key(round, n)));
             assert_eq!(kv.scan_from(&[0x30], std::ops::Bound::Unbounded).take(300).count(), 300);
             reads += 1;
             assert_eq!(checkpoints.health().failed(), None);

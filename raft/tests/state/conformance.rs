@@ -12,14 +12,14 @@ use futures_util::Stream;
 use moim_raft::{
     disk::{
         checkpoint::Checkpoints,
-        log::{Log, Options},
+        log::{Log, WalOptions},
         snapshot::Snapshots,
     },
     level,
-    machine::{Machine, PendingSnapshot},
+    machine::{StateMachine, PendingSnapshot},
     net::SnapshotFile,
     propose::Proposals,
-    raft::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 use openraft::{
     LogState, OptionalSend, StorageError,
@@ -32,26 +32,26 @@ use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, mpsc, oneshot};
 
 use crate::temp_folder;
 
-type Snapshot = SnapshotOf<TypeConfig, SnapshotFile>;
+type RaftSnapshot = SnapshotOf<TypeConfig, SnapshotFile>;
 
-fn open_log(dir: &Path, options: &Options) -> Log {
+fn open_log(dir: &Path, options: &WalOptions) -> Log {
     Log::open(&dir.join("log"), options.clone()).expect("the log opens")
 }
 
-fn open_machine(dir: &Path) -> (Machine, oneshot::Receiver<()>) {
+fn open_machine(dir: &Path) -> (StateMachine, oneshot::Receiver<()>) {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("the snapshots open");
     let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("the checkpoint opens");
     let (feed, _nobody) = mpsc::channel(1);
     let proposals = Arc::new(Proposals::default());
-    Machine::open(1, level::KNOWN, checkpoints, found, snapshots, proposals, feed, Default::default())
+    StateMachine::open(1, level::KNOWN, checkpoints, found, snapshots, proposals, feed, Default::default())
         .expect("the machine opens")
 }
 
 /// Builds the log and the state machine as a node has them.
-struct PlainStoreBuilder(Options);
+struct PlainStoreBuilder(WalOptions);
 
-impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for PlainStoreBuilder {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for PlainStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
         let dir = temp_folder::temp_dir();
         let (log, machine) = (open_log(dir.path(), &self.0), open_machine(dir.path()).0);
         Ok((dir, log, machine))
@@ -70,19 +70,19 @@ impl ReopenedLog {
         let mut log = self.log.lock().await;
         // The last handle to be dropped closes the log.
         drop(log.take());
-        MutexGuard::map(log, |log| log.insert(open_log(&self.dir, &Options::default())))
+        MutexGuard::map(log, |log| log.insert(open_log(&self.dir, &WalOptions::default())))
     }
 }
 
 impl RaftLogReader<TypeConfig> for ReopenedLog {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry>>
     where
         RB: std::ops::RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
     {
         self.reopen().await.try_get_log_entries(range).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         self.reopen().await.limited_get_log_entries(start, end).await
     }
 
@@ -116,7 +116,7 @@ impl RaftLogStorage<TypeConfig> for ReopenedLog {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         self.reopen().await.append(entries, callback).await
@@ -134,11 +134,11 @@ impl RaftLogStorage<TypeConfig> for ReopenedLog {
 /// A state machine that is closed and opened before each step.
 struct ReopenedMachine {
     dir: PathBuf,
-    open: Option<(Machine, oneshot::Receiver<()>)>,
+    open: Option<(StateMachine, oneshot::Receiver<()>)>,
 }
 
 impl ReopenedMachine {
-    async fn reopen(&mut self) -> &mut Machine {
+    async fn reopen(&mut self) -> &mut StateMachine {
         if let Some((machine, gone)) = self.open.take() {
             drop(machine);
             _ = gone.await;
@@ -170,7 +170,7 @@ impl RaftStateMachine<TypeConfig> for ReopenedMachine {
         self.reopen().await.install_snapshot(meta, file).await
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         self.reopen().await.get_current_snapshot().await
     }
 }
@@ -202,15 +202,15 @@ where
 
 #[test]
 fn openrafts_suite_passes() {
-    run_suite(PlainStoreBuilder(Options::default()));
+    run_suite(PlainStoreBuilder(WalOptions::default()));
 }
 
 #[test]
 fn openrafts_suite_passes_with_one_segment_per_group() {
-    run_suite(PlainStoreBuilder(Options {
+    run_suite(PlainStoreBuilder(WalOptions {
         segment_bytes: 1,
         mark_every: Duration::from_millis(1),
-        ..Options::default()
+        ..WalOptions::default()
     }));
 }
 

@@ -22,21 +22,21 @@ use crate::{disk_state::DiskState, temp_folder, test_size::test_size};
 
 const ROOM_COUNT: u8 = 8;
 
-fn ns() -> Namespace {
+fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
 }
 
-fn sid(user: u8) -> Sid {
+fn test_sid(user: u8) -> Sid {
     Sid::from_random([user; 16])
 }
 
 fn open_command(user: u8) -> Command {
     let name = User::new(format!("user {user}")).unwrap();
-    Command::Open { sid: sid(user), ns: ns(), user: name, guest: false, pid: [user; 32] }
+    Command::Open { sid: test_sid(user), ns: test_ns(), user: name, guest: false, pid: [user; 32] }
 }
 
 fn join_command(user: u8, room: u8) -> Command {
-    let by = SessionEpoch { sid: sid(user), generation: 1 };
+    let by = SessionEpoch { sid: test_sid(user), generation: 1 };
     Command::Join { by, room: Room::new(format!("room {room}")).unwrap() }
 }
 

@@ -83,7 +83,7 @@ impl DiskState {
         WireLogId { index: self.applied as u64, term: 1, node: 1 }
     }
 
-    fn point(&self) -> AppliedPoint {
+    fn applied_point(&self) -> AppliedPoint {
         let membership =
             WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
         let sum = self.state.kv().sum();
@@ -92,7 +92,7 @@ impl DiskState {
 
     /// Begins a checkpoint without waiting for it.
     pub fn checkpoint(&mut self) {
-        let point = self.point();
+        let point = self.applied_point();
         let changes = self.state.kv_mut().freeze();
         self.checkpoints().checkpoint(changes, point);
     }
@@ -110,7 +110,7 @@ impl DiskState {
     pub fn snapshot(&mut self) -> PathBuf {
         self.checkpoint();
         let (path, point) = self.checkpoints().snapshot().blocking_recv().unwrap().unwrap();
-        assert_eq!(point, self.point());
+        assert_eq!(point, self.applied_point());
         path
     }
 

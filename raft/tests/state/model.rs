@@ -19,7 +19,7 @@ use moim_raft::{
     },
 };
 use naive::{
-    HISTORY_SIZE, MID_WINDOW_MS, MIDS_PER_USER, Model, ModelCommand, ModelEntry, NODE_COUNT, PRESENCE_LIMIT,
+    HISTORY_SIZE, MID_WINDOW_MS, MIDS_PER_USER, NaiveModel, ModelCommand, ModelEntry, NODE_COUNT, PRESENCE_LIMIT,
     ROOM_COUNT, USER_COUNT, is_guest,
 };
 
@@ -31,12 +31,12 @@ const SHORT_HISTORIES: (u64, u64) = (400, 20);
 /// Number of threads that share the histories.
 const THREAD_COUNT: u64 = 4;
 /// The same limit as in the state.
-const EXITS_MAX: usize = 16;
+const ROOM_EXITS_MAX: usize = 16;
 
 /// A random number generator (xorshift64*): small, and the same on every platform.
-pub struct Rng(pub u64);
+pub struct HistoryRng(pub u64);
 
-impl Rng {
+impl HistoryRng {
     pub fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -45,25 +45,25 @@ impl Rng {
     }
 }
 
-fn ns() -> Namespace {
+fn test_ns() -> Namespace {
     Namespace::new("/chat").unwrap()
 }
 
-fn room(n: u64) -> Room {
+fn nth_room(n: u64) -> Room {
     Room::new(format!("room {n}")).unwrap()
 }
 
-fn user(n: u64) -> User {
+fn nth_user(n: u64) -> User {
     User::new(format!("user {n}")).unwrap()
 }
 
-fn sid(n: u64) -> Sid {
+fn nth_sid(n: u64) -> Sid {
     Sid::parse(&format!("{n:020}")).unwrap()
 }
 
 struct ModelRun {
-    rng: Rng,
-    model: Model,
+    rng: HistoryRng,
+    model: NaiveModel,
     state: State,
     /// The same log, applied to a state on disk.
     disk: DiskState,
@@ -120,35 +120,35 @@ impl ModelRun {
     }
 
     fn real_command(&self, model_command: &ModelCommand) -> Command {
-        let epoch = |(n, generation): &(u64, u64)| SessionEpoch { sid: sid(*n), generation: *generation };
+        let epoch = |(n, generation): &(u64, u64)| SessionEpoch { sid: nth_sid(*n), generation: *generation };
         let pid = |n: u64| [n as u8; 32];
-        let whose = |n: &u64| user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
+        let owner = |n: &u64| nth_user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
         match model_command {
             ModelCommand::Open(n, who) => {
-                Command::Open { sid: sid(*n), ns: ns(), user: user(*who), guest: is_guest(*who), pid: pid(*n) }
+                Command::Open { sid: nth_sid(*n), ns: test_ns(), user: nth_user(*who), guest: is_guest(*who), pid: pid(*n) }
             }
             ModelCommand::Resume(by) => {
-                Command::Resume { read: epoch(by), ns: ns(), user: whose(&by.0), pid: pid(by.0) }
+                Command::Resume { read: epoch(by), ns: test_ns(), user: owner(&by.0), pid: pid(by.0) }
             }
             ModelCommand::Lost(all) => Command::Lost(all.iter().map(epoch).collect()),
             ModelCommand::Expire(all) => Command::Expire(all.iter().map(epoch).collect()),
             ModelCommand::Close(by) => Command::Close(epoch(by)),
-            ModelCommand::Join(by, r) => Command::Join { by: epoch(by), room: room(*r) },
-            ModelCommand::Leave(by, r) => Command::Leave { by: epoch(by), room: room(*r) },
-            ModelCommand::Enter(by, r) => Command::Enter { by: epoch(by), room: room(*r) },
-            ModelCommand::Exit(by, r) => Command::Exit { by: epoch(by), room: room(*r) },
+            ModelCommand::Join(by, r) => Command::Join { by: epoch(by), room: nth_room(*r) },
+            ModelCommand::Leave(by, r) => Command::Leave { by: epoch(by), room: nth_room(*r) },
+            ModelCommand::Enter(by, r) => Command::Enter { by: epoch(by), room: nth_room(*r) },
+            ModelCommand::Exit(by, r) => Command::Exit { by: epoch(by), room: nth_room(*r) },
             ModelCommand::Publish(by, r, mid) => {
                 let mid = mid.map(|mid| format!("mid {mid}"));
-                Command::Publish { by: epoch(by), room: room(*r), text: "hello".to_owned(), mid }
+                Command::Publish { by: epoch(by), room: nth_room(*r), text: "hello".to_owned(), mid }
             }
-            ModelCommand::ForgetMids(users) => Command::ForgetMids(users.iter().map(|n| user(*n)).collect()),
+            ModelCommand::ForgetMids(users) => Command::ForgetMids(users.iter().map(|n| nth_user(*n)).collect()),
             ModelCommand::Down(node) => {
                 Command::Down { node: *node, incarnation: self.incarnations.get(node).map_or(0, |(inc, _)| *inc) }
             }
             ModelCommand::Level(level) => Command::SetLevel(*level),
             ModelCommand::Shift(seen, ms) => Command::Shift { seen: *seen, ms: *ms },
             ModelCommand::Offline(users) => {
-                let away = |(who, at): &(u64, u64)| AwayUser { ns: ns(), user: user(*who), attached: Position(*at) };
+                let away = |(who, at): &(u64, u64)| AwayUser { ns: test_ns(), user: nth_user(*who), attached: Position(*at) };
                 Command::Offline(users.iter().map(away).collect())
             }
         }
@@ -225,34 +225,34 @@ impl ModelRun {
         assert_eq!(state.position().0, model.position);
         assert_eq!(state.sessions_after(None).count(), model.sessions.len());
         for r in 0..ROOM_COUNT {
-            let members: BTreeSet<User> = state.members(&ns(), &room(r), None, usize::MAX).into_iter().collect();
-            let expected = model.members.iter().filter(|(room, _)| *room == r).map(|(_, who)| user(*who)).collect();
+            let members: BTreeSet<User> = state.members(&test_ns(), &nth_room(r), None, usize::MAX).into_iter().collect();
+            let expected = model.members.iter().filter(|(room, _)| *room == r).map(|(_, who)| nth_user(*who)).collect();
             assert_eq!(members, expected);
-            let sids: Vec<Sid> = state.sids_in_room(&ns(), &room(r));
+            let sids: Vec<Sid> = state.sids_in_room(&test_ns(), &nth_room(r));
             let inside = model.sessions.iter().filter(|(_, seat)| model.rooms(seat).contains(&r));
-            assert_eq!(sids, inside.map(|(n, _)| sid(*n)).collect::<Vec<_>>());
-            let (history, _) = state.history(&ns(), &room(r), None, None, usize::MAX, EntryKind::Any);
+            assert_eq!(sids, inside.map(|(n, _)| nth_sid(*n)).collect::<Vec<_>>());
+            let (history, _) = state.history(&test_ns(), &nth_room(r), None, None, usize::MAX, EntryKind::Any);
             assert_eq!(summarize_entries(&history), model.kept_entries(r));
-            if let Some(record) = state.room(&ns(), &room(r)) {
-                let entries = state.count_entries(&ns(), &room(r), &record);
+            if let Some(record) = state.room(&test_ns(), &nth_room(r)) {
+                let entries = state.count_entries(&test_ns(), &nth_room(r), &record);
                 assert_eq!((record.members, entries), (members.len() as u64, history.len() as u64));
             }
         }
         for (n, seat) in &model.sessions {
-            let session = state.session(&sid(*n)).expect("the model has it");
+            let session = state.session(&nth_sid(*n)).expect("the model has it");
             assert_eq!((session.generation, state.is_attached(&session)), (seat.generation, model.is_attached(seat)));
-            let rooms: Vec<Room> = model.rooms(seat).into_iter().map(room).collect();
+            let rooms: Vec<Room> = model.rooms(seat).into_iter().map(nth_room).collect();
             assert_eq!(state.rooms_of_session(&session), rooms);
         }
         let lost: BTreeSet<Sid> = state.lost_sessions().into_iter().map(|epoch| epoch.sid).collect();
         let expected =
-            model.sessions.iter().filter(|(_, seat)| !model.is_attached(seat)).map(|(n, _)| sid(*n)).collect();
+            model.sessions.iter().filter(|(_, seat)| !model.is_attached(seat)).map(|(n, _)| nth_sid(*n)).collect();
         assert_eq!(lost, expected);
         for n in 0..USER_COUNT {
-            assert_eq!(state.is_online(&ns(), &user(n)), model.present.contains_key(&n), "{n}");
+            assert_eq!(state.is_online(&test_ns(), &nth_user(n)), model.present.contains_key(&n), "{n}");
         }
         let away: BTreeSet<User> = state.away_users(&state.lost_sessions()).into_iter().map(|away| away.user).collect();
-        assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_away(*n)).map(user).collect());
+        assert_eq!(away, (0..USER_COUNT).filter(|n| model.is_away(*n)).map(nth_user).collect());
         self.compare_rows();
         self.compare_replays();
     }
@@ -288,7 +288,7 @@ impl ModelRun {
         let kept: BTreeSet<u64> =
             (0..ROOM_COUNT).flat_map(|r| model.kept_entries(r)).map(|(position, _)| position).collect();
         for (n, seat) in &model.sessions {
-            let session = state.session(&sid(*n)).unwrap();
+            let session = state.session(&nth_sid(*n)).unwrap();
             let offset = self.rng.below(model.position + 1);
             let due = model.due_entries(seat, offset, model.position);
             let since = offset.max(seat.first_position);
@@ -297,7 +297,7 @@ impl ModelRun {
                     self.replays += 1;
                     let omitted: BTreeSet<Room> = replay.untold.into_iter().collect();
                     self.omitted_rooms += omitted.len();
-                    for r in (0..ROOM_COUNT).filter(|r| omitted.contains(&room(*r))) {
+                    for r in (0..ROOM_COUNT).filter(|r| omitted.contains(&nth_room(*r))) {
                         let forgotten = model.leaves.iter().any(|l| (l.0, l.1) == (seat.user, r) && l.2 > since);
                         let missing = model.events_floor(r) > since || forgotten;
                         assert!(missing, "{n} from {offset} lacks events of room {r} without a reason");
@@ -305,10 +305,10 @@ impl ModelRun {
                     // If the state has no other record of a room any more, the client learns from its list of rooms
                     // that it is not in that room.
                     let has_entered = |r| seat.entered.contains_key(&r) || seat.exited.iter().any(|exit| exit.0 == r);
-                    let has_spans = |r| state.membership_spans(&ns(), &user(seat.user), &room(r)).is_some();
+                    let has_spans = |r| state.membership_spans(&test_ns(), &nth_user(seat.user), &nth_room(r)).is_some();
                     let is_known = |r| !model.has_split_lists() || has_spans(r) || has_entered(r);
                     let is_replayed = |entry: &&&ModelEntry| {
-                        entry.is_message || !omitted.contains(&room(entry.room)) && is_known(entry.room)
+                        entry.is_message || !omitted.contains(&nth_room(entry.room)) && is_known(entry.room)
                     };
                     let expected: Vec<_> =
                         due.iter().filter(is_replayed).map(|e| (e.position, e.summary.clone())).collect();
@@ -325,7 +325,7 @@ impl ModelRun {
                     let spans = |r| model.leaves.iter().filter(|l| (l.0, l.1) == (seat.user, r) && l.2 > since).count();
                     let dropped = (0..ROOM_COUNT).any(|r| spans(r) >= if apart { 1 } else { 2 });
                     let exits = seat.exited.iter().filter(|exit| exit.2 > since).count();
-                    let dropped = (dropped || exits > EXITS_MAX) && due.iter().any(|entry| matters(&entry));
+                    let dropped = (dropped || exits > ROOM_EXITS_MAX) && due.iter().any(|entry| matters(&entry));
                     // Once the history is trimmed, it is unknown whether any message was sent between an enter and an
                     // exit.
                     let unknown =
@@ -357,8 +357,8 @@ fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
 /// and leaves a replay left out.
 fn run_history(seed: u64, commands: u64) -> [usize; 4] {
     let mut run = ModelRun {
-        rng: Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
-        model: Model::default(),
+        rng: HistoryRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+        model: NaiveModel::default(),
         state: State::default(),
         disk: DiskState::new(),
         incarnations: BTreeMap::new(),

@@ -26,25 +26,25 @@ use moim_raft::{
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const START_TIME: u64 = 1_700_000_000_000;
-const LARGE_LIMIT: ReplayLimit = ReplayLimit { entries: 10_000, bytes: 8 << 20 };
+const LARGE_REPLAY_LIMIT: ReplayLimit = ReplayLimit { entries: 10_000, bytes: 8 << 20 };
 
-fn ns() -> Namespace {
+fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
 }
 
-fn room(name: &str) -> Room {
+fn test_room(name: &str) -> Room {
     Room::new(name).unwrap()
 }
 
-fn user(name: &str) -> User {
+fn test_user(name: &str) -> User {
     User::new(name).unwrap()
 }
 
-fn sid(name: &str) -> Sid {
+fn test_sid(name: &str) -> Sid {
     Sid::parse(&format!("{name:_>20}")).unwrap()
 }
 
-fn pid(name: &str) -> [u8; 32] {
+fn test_pid(name: &str) -> [u8; 32] {
     let mut hash = [0; 32];
     hash[..name.len()].copy_from_slice(name.as_bytes());
     hash
@@ -66,7 +66,7 @@ impl StateDriver {
         for node in [3, 2, 1] {
             script.start_node(node);
         }
-        script.run(Command::SetLimits(Limits::default()));
+        script.apply(Command::SetLimits(Limits::default()));
         script
     }
 
@@ -74,20 +74,20 @@ impl StateDriver {
         let mut script = Self::new();
         let mut limits = Limits::default();
         change(&mut limits);
-        script.run(Command::SetLimits(limits));
+        script.apply(Command::SetLimits(limits));
         script
     }
 
     /// A state at the newest level.
     fn at_newest_level(change: impl FnOnce(&mut Limits)) -> Self {
         let mut script = Self::with_limits(change);
-        script.run(Command::SetLevel(moim_raft::level::KNOWN.max));
+        script.apply(Command::SetLevel(moim_raft::level::KNOWN.max));
         script
     }
 
     fn at_level_2() -> Self {
         let mut script = Self::new();
-        script.run(Command::SetLevel(2));
+        script.apply(Command::SetLevel(2));
         script
     }
 
@@ -95,7 +95,7 @@ impl StateDriver {
     fn start_node(&mut self, node: u64) {
         self.proposer = node;
         self.nodes[node as usize] = (self.nodes[node as usize].0 + 1, 0);
-        self.run(Command::Started(NodeInfo::default()));
+        self.apply(Command::Started(NodeInfo::default()));
     }
 
     /// Makes the next batch of a node, without applying it.
@@ -105,7 +105,7 @@ impl StateDriver {
         Batch { node, incarnation: *incarnation, sequence: *sequence, stamp: self.stamp, commands }
     }
 
-    fn run_all(&mut self, commands: Vec<Command>) -> Vec<AppliedCommand> {
+    fn apply_all(&mut self, commands: Vec<Command>) -> Vec<AppliedCommand> {
         let batch = self.next_batch(self.proposer, commands);
         match self.state.apply(&batch) {
             BatchOutcome::Applied(applied) => applied,
@@ -113,12 +113,12 @@ impl StateDriver {
         }
     }
 
-    fn run(&mut self, command: Command) -> AppliedCommand {
-        self.run_all(vec![command]).remove(0)
+    fn apply(&mut self, command: Command) -> AppliedCommand {
+        self.apply_all(vec![command]).remove(0)
     }
 
-    fn reply(&mut self, command: Command) -> Reply {
-        self.run(command).reply
+    fn reply_to(&mut self, command: Command) -> Reply {
+        self.apply(command).reply
     }
 
     fn open(&mut self, name: &str, who: &str) -> SessionEpoch {
@@ -126,37 +126,37 @@ impl StateDriver {
     }
 
     fn open_as(&mut self, name: &str, who: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
-        let open = Command::Open { sid: sid(name), ns: ns(), user: user(who), guest, pid: pid(name) };
-        match self.reply(open) {
-            Reply::Seated { generation, .. } => Ok(SessionEpoch { sid: sid(name), generation }),
+        let open = Command::Open { sid: test_sid(name), ns: test_ns(), user: test_user(who), guest, pid: test_pid(name) };
+        match self.reply_to(open) {
+            Reply::Seated { generation, .. } => Ok(SessionEpoch { sid: test_sid(name), generation }),
             Reply::Refused(why) => Err(why),
             other => panic!("{other:?}"),
         }
     }
 
     fn resume(&mut self, read: &SessionEpoch, name: &str, who: &str) -> Reply {
-        self.reply(Command::Resume { read: read.clone(), ns: ns(), user: user(who), pid: pid(name) })
+        self.reply_to(Command::Resume { read: read.clone(), ns: test_ns(), user: test_user(who), pid: test_pid(name) })
     }
 
     /// Resumes alice's session, read at that generation.
     fn take_over(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
-        self.resume(&at_generation(read, generation), "a", "alice")
+        self.resume(&epoch_at_generation(read, generation), "a", "alice")
     }
 
     fn join(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.run(Command::Join { by: by.clone(), room: room(name) })
+        self.apply(Command::Join { by: by.clone(), room: test_room(name) })
     }
 
     fn leave(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.run(Command::Leave { by: by.clone(), room: room(name) })
+        self.apply(Command::Leave { by: by.clone(), room: test_room(name) })
     }
 
     fn enter(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.run(Command::Enter { by: by.clone(), room: room(name) })
+        self.apply(Command::Enter { by: by.clone(), room: test_room(name) })
     }
 
     fn exit(&mut self, by: &SessionEpoch, name: &str) -> AppliedCommand {
-        self.run(Command::Exit { by: by.clone(), room: room(name) })
+        self.apply(Command::Exit { by: by.clone(), room: test_room(name) })
     }
 
     fn publish(&mut self, by: &SessionEpoch, name: &str, text: &str) -> AppliedCommand {
@@ -165,16 +165,16 @@ impl StateDriver {
 
     fn publish_with_mid(&mut self, by: &SessionEpoch, name: &str, text: &str, mid: Option<&str>) -> AppliedCommand {
         let (text, mid) = (text.to_owned(), mid.map(str::to_owned));
-        self.run(Command::Publish { by: by.clone(), room: room(name), text, mid })
+        self.apply(Command::Publish { by: by.clone(), room: test_room(name), text, mid })
     }
 
     fn history_texts(&self, name: &str) -> Vec<String> {
-        let (entries, _) = self.state.history(&ns(), &room(name), None, None, usize::MAX, EntryKind::Any);
+        let (entries, _) = self.state.history(&test_ns(), &test_room(name), None, None, usize::MAX, EntryKind::Any);
         entries.iter().map(summarize_entry).collect()
     }
 
     fn replay(&self, name: &str, offset: Position) -> Result<Vec<String>, ReplayFailure> {
-        self.replay_at(name, offset, self.state.position(), LARGE_LIMIT)
+        self.replay_at(name, offset, self.state.position(), LARGE_REPLAY_LIMIT)
     }
 
     fn replay_at(
@@ -184,14 +184,14 @@ impl StateDriver {
         seam: Position,
         max: ReplayLimit,
     ) -> Result<Vec<String>, ReplayFailure> {
-        let session = self.state.session(&sid(name)).expect("a session with this sid");
+        let session = self.state.session(&test_sid(name)).expect("a session with this sid");
         let due = self.state.replay(&session, from, seam, max)?.entries;
         assert!(due.is_sorted_by(|a, b| a.1.position < b.1.position), "each position once, in order");
         Ok(due.iter().map(|(room, entry)| format!("{room}:{}", summarize_entry(entry))).collect())
     }
 
     fn is_attached(&self, name: &str) -> Option<bool> {
-        self.state.session(&sid(name)).map(|session| self.state.is_attached(&session))
+        self.state.session(&test_sid(name)).map(|session| self.state.is_attached(&session))
     }
 }
 
@@ -205,6 +205,6 @@ fn summarize_entry(entry: &RoomEntry) -> String {
     }
 }
 
-fn at_generation(epoch: &SessionEpoch, generation: Generation) -> SessionEpoch {
+fn epoch_at_generation(epoch: &SessionEpoch, generation: Generation) -> SessionEpoch {
     SessionEpoch { generation, ..epoch.clone() }
 }

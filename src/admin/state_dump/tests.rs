@@ -8,7 +8,7 @@ use std::{
 };
 
 use moim_raft::{
-    Config, Feeds, Play,
+    StoreConfig, Feeds, Play,
     cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::{Batch, Command, NodeInfo, SessionEpoch},
 };
@@ -17,11 +17,11 @@ use tokio::{net::TcpListener, task::JoinSet};
 
 use super::*;
 
-fn ns() -> Namespace {
+fn test_namespace() -> Namespace {
     Namespace::new("/").expect("a name")
 }
 
-fn sid(nth: u64) -> Sid {
+fn nth_sid(nth: u64) -> Sid {
     Sid::from_random(std::array::from_fn(|digit| (nth >> (6 * digit).min(63)) as u8 & 63))
 }
 
@@ -30,32 +30,32 @@ fn open_and_join(nth: u64, room: &str) -> [Command; 2] {
     let mut pid = [0; 32];
     pid[..8].copy_from_slice(&nth.to_be_bytes());
     let user = User::new(format!("user{nth}")).expect("a name");
-    let open = Command::Open { sid: sid(nth), ns: ns(), user, guest: false, pid };
-    let by = SessionEpoch { sid: sid(nth), generation: 1 };
+    let open = Command::Open { sid: nth_sid(nth), ns: test_namespace(), user, guest: false, pid };
+    let by = SessionEpoch { sid: nth_sid(nth), generation: 1 };
     [open, Command::Join { by, room: Room::new(room).expect("a name") }]
 }
 
 #[test]
 fn batched_reads_are_bounded_and_equal_a_single_read() {
-    const USERS: u64 = 250;
+    const USER_COUNT: u64 = 250;
     let mut commands = vec![Command::Started(NodeInfo::default())];
-    commands.extend((0..USERS).flat_map(|nth| open_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
+    commands.extend((0..USER_COUNT).flat_map(|nth| open_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
     let apart =
-        Command::Enter { by: SessionEpoch { sid: sid(3), generation: 1 }, room: Room::new("apart").expect("a name") };
+        Command::Enter { by: SessionEpoch { sid: nth_sid(3), generation: 1 }, room: Room::new("apart").expect("a name") };
     commands.push(apart);
     let mut state = State::default();
     state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1, commands });
 
-    let ns = ns();
+    let ns = test_namespace();
     let read = |batch_size| {
-        let reader = MapReader::new(&ns, RowSource::Locked(&state, batch_size), 7);
+        let reader = NamespaceMapReader::new(&ns, RowSource::Locked(&state, batch_size), 7);
         let text = serde_json::to_string(&reader.maps()).expect("JSON");
         (reader.reads.get(), serde_json::from_str::<Value>(&text).expect("JSON"))
     };
     let (reads, whole) = read(usize::MAX);
-    assert_eq!(whole["sids"].as_object().map(|sids| sids.len()), Some(USERS as usize));
-    assert_eq!(whole["sids"][sid(3).as_str()], json!(["apart", "many"]));
-    assert_eq!(whole["rooms"]["apart"], json!([sid(3)]));
+    assert_eq!(whole["sids"].as_object().map(|sids| sids.len()), Some(USER_COUNT as usize));
+    assert_eq!(whole["sids"][nth_sid(3).as_str()], json!(["apart", "many"]));
+    assert_eq!(whole["rooms"]["apart"], json!([nth_sid(3)]));
     assert_eq!((whole["rooms"]["many"].as_array().map(Vec::len), whole["members"].get("apart")), (Some(200), None));
     assert!(whole.get("until").is_none(), "nothing changed meanwhile");
     assert!(reads < 20, "{reads}");
@@ -63,14 +63,14 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
         let (reads, parts) = read(batch_size);
         assert_eq!(parts, whole, "{batch_size} at a time");
         // Each user is scanned for `sids`, `rooms` and `members`.
-        assert!(reads >= 3 * USERS as usize / batch_size, "{reads} reads of {batch_size} names");
+        assert!(reads >= 3 * USER_COUNT as usize / batch_size, "{reads} reads of {batch_size} names");
     }
 }
 
 /// Measures memory and latency while the state of very many sessions is read. It runs for minutes; see `README.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
-async fn measure() {
+async fn measure_large_state_dump() {
     let sids = std::env::var("MOIM_SIDS").ok().and_then(|count| count.parse().ok()).unwrap_or(1_000_000);
     let folder = tempfile::tempdir().expect("a folder");
     let (store, feeds) = open_store(folder.path()).await;
@@ -93,8 +93,8 @@ async fn measure() {
     let (before, done) = (resident_bytes(), Arc::new(AtomicBool::new(false)));
     let (reading, is_done, begun) = (store.clone(), done.clone(), Instant::now());
     let reader = tokio::task::spawn_blocking(move || {
-        let (ns, first) = (ns(), reading.read_at(|_, applied| applied));
-        let reader = MapReader::new(&ns, RowSource::Shared(&reading), first);
+        let (ns, first) = (test_namespace(), reading.read_at(|_, applied| applied));
+        let reader = NamespaceMapReader::new(&ns, RowSource::Shared(&reading), first);
         serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.maps()).expect("JSON");
         is_done.store(true, Ordering::Relaxed);
         begun.elapsed()
@@ -126,7 +126,7 @@ impl AckSamples {
 /// Proposes a command every 10 ms until `done` is set or the time is up, and records latency and memory.
 async fn sample_acks(store: &Store, done: Arc<AtomicBool>, duration: Duration) -> AckSamples {
     let (begun, mut acks) = (Instant::now(), AckSamples { latencies: Vec::new(), peak_memory: 0 });
-    let by = SessionEpoch { sid: sid(0), generation: 1 };
+    let by = SessionEpoch { sid: nth_sid(0), generation: 1 };
     while !done.load(Ordering::Relaxed) && begun.elapsed() < duration {
         let sent_at = Instant::now();
         store.execute(Command::Note { by: by.clone(), note: Vec::new() }).await.expect("a quorum");
@@ -147,7 +147,7 @@ fn resident_bytes() -> usize {
 async fn open_store(folder: &std::path::Path) -> (Store, Feeds) {
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peer = port.local_addr().expect("it is bound").to_string();
-    let config = Config {
+    let config = StoreConfig {
         data: folder.join("data"),
         info: NodeInfo { name: "node1".to_owned(), peer: peer.clone(), ..NodeInfo::default() },
         expect: 1,

@@ -4,7 +4,7 @@
 mod bench;
 mod cli;
 mod dev;
-mod fetch;
+mod http_request;
 
 /// See the reason in `Cargo.toml`.
 #[global_allocator]

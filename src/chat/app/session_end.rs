@@ -21,7 +21,7 @@ use super::AppHandlers;
 use crate::{chat::Chat, client::job_tracker::JobGuard};
 
 /// Interval between two polls for ended sessions.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const SESSION_END_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of ended sessions that one poll reads, and of handlers that run at once.
 const HANDLER_CALLS_MAX: usize = 500;
 /// Timeout for the running handlers when the node stops, after its drain has waited for them.
@@ -98,7 +98,7 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
     }
     let mut ends =
         SessionEndWorker { chat, calls: JoinSet::new(), claimed: HashSet::new(), handled: Vec::new(), cursor: None };
-    let mut tick = interval(POLL_INTERVAL);
+    let mut tick = interval(SESSION_END_POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

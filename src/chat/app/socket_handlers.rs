@@ -53,9 +53,9 @@ pub struct SocketHandlers {
     transport: Transport,
     registered: Mutex<RegisteredHandlers>,
     /// Wakes the socket's worker, which may wait for a handler to be registered.
-    changed: Notify,
+    handlers_changed: Notify,
     /// The rooms at the socket's end, for its disconnect handlers.
-    left: OnceLock<Vec<Room>>,
+    final_rooms: OnceLock<Vec<Room>>,
 }
 
 #[derive(Default)]
@@ -141,8 +141,8 @@ impl SocketHandlers {
             of: ns_handlers.unwrap_or_default(),
             transport: transport.clone(),
             registered: Mutex::new(RegisteredHandlers { lifetime, ..RegisteredHandlers::default() }),
-            changed: Notify::new(),
-            left: OnceLock::new(),
+            handlers_changed: Notify::new(),
+            final_rooms: OnceLock::new(),
         });
         socket.extensions.insert(app.clone());
         app
@@ -171,7 +171,7 @@ impl SocketHandlers {
         let mut registered = self.registered.lock();
         if !registered.is_closed {
             add(&mut registered);
-            self.changed.notify_waiters();
+            self.handlers_changed.notify_waiters();
         }
     }
 
@@ -179,7 +179,7 @@ impl SocketHandlers {
     pub async fn event_handlers(&self, event: &str) -> Vec<OnEvent> {
         loop {
             // This future is created before the check, so that it notices every later change.
-            let changed = self.changed.notified();
+            let changed = self.handlers_changed.notified();
             let connect = {
                 let RegisteredHandlers { by_name, fallback, connect, .. } = &*self.registered.lock();
                 match (by_name.get(event), connect) {
@@ -209,12 +209,12 @@ impl SocketHandlers {
 
     /// Saves the rooms of a socket that is about to leave them.
     pub fn save_final_rooms(&self, socket: &Socket<PeerAdapter>) {
-        self.left.get_or_init(|| socket.rooms());
+        self.final_rooms.get_or_init(|| socket.rooms());
     }
 
     /// The rooms that a socket had at its end; `None` before that.
     pub fn final_rooms(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<Room>> {
-        match self.left.get()? {
+        match self.final_rooms.get()? {
             // A socket may end twice at once: a client that is disconnected closes its connection. socketioxide then takes the
             // rooms away without waiting for the first end.
             rooms if rooms.is_empty() => Some(SavedSocket::of(socket)?.rooms()),
@@ -236,7 +236,7 @@ impl SocketHandlers {
     fn update_and_dispatch(&self, change: impl FnOnce(&mut RegisteredHandlers)) {
         let mut registered = self.registered.lock();
         change(&mut registered);
-        self.changed.notify_waiters();
+        self.handlers_changed.notify_waiters();
         let Some((socket, reason)) = registered.end.clone().filter(|_| registered.connect != ConnectProgress::Running)
         else {
             return;

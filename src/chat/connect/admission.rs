@@ -32,7 +32,7 @@ impl Chat {
         let Some(handlers) = self.team.for_namespace(socket.ns()).filter(|handlers| !handlers.admit.is_empty()) else {
             return Ok(client);
         };
-        let address = service::transport(socket).ok_or(ConnectRefusal::Cut)?.peer().ip();
+        let address = service::transport_of(socket).ok_or(ConnectRefusal::Cut)?.peer().ip();
         let state = Arc::new(Mutex::new(AdmissionState::default()));
         for admit in &handlers.admit {
             let handshake = Handshake {

@@ -43,7 +43,7 @@ pub enum AttachError {
 }
 
 /// A session that is attached to this node and waits for its socket.
-pub struct Attachment {
+pub struct SessionAttachment {
     pub seat: Arc<Seat>,
     pub pid: String,
     /// Position up to which the client has received everything.
@@ -73,7 +73,7 @@ pub enum FormerSession {
 
 /// Outcome of the attempt to resume a client's earlier session.
 pub(super) enum ResumeOutcome {
-    Recovered(Box<Attachment>),
+    Recovered(Box<SessionAttachment>),
     /// The session was resumed, but its replay would be incomplete. The caller has to end this session and open a new
     /// one.
     ReplayIncomplete(SessionEpoch),
@@ -87,7 +87,7 @@ impl Chat {
         &self,
         client: &IdentifiedClient,
         transport: &Transport,
-    ) -> Result<Attachment, AttachError> {
+    ) -> Result<SessionAttachment, AttachError> {
         let resumed = match &client.pid {
             Some(pid) => self.resume_session(client, pid, transport).await?,
             None => ResumeOutcome::NotResumed,
@@ -102,7 +102,7 @@ impl Chat {
             }
             ResumeOutcome::NotResumed => {
                 let former = if client.recovery { FormerSession::None } else { FormerSession::Lost };
-                Ok(Attachment { former, ..self.open_session(client, transport).await? })
+                Ok(SessionAttachment { former, ..self.open_session(client, transport).await? })
             }
             ResumeOutcome::ReplayIncomplete(epoch) => {
                 let opened = self.open_session(client, transport).await;
@@ -112,12 +112,12 @@ impl Chat {
                     self.store.execute(Command::Close(epoch)).await.map_err(|_| AttachError::Cut("no quorum"))?;
                     return self.open_session(client, transport).await;
                 }
-                Ok(Attachment { former: FormerSession::Resumed(epoch), ..opened? })
+                Ok(SessionAttachment { former: FormerSession::Resumed(epoch), ..opened? })
             }
         }
     }
 
-    async fn open_session(&self, client: &IdentifiedClient, transport: &Transport) -> Result<Attachment, AttachError> {
+    async fn open_session(&self, client: &IdentifiedClient, transport: &Transport) -> Result<SessionAttachment, AttachError> {
         if self.is_at_user_limit(&client.ns, &client.user) {
             return Err(AttachError::TooManySessions);
         }
@@ -146,7 +146,7 @@ impl Chat {
                     self.store_profile(&seat.holder, &seat.ns, &seat.user, client.info.as_deref(), client.guest).await;
                 }
                 let (received_up_to, replay, gaps, former) = (seat.seam, Vec::new(), Vec::new(), FormerSession::None);
-                Ok(Attachment {
+                Ok(SessionAttachment {
                     seat,
                     pid,
                     received_up_to,
@@ -175,7 +175,7 @@ impl Chat {
         user: &User,
         client: &IdentifiedClient,
     ) -> Result<(), AttachError> {
-        self.store_session_note(epoch, client.note.as_ref());
+        self.store_session_note(epoch, client.session_note.as_ref());
         let profile_stored = self.store_profile(epoch, &client.ns, user, client.info.as_deref(), client.guest);
         let (awaited, ()) = join(self.track_session_end(client.ns.as_str(), epoch), profile_stored).await;
         awaited.map_err(|_| AttachError::Cut("no quorum"))

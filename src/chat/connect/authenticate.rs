@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     auth::{
-        AuthMode, Backend,
+        AuthMode, AuthBackend,
         hook::{AdmittedClient, HookDenial},
     },
     chat::{Chat, wire::connect_error::ConnectRefusal},
@@ -52,11 +52,11 @@ impl Chat {
 
     async fn authenticate_by_hook(
         &self,
-        hook: &Backend,
+        hook: &AuthBackend,
         connect: ConnectRequest<'_>,
         socket: &SocketRef,
     ) -> Result<IdentifiedClient, ConnectRefusal> {
-        let transport = service::transport(socket).ok_or(ConnectRefusal::Cut)?;
+        let transport = service::transport_of(socket).ok_or(ConnectRefusal::Cut)?;
         let note = connect.pid().and_then(|pid| {
             self.store.read(|state| {
                 let session = state.session_of_pid(&pid_hash(&pid)).filter(|session| session.ns == connect.ns)?;
@@ -70,7 +70,7 @@ impl Chat {
             HookDenial::Final(reason) => ConnectRefusal::Unauthorized(reason),
             HookDenial::Passing => ConnectRefusal::Cut,
         })?;
-        Ok(IdentifiedClient { note, ..connect.into_client(&self.auth, Some(identity))? })
+        Ok(IdentifiedClient { session_note: note, ..connect.into_client(&self.auth, Some(identity))? })
     }
 
     /// Stores the backend's note with a session. If there is none when the client reconnects, the backend is called

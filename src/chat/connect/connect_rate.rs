@@ -16,7 +16,7 @@ use crate::{
     chat::{Chat, wire::connect_error::ConnectRefusal},
     limits::{
         address_quota::{AddressQuota, QuotaPermit},
-        hits::Limit,
+        limit_hits::ClientLimit,
         rate::{Rate, RateMeter},
     },
 };
@@ -85,7 +85,7 @@ impl Chat {
         if wait == Some(Duration::ZERO) {
             return Ok(());
         }
-        if let Some(waited) = self.metrics.limit_hits.record(Limit::Handshakes) {
+        if let Some(waited) = self.metrics.limit_hits.record(ClientLimit::Handshakes) {
             tracing::warn!(
                 per_second,
                 waited,

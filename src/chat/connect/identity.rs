@@ -24,7 +24,7 @@ use crate::{
 /// Number of characters in each `pid` that this server gives out.
 pub const PID_CHARS: usize = 32;
 /// Members of a client's `auth` that concern only its session. The application's backend does not get them.
-const SESSION_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
+const SESSION_AUTH_FIELDS: [&str; 3] = ["pid", "offset", "csr"];
 /// Members of `auth` in which clients often send their identity. They are ignored if the server trusts every client.
 const IGNORED_USER_FIELDS: [&str; 6] = ["username", "userName", "userId", "name", "id", "token"];
 /// Throttles the log line about clients whose identity is in such a member.
@@ -42,11 +42,11 @@ pub struct IdentifiedClient {
     /// expires.
     pub expires: Option<Duration>,
     /// The key that has signed its token, if it comes from a file.
-    pub key: Option<ShortFingerprint>,
+    pub signing_key: Option<ShortFingerprint>,
     /// JSON that other users may see.
     pub info: Option<String>,
     /// Session note from the application's backend, which has to be stored with the session.
-    pub note: Option<Vec<u8>>,
+    pub session_note: Option<Vec<u8>>,
     /// The secret of the earlier session.
     pub pid: Option<String>,
     /// The offset of the last event that it received.
@@ -123,7 +123,7 @@ impl<'a> ConnectRequest<'a> {
     /// # Errors
     /// If `auth` is nested too deep to be forwarded.
     pub fn hook_request(&self, address: IpAddr) -> Result<HookRequest<'_>, ConnectRefusal> {
-        let members = self.auth.iter().flat_map(RawObject::members).filter(|(name, _)| !SESSION_FIELDS.contains(name));
+        let members = self.auth.iter().flat_map(RawObject::members).filter(|(name, _)| !SESSION_AUTH_FIELDS.contains(name));
         let auth = members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",");
         if json::is_too_deep(&auth) {
             return Err(ConnectRefusal::Unauthorized(format!("auth: {}", json::TOO_DEEP_MESSAGE)));
@@ -174,9 +174,9 @@ impl<'a> ConnectRequest<'a> {
             guest,
             rights,
             expires,
-            key,
+            signing_key: key,
             info,
-            note: None,
+            session_note: None,
             pid,
             offset,
             recovery,
@@ -203,7 +203,7 @@ fn can_recover(csr: Option<&str>, first_request: &Uri) -> bool {
     match csr {
         Some("true") => true,
         Some("false") => false,
-        _ => !request::names_transport_first(first_request),
+        _ => !request::is_transport_param_first(first_request),
     }
 }
 
@@ -218,7 +218,7 @@ mod tests {
     };
 
     /// First requests of stock clients, as their source code builds them, and whether the client gets offsets.
-    const STOCK_CLIENTS: [(&str, &str, bool); 11] = [
+    const STOCK_CLIENT_REQUESTS: [(&str, &str, bool); 11] = [
         ("socket.io-client 4.8.4", "EIO=4&transport=polling&t=q5v2m1x8", true),
         ("socket.io-client 4.8.4, WebSocket", "EIO=4&transport=websocket", true),
         ("socket.io-client 4.8.4 with a query", "room=transport&EIO=4&transport=websocket", true),
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn client_that_cannot_recover_gets_no_offsets() {
-        for (client, query, expected) in STOCK_CLIENTS {
+        for (client, query, expected) in STOCK_CLIENT_REQUESTS {
             let uri: Uri = format!("/socket.io/?{query}").parse().unwrap();
             assert_eq!(can_recover(None, &uri), expected, "{client}");
             assert_eq!(can_recover(Some("null"), &uri), expected, "{client}");

@@ -6,7 +6,7 @@ use moim_raft::command::Namespace;
 use serde_json::value::RawValue;
 use socketioxide::{extract::TryData, handler::ConnectHandler};
 
-use super::{ConnectedSocket, inherited::InheritedSeats};
+use super::{ConnectedSocket, inherited_seats::InheritedSeats};
 use crate::{
     chat::{Chat, wire::connect_error::ConnectRefusal},
     socketio::{SocketIo, SocketRef, namespaces::is_pattern, service},
@@ -19,7 +19,7 @@ use crate::{
 ///
 /// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
 /// last would be cut (see `Hub::add_adapter`).
-pub(crate) fn register(chat: &Chat, io: &SocketIo, ns: &str, inherited: &BTreeSet<Namespace>) -> Result<(), String> {
+pub(crate) fn register_namespace(chat: &Chat, io: &SocketIo, ns: &str, inherited: &BTreeSet<Namespace>) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
@@ -67,13 +67,13 @@ pub(crate) fn register(chat: &Chat, io: &SocketIo, ns: &str, inherited: &BTreeSe
 /// `Invalid namespace` is permanent for a stock client. During a rolling restart that adds a namespace, only some nodes
 /// have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
 /// retries, perhaps on a node that does.
-pub fn register_unserved(chat: &Chat, io: &SocketIo) {
+pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {
     let (shared_chat, shared_io) = (chat.clone(), io.clone());
     let middleware = move |socket: SocketRef| {
         let (chat, io) = (shared_chat.clone(), shared_io.clone());
         async move {
             let ns = &socket.ns().to_owned();
-            let Some(transport) = service::transport(&socket) else { return Err(ConnectRefusal::Cut) };
+            let Some(transport) = service::transport_of(&socket) else { return Err(ConnectRefusal::Cut) };
             let refusal = match chat.throttle_unserved(transport.peer().ip()).await {
                 Err(cut) => cut,
                 Ok(_permit) => match chat.hub.is_served_elsewhere(ns).await {

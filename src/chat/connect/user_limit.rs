@@ -5,7 +5,7 @@
 
 use moim_raft::command::{Namespace, User};
 
-use crate::{chat::Chat, limits::hits::Limit};
+use crate::{chat::Chat, limits::limit_hits::ClientLimit};
 
 impl Chat {
     /// True if the user has as many connections to the namespace as one user may have.
@@ -23,7 +23,7 @@ impl Chat {
     /// once a minute.
     pub(super) fn report_user_limit(&self, ns: &Namespace, user: &User) {
         self.metrics.count_refused_connection("too_many_sessions");
-        if let Some(refused) = self.metrics.limit_hits.record(Limit::ConnectionsPerUser) {
+        if let Some(refused) = self.metrics.limit_hits.record(ClientLimit::ConnectionsPerUser) {
             let connections = self.store.read(|state| state.sids_of_user(ns, user).len());
             let max = self.settings.connections_per_user;
             tracing::warn!(

@@ -19,7 +19,7 @@ const DRAIN_NOTICE_PERIOD: Duration = Duration::from_millis(50);
 /// Waits until the application handlers that run for a client have returned, and the acks that the client owes have
 /// arrived. The client is served meanwhile, so further handlers may begin; they get [`CLOSE_TIMEOUT`].
 pub async fn wait_for_handlers(transport: &Transport) {
-    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    const ACK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     let work = transport.app_work();
     let finished = async {
         work.handlers.wait_for_running().await;
@@ -28,7 +28,7 @@ pub async fn wait_for_handlers(transport: &Transport) {
     let closed = async {
         while !transport.is_closed() {
             work.expire_acks(Instant::now());
-            sleep(POLL_INTERVAL).await;
+            sleep(ACK_POLL_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -40,7 +40,7 @@ pub async fn wait_for_handlers(transport: &Transport) {
 
 /// Closes one transport after its application handlers have returned, or at the deadline. Handlers that still run then
 /// continue without their client.
-pub async fn close_after_work(transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
+pub async fn close_after_handlers(transport: Transport, seats: Vec<Arc<Seat>>, deadline: Instant) {
     _ = timeout_at(deadline, wait_for_handlers(&transport)).await;
     close(transport, seats).await;
 }
@@ -69,7 +69,7 @@ pub async fn notify_and_flush(
         for seat in seats {
             permits.push(seat.quiesce().await);
         }
-        transport.drained(0).await;
+        transport.wait_until_drained(0).await;
         if let Some(seat) = seats.iter().find(|seat| seat.is_live()) {
             // An error means that the client polls, and gets the remaining packets with its last poll, or that it has
             // gone.

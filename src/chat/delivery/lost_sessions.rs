@@ -18,9 +18,9 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of losses in one command.
-const BATCH_MAX: usize = 1000;
+const LOSSES_PER_COMMAND_MAX: usize = 1000;
 /// Delay before a failed proposal is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Losses that are not in the log yet. Their number is bounded by the sessions of this node.
 pub struct LostSessions {
@@ -62,7 +62,7 @@ impl LostSessions {
                 }
                 match store.execute(Command::Lost(batch.clone())).await {
                     Ok(_) => self.remove_committed(&batch),
-                    Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+                    Err(_) => tokio::time::sleep(PROPOSAL_RETRY_DELAY).await,
                 }
             }
         };
@@ -70,7 +70,7 @@ impl LostSessions {
     }
 
     fn next_batch(&self) -> Vec<SessionEpoch> {
-        self.pending.lock().iter().take(BATCH_MAX).cloned().collect()
+        self.pending.lock().iter().take(LOSSES_PER_COMMAND_MAX).cloned().collect()
     }
 
     fn remove_committed(&self, batch: &[SessionEpoch]) {

@@ -33,7 +33,7 @@ use crate::{
     auth::ShortFingerprint,
     chat::wire::server_events::PlayedEvent,
     client::Transport,
-    socketio::{Ack, EncodedEvent, Outlet, SocketRef, lifetimes},
+    socketio::{Ack, EncodedEvent, SocketOutlet, SocketRef, lifetimes},
 };
 
 /// Maximum number of commands of one socket that are in the log's queue at once. Further ones wait in the socket's own
@@ -74,9 +74,9 @@ enum SeatStage {
 
 /// The socket of a live seat.
 struct LiveSocket {
-    outlet: Outlet,
+    outlet: SocketOutlet,
     /// Events that are held briefly for batching. They are written before the next packet, which preserves the order.
-    held: Vec<EncodedEvent>,
+    batched_events: Vec<EncodedEvent>,
 }
 
 /// The queue and the state of one attached session on this node.
@@ -96,16 +96,16 @@ pub struct Seat {
     bounds: SeatBounds,
     stage: Mutex<SeatStage>,
     /// Wakes tasks that wait in [`Seat::replay_finished`].
-    settled: Notify,
+    stage_changed: Notify,
     transport: Mutex<Option<Transport>>,
-    recovery: AtomicBool,
+    has_recovery: AtomicBool,
     /// True once [`Seat::disconnect`] was called.
     disconnected: AtomicBool,
     /// Expiry of the client's token or of the backend's response about it, since the Unix epoch. `None` if it never
     /// expires.
     expires: Mutex<Option<Duration>>,
     /// The key that has signed the client's token, if it comes from a file.
-    key: Mutex<Option<ShortFingerprint>>,
+    signing_key: Mutex<Option<ShortFingerprint>>,
     /// Size of the client's unprocessed events, in bytes.
     backlog_bytes: AtomicUsize,
     acks: Mutex<AckQueue<PendingAck>>,
@@ -155,12 +155,12 @@ impl Seat {
             gap: None,
             bounds,
             stage: Mutex::new(stage),
-            settled: Notify::new(),
+            stage_changed: Notify::new(),
             transport: Mutex::new(None),
-            recovery: true.into(),
+            has_recovery: true.into(),
             disconnected: false.into(),
             expires: Mutex::default(),
-            key: Mutex::default(),
+            signing_key: Mutex::default(),
             backlog_bytes: AtomicUsize::new(0),
             command_permits: Arc::new(Semaphore::new(COMMANDS_IN_FLIGHT_MAX as usize)),
             acks: Mutex::default(),
@@ -169,7 +169,7 @@ impl Seat {
 
     /// Sets the session's transport, which is cut when the seat is evicted, and whether the client wants offsets.
     pub fn bind_transport(&self, transport: &Transport, recovery: bool) {
-        self.recovery.store(recovery, Ordering::Relaxed);
+        self.has_recovery.store(recovery, Ordering::Relaxed);
         transport.set_user(self.user.as_str());
         *self.transport.lock() = Some(transport.clone());
         if matches!(*self.stage.lock(), SeatStage::Gone) && !self.is_disconnected() {
@@ -184,12 +184,12 @@ impl Seat {
 
     /// The key that has signed the client's token, if it comes from a file.
     pub fn signing_key(&self) -> Option<ShortFingerprint> {
-        *self.key.lock()
+        *self.signing_key.lock()
     }
 
     /// Sets the expiry of the client's identity, and the key that has signed its token.
     pub fn set_credentials(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) {
-        (*self.expires.lock(), *self.key.lock()) = (expires, key);
+        (*self.expires.lock(), *self.signing_key.lock()) = (expires, key);
     }
 
     /// Adds a queued event of the client to the backlog. Returns the backlog's size in bytes.
@@ -210,7 +210,7 @@ impl Seat {
     /// Waits until the replay has been written, or the seat has ended.
     pub async fn replay_finished(&self) {
         loop {
-            let notified = self.settled.notified();
+            let notified = self.stage_changed.notified();
             if !matches!(*self.stage.lock(), SeatStage::Waiting { .. }) {
                 return;
             }
@@ -220,7 +220,7 @@ impl Seat {
 
     /// True if the client gets an offset with each event of the log.
     pub fn wants_offsets(&self) -> bool {
-        self.recovery.load(Ordering::Relaxed)
+        self.has_recovery.load(Ordering::Relaxed)
     }
 
     /// The encoding of an event that this seat's client gets.
@@ -231,7 +231,7 @@ impl Seat {
     /// Waits until half of the queue is free again, or the seat's transport has ended.
     pub async fn wait_for_capacity(&self) {
         if let Some(transport) = self.transport() {
-            transport.drained(self.half_queue_bytes()).await;
+            transport.wait_until_drained(self.half_queue_bytes()).await;
         }
     }
 
@@ -288,7 +288,7 @@ impl Seat {
     pub fn disconnect(&self) {
         self.disconnected.store(true, Ordering::Release);
         let stage = std::mem::replace(&mut *self.stage.lock(), SeatStage::Gone);
-        self.settled.notify_waiters();
+        self.stage_changed.notify_waiters();
         match stage {
             // The stage is not locked here, because the socket's disconnect handler locks it.
             SeatStage::Live(live) => _ = lifetimes::disconnect(live.outlet.socket().clone()),
@@ -310,7 +310,7 @@ impl Seat {
     fn mark_gone(&self, mut stage: MutexGuard<'_, SeatStage>) {
         *stage = SeatStage::Gone;
         drop(stage);
-        self.settled.notify_waiters();
+        self.stage_changed.notify_waiters();
     }
 
     fn cut_transport(&self) {

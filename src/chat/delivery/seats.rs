@@ -6,7 +6,7 @@
 //! - Only the [player](crate::chat::delivery::player) adds, moves and removes seats. All other code only reads.
 
 mod broadcast;
-mod changes;
+mod message_changes;
 mod fanout;
 mod play;
 mod tables;
@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Timeout for a new seat to be claimed for its socket.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+const SEAT_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The seats of this node, and the rooms of each.
 pub struct Seats {
@@ -57,7 +57,7 @@ impl Seats {
         let tables = self.tables.lock();
         let seat = match tables.seats.get(&epoch.sid) {
             Some(record) => &record.seat,
-            None => tables.expected.get(&epoch.sid)?.disconnected.as_ref()?,
+            None => tables.pending_attaches.get(&epoch.sid)?.disconnected.as_ref()?,
         };
         (seat.holder.generation == epoch.generation).then(|| seat.clone())
     }
@@ -79,17 +79,17 @@ impl Seats {
     }
 
     /// Reads the rooms and rights of a seat at the played position. `None` if the seat is not on this node.
-    fn read<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatRooms) -> T) -> Option<T> {
+    fn read_seat_rooms<T>(&self, epoch: &SessionEpoch, read: impl FnOnce(&SeatRooms) -> T) -> Option<T> {
         self.tables.lock().seats.get(&epoch.sid).filter(|record| record.seat.holder == *epoch).map(read)
     }
 
     /// Rooms in which a seat receives.
     pub fn rooms(&self, epoch: &SessionEpoch) -> HashSet<Room> {
-        self.read(epoch, |record| record.rooms().cloned().collect()).unwrap_or_default()
+        self.read_seat_rooms(epoch, |record| record.rooms().cloned().collect()).unwrap_or_default()
     }
 
     pub fn receives_in(&self, epoch: &SessionEpoch, room: &Room) -> bool {
-        self.read(epoch, |record| record.receives_in(room)).unwrap_or(false)
+        self.read_seat_rooms(epoch, |record| record.receives_in(room)).unwrap_or(false)
     }
 
     /// The same as [`Seats::rooms`], plus the user's rooms that only this session has left.
@@ -97,14 +97,14 @@ impl Seats {
         let readable = |record: &SeatRooms| {
             record.member_of.union(&record.entered).filter(|room| record.may_read(room)).cloned().collect()
         };
-        self.read(epoch, readable).unwrap_or_default()
+        self.read_seat_rooms(epoch, readable).unwrap_or_default()
     }
 
     /// Sets the rights of a session that is about to be attached to this node. Keep the guard until it is attached.
     pub fn expect_attach(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> {
         let mut tables = self.tables.lock();
         let new = || PendingAttach { rights: rights.clone(), waiting: 0, disconnected: None };
-        let expected = tables.expected.entry(sid.clone()).or_insert_with(new);
+        let expected = tables.pending_attaches.entry(sid.clone()).or_insert_with(new);
         expected.rights = rights.clone();
         expected.waiting += 1;
         PendingAttachGuard { seats: self, sid: sid.clone() }
@@ -112,12 +112,12 @@ impl Seats {
 
     /// Rights of a seat's session.
     pub fn rights(&self, epoch: &SessionEpoch) -> Option<Arc<Rights>> {
-        self.read(epoch, |record| record.rights.clone())
+        self.read_seat_rooms(epoch, |record| record.rights.clone())
     }
 
     /// True if a seat's session needs no right for the room.
     pub fn is_granted(&self, epoch: &SessionEpoch, room: &Room) -> bool {
-        self.read(epoch, |record| record.granted.contains(room)).unwrap_or(false)
+        self.read_seat_rooms(epoch, |record| record.granted.contains(room)).unwrap_or(false)
     }
 
     /// Changes the rights of a seat's session, and with them the rooms that it receives in.
@@ -171,7 +171,7 @@ impl Seats {
 
     /// Seats whose transport has ended, or that got no socket in time.
     pub fn abandoned(&self) -> Vec<Arc<Seat>> {
-        let late = |seat: &Seat| seat.is_unclaimed() && seat.made.elapsed() >= CLAIM_TIMEOUT;
+        let late = |seat: &Seat| seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT;
         self.all().into_iter().filter(|seat| seat.is_transport_closed() || late(seat)).collect()
     }
 
@@ -201,10 +201,10 @@ pub struct PendingAttachGuard<'a> {
 impl Drop for PendingAttachGuard<'_> {
     fn drop(&mut self) {
         let mut tables = self.seats.tables.lock();
-        if let Some(expected) = tables.expected.get_mut(&self.sid) {
+        if let Some(expected) = tables.pending_attaches.get_mut(&self.sid) {
             expected.waiting -= 1;
             if expected.waiting == 0 {
-                tables.expected.remove(&self.sid);
+                tables.pending_attaches.remove(&self.sid);
             }
         }
     }

@@ -19,25 +19,26 @@ use crate::{
         Chat,
         wire::{
             names,
-            names::{SentName, main_namespace},
+            names::{UncheckedName, main_namespace},
             refusal::ChatRefusal,
             server_events,
             server_events::PlayedEvent,
         },
     },
     peer,
-    peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
-    protocol::reserved,
+    peer::{JsonText, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    protocol::reserved_names,
     socketio::EncodedEvent,
 };
 
 /// Maximum number of rooms, users and sids together in one request.
-const TARGETS_MAX: usize = 1000;
+const EMIT_TARGETS_MAX: usize = 1000;
 
 /// Body of the request. Nodes send the same to each other.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Emit {
+#[schemars(rename = "Emit")]
+pub struct EmitRequest {
     #[serde(default = "main_namespace")]
     ns: Namespace,
     /// Chat rooms. Every socket that receives messages in them gets the event.
@@ -62,14 +63,15 @@ pub struct Emit {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub struct Emitted {
+#[schemars(rename = "Emitted")]
+pub struct EmitResponse {
     /// Number of sockets that the event was sent to.
     pub sockets: usize,
     /// Nodes that did not respond.
     pub unreachable: Vec<String>,
 }
 
-impl Emit {
+impl EmitRequest {
     /// An event for all sockets of a user. The arguments are JSON.
     pub fn to_user(ns: Namespace, user: User, event: String, args: Vec<Box<RawValue>>) -> Self {
         let (rooms, sids) = (Vec::new(), Vec::new());
@@ -99,16 +101,16 @@ impl Emit {
             _ if self.all => {
                 return Err(ChatRefusal::invalid_request("say either \"all\": true, or rooms, users and sids"));
             }
-            1..=TARGETS_MAX => {}
+            1..=EMIT_TARGETS_MAX => {}
             _ => {
                 return Err(ChatRefusal::invalid_request(format!(
-                    "at most {TARGETS_MAX} rooms, users and sids in one request"
+                    "at most {EMIT_TARGETS_MAX} rooms, users and sids in one request"
                 )));
             }
         }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
-            taken if reserved::is_server_event(taken) => {
+            taken if reserved_names::is_server_event(taken) => {
                 Err(ChatRefusal::invalid_request(format!("the event {taken:?} is not free to be used")))
             }
             _ => Ok(()),
@@ -116,12 +118,12 @@ impl Emit {
     }
 
     /// Sends the event to the named sockets of all nodes.
-    pub async fn send(mut self, chat: &Chat) -> Result<Emitted, ChatRefusal> {
+    pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
         self.rooms = self.rooms.into_iter().map(|room| chat.resolve_room(&self.ns, room)).collect();
         self.users = self.users.into_iter().map(|user| chat.resolve_user(user)).collect();
         // A node of an earlier version forwards the arguments as they are.
-        if !chat.store.supports(level::OFFSET_RESTORE) && self.encoded().with_null().is_some() {
+        if !chat.store.supports(level::OFFSET_RESTORE) && self.encode_event().with_null().is_some() {
             self.args.push(server_events::to_raw_json(&()));
         }
         let live = chat.store.read(|state| state.nodes()).into_iter().filter(|node| node.live);
@@ -142,13 +144,13 @@ impl Emit {
                 Err(name) => unreachable.push(name),
             }
         }
-        Ok(Emitted { sockets, unreachable })
+        Ok(EmitResponse { sockets, unreachable })
     }
 
     /// Sends the event to the named sockets of another node, and returns their number. `None` if the node does not
     /// respond.
     async fn send_to_node(self, chat: &Chat, node: NodeId) -> Option<usize> {
-        let response = peer::request(&chat.store, node, &PeerRequest::Emit(Json::of(&self)), QUERY_TIMEOUT).await?;
+        let response = peer::request(&chat.store, node, &PeerRequest::Emit(JsonText::of(&self)), QUERY_TIMEOUT).await?;
         if let PeerResponse::Emitted { sockets } = response { Some(sockets) } else { None }
     }
 
@@ -158,7 +160,7 @@ impl Emit {
             true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
             false => chat.seats.matching(&self.ns, &self.rooms, &self.users, &self.sids),
         };
-        let plain = self.encoded();
+        let plain = self.encode_event();
         let event = PlayedEvent { with_offset: plain.with_null().unwrap_or_else(|| plain.clone()), plain };
         for seat in &seats {
             let event = seat.encoding_of(&event);
@@ -172,7 +174,7 @@ impl Emit {
         seats.len()
     }
 
-    fn encoded(&self) -> EncodedEvent {
+    fn encode_event(&self) -> EncodedEvent {
         EncodedEvent::new(&self.event, &self.args.iter().map(|arg| &**arg).collect::<Vec<_>>())
     }
 }

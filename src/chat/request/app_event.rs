@@ -10,7 +10,7 @@ use socketioxide::{
 
 use super::{
     EventWorker,
-    inbox::{ClientEvent, split_event},
+    inbox::{ClientEvent, event_name_and_payload},
 };
 use crate::{
     chat::{
@@ -19,7 +19,7 @@ use crate::{
             socket_handlers::{HandlerJobs, OnEvent},
             start_handler,
         },
-        wire::refusal::{ChatRefusal, truncate},
+        wire::refusal::{ChatRefusal, truncate_client_text},
     },
     limits::log_throttle::LogThrottle,
     socketio::{Ack, PeerAdapter, SavedSocket},
@@ -56,7 +56,7 @@ impl AppEvent {
 
     fn name(&self) -> String {
         match &self.data {
-            Value::Str(text, _) => split_event(&event_name::strip_mark(text)).0,
+            Value::Str(text, _) => event_name_and_payload(&event_name::strip_name_mark(text)).0,
             Value::Bytes(_) => String::new(),
         }
     }
@@ -64,7 +64,7 @@ impl AppEvent {
 
 fn unmark_event_name(data: Value) -> Value {
     match data {
-        Value::Str(text, attachments) => match event_name::strip_mark(&text) {
+        Value::Str(text, attachments) => match event_name::strip_name_mark(&text) {
             Cow::Borrowed(_) => Value::Str(text, attachments),
             Cow::Owned(text) => Value::Str(text.into(), attachments),
         },
@@ -108,10 +108,10 @@ fn start_handlers(
         }
     }
     // The reason is left out, because it may repeat what the client has sent.
-    if !refusals.is_empty() && BAD_ARGUMENTS_THROTTLE.is_due(&truncate(name)) {
+    if !refusals.is_empty() && BAD_ARGUMENTS_THROTTLE.is_due(&truncate_client_text(name)) {
         tracing::warn!(
             ns = socket.ns(),
-            event = truncate(name),
+            event = truncate_client_text(name),
             "a handler is not called, because it takes other arguments than the event has"
         );
     }

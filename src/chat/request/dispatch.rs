@@ -17,14 +17,14 @@ use crate::{
         refusal::{ChatRefusal, HISTORY_QUOTA_EXCEEDED, SESSION_ONLY_UNSUPPORTED},
         server_events,
     },
-    limits::hits::Limit,
+    limits::limit_hits::ClientLimit,
     protocol::EventKind,
     socketio::Ack,
 };
 
 /// Approximate size of the rows of a new direct conversation. It counts against the history quota of the user who
 /// begins it.
-const CONVERSATION_BYTES: usize = 1024;
+const CONVERSATION_COST_BYTES: usize = 1024;
 
 /// Next step for an event that is accepted.
 enum EventAction {
@@ -52,14 +52,14 @@ impl EventWorker {
             EventKind::Token => self.renew_token(payload).await.map(EventAction::Acknowledge),
             EventKind::Typing => self.send_typing(payload).await.map(|()| EventAction::Acknowledge(json!({}))),
             EventKind::Relayed => self.relay_event(payload).await.map(|()| EventAction::Acknowledge(json!({}))),
-            EventKind::Rooms => return self.ack_with_view(name, ack, Box::pin(self.rooms(payload))).await,
-            EventKind::Users => return self.ack_with_view(name, ack, Box::pin(async { self.users(payload) })).await,
+            EventKind::Rooms => return self.ack_query(name, ack, Box::pin(self.rooms(payload))).await,
+            EventKind::Users => return self.ack_query(name, ack, Box::pin(async { self.users(payload) })).await,
             EventKind::Blocks => {
-                return self.ack_with_view(name, ack, Box::pin(async { Ok(self.blocked_users()) })).await;
+                return self.ack_query(name, ack, Box::pin(async { Ok(self.blocked_users()) })).await;
             }
-            EventKind::History => return self.ack_with_view(name, ack, Box::pin(self.history(payload))).await,
+            EventKind::History => return self.ack_query(name, ack, Box::pin(self.history(payload))).await,
             EventKind::DirectHistory => {
-                return self.ack_with_view(name, ack, Box::pin(self.direct_history(payload))).await;
+                return self.ack_query(name, ack, Box::pin(self.direct_history(payload))).await;
             }
         };
         match action {
@@ -118,7 +118,7 @@ impl EventWorker {
         let (ns, to) = (&self.seat.ns, self.other_user(payload, "to")?);
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.chat.settings.text_bytes_max)?;
         let room = self.chat.store.read(|state| state.conversation_of(ns, &self.seat.user, &to));
-        let bytes = text.len() + fields.len() + if room.is_none() { CONVERSATION_BYTES } else { 0 };
+        let bytes = text.len() + fields.len() + if room.is_none() { CONVERSATION_COST_BYTES } else { 0 };
         self.charge_history_quota(bytes, |state| room.is_none_or(|room| state.has_history_capacity(ns, &room, bytes)))?;
         let name = self.rights.may_start_direct(to.as_str()).then(|| Conversation::random_name(random_bytes()));
         let message = Box::new(DirectMessage { to, name, text, fields, mid });
@@ -199,7 +199,7 @@ impl EventWorker {
         if self.chat.growth.try_charge(&self.seat.user, bytes, Instant::now(), || self.chat.store.read(grows)) {
             return Ok(());
         }
-        if let Some(refused) = self.chat.metrics.limit_hits.record(Limit::HistoryPerUser) {
+        if let Some(refused) = self.chat.metrics.limit_hits.record(ClientLimit::HistoryPerUser) {
             let user = self.seat.user.as_str();
             tracing::warn!(
                 user,

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use crate::limits::rate::{Rate, RateMeter};
 
 /// Period in which a user may use the whole quota.
-const PERIOD_SECONDS: u64 = 3600;
+const QUOTA_PERIOD_SECONDS: u64 = 3600;
 /// Number of users below which idle ones are not pruned.
-const PRUNE_USERS_MIN: usize = 1024;
+const USER_PRUNE_THRESHOLD: usize = 1024;
 
 /// The history quota: meters the bytes that each user has added to histories recently.
 pub struct HistoryQuota {
@@ -35,7 +35,7 @@ impl HistoryQuota {
     /// Each user may add `bytes` an hour.
     pub fn new(bytes: usize) -> Self {
         let burst = bytes as u64;
-        Self { rate: Rate { per_second: (burst / PERIOD_SECONDS).max(1), burst }, users: Mutex::default() }
+        Self { rate: Rate { per_second: (burst / QUOTA_PERIOD_SECONDS).max(1), burst }, users: Mutex::default() }
     }
 
     /// Charges a message of `bytes`. Returns false if the user's quota is exhausted. `grows` returns whether the room's
@@ -54,7 +54,7 @@ impl HistoryQuota {
         if let Some(meter) = spent.get(user) {
             return meter.spend(bytes, rate, Duration::ZERO, now).is_some();
         }
-        if spent.len() >= (*prune_at).max(PRUNE_USERS_MIN) {
+        if spent.len() >= (*prune_at).max(USER_PRUNE_THRESHOLD) {
             spent.retain(|_, meter| !meter.is_replenished(now));
             *prune_at = 2 * spent.len();
         }
@@ -86,6 +86,6 @@ mod tests {
             let user = User::new(n.to_string()).unwrap();
             assert!(quota.try_charge(&user, 1000, now + Duration::from_secs(n), || true));
         }
-        assert!(quota.users.lock().spent.len() <= 2 * PRUNE_USERS_MIN);
+        assert!(quota.users.lock().spent.len() <= 2 * USER_PRUNE_THRESHOLD);
     }
 }

@@ -47,7 +47,7 @@ impl ClientEvent {
     pub fn new(socket: &Arc<Socket<PeerAdapter>>, mut data: Value, id: Option<i64>) -> Self {
         let Ok(ack) = Ack::from_message_parts(socket, &mut data, &id);
         let (json, is_binary) = match data {
-            Value::Str(text, attachments) => (event_name::strip_mark(&text).into_owned(), attachments.is_some()),
+            Value::Str(text, attachments) => (event_name::strip_name_mark(&text).into_owned(), attachments.is_some()),
             Value::Bytes(_) => (String::new(), true),
         };
         Self { json, is_binary, ack }
@@ -61,7 +61,7 @@ impl ClientEvent {
 
 /// Returns the name and the first argument of an event, `["name", args…]`. A name that is not a string is converted to
 /// text.
-pub fn split_event(json: &str) -> (String, Option<&str>) {
+pub fn event_name_and_payload(json: &str) -> (String, Option<&str>) {
     let args: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
     let name = args.first().map(|name| json::parse_name(name.get()).unwrap_or_else(|_| name.get().to_owned()));
     (name.unwrap_or_default(), args.get(1).map(|payload| payload.get()))
@@ -85,8 +85,8 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
     let acks = Arc::new(AckWriter::new(seat.clone()));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let worker = EventWorker { chat: chat.clone(), seat: seat.clone(), acks: acks.clone(), rights, app: app.clone() };
-    chat.tasks.spawn(run_worker(worker, jobs, transport.clone()));
-    socket.on_fallback(Inbox {
+    chat.tasks.spawn(run_event_worker(worker, jobs, transport.clone()));
+    socket.on_fallback(EventInbox {
         transport: transport.clone(),
         seat: seat.clone(),
         queue: queue.clone(),
@@ -98,7 +98,7 @@ pub fn register(chat: &Chat, socket: &SocketRef, transport: &Transport, seat: Ar
 
 /// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
 /// are boxed, because otherwise the task of every idle socket would reserve memory for them.
-async fn run_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
+async fn run_event_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<ClientJob>, transport: Transport) {
     let seat = worker.seat.clone();
     let finish_event = |size| {
         if seat.end_event(size) {
@@ -143,7 +143,7 @@ async fn run_worker(mut worker: EventWorker, mut jobs: mpsc::Receiver<ClientJob>
 }
 
 /// The handler of a socket's events.
-struct Inbox {
+struct EventInbox {
     transport: Transport,
     seat: Arc<Seat>,
     queue: mpsc::Sender<ClientJob>,
@@ -152,7 +152,7 @@ struct Inbox {
     app: Option<Arc<SocketHandlers>>,
 }
 
-impl MessageHandler<PeerAdapter, Inbox> for Inbox {
+impl MessageHandler<PeerAdapter, EventInbox> for EventInbox {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, id: Option<i64>) {
         if let Some(app) = &self.app {
             // An event whose ack could no longer be written is not started, so that the client can retry it.
@@ -172,7 +172,7 @@ impl MessageHandler<PeerAdapter, Inbox> for Inbox {
     }
 }
 
-impl Inbox {
+impl EventInbox {
     /// Queues an event that may have an application handler. `limits.events` does not apply to it, unless it turns out
     /// to be a chat event.
     fn queue_app_event(&self, call: AppEvent) {
@@ -184,12 +184,12 @@ impl Inbox {
             Some(Err(TrySendError::Full(()))) | None => call.into_client_event(),
         };
         self.seat.end_event(size);
-        self.acks.reject_rate_limited(&split_event(&refused.json).0, refused.ack);
+        self.acks.reject_rate_limited(&event_name_and_payload(&refused.json).0, refused.ack);
     }
 
     fn reject_event(&self, event: ClientEvent) {
         self.seat.end_event(event.size());
-        let (name, _) = split_event(&event.json);
+        let (name, _) = event_name_and_payload(&event.json);
         self.acks.reject_rate_limited(&name, event.ack);
     }
 }

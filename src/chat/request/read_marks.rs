@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
 /// Delay after a proposal, in which further marks are batched.
-const BATCH_INTERVAL: Duration = Duration::from_secs(1);
+const MARK_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of marks in one command.
-const BATCH_MAX: usize = 1000;
+const MARKS_PER_COMMAND_MAX: usize = 1000;
 
 type MarksByRoom = HashMap<Room, Position>;
 
@@ -40,7 +40,7 @@ impl PendingReadMarks {
         loop {
             self.wakeup.notified().await;
             self.flush(store).await;
-            sleep(BATCH_INTERVAL).await;
+            sleep(MARK_BATCH_INTERVAL).await;
         }
     }
 
@@ -60,7 +60,7 @@ impl PendingReadMarks {
 
     /// Proposes marks. They stay pending until they are committed, so a failed proposal is retried.
     async fn propose(&self, store: &Store, marks: Vec<ReadMark>) {
-        for batch in marks.chunks(BATCH_MAX) {
+        for batch in marks.chunks(MARKS_PER_COMMAND_MAX) {
             if store.execute(Command::Read(batch.to_vec())).await.is_err() {
                 return self.wakeup.notify_one();
             }

@@ -8,9 +8,9 @@ use serde_json::value::RawValue;
 use crate::{json, socketio::invalid_name_message};
 
 /// A name as it was sent. Its length and characters are not checked yet.
-pub struct SentName(pub String);
+pub struct UncheckedName(pub String);
 
-impl<'de> Deserialize<'de> for SentName {
+impl<'de> Deserialize<'de> for UncheckedName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let sent = Box::<RawValue>::deserialize(deserializer)?;
         let name = json::parse_name(sent.get()).map(Self);
@@ -18,7 +18,7 @@ impl<'de> Deserialize<'de> for SentName {
     }
 }
 
-impl JsonSchema for SentName {
+impl JsonSchema for UncheckedName {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         "Name".into()
     }
@@ -33,16 +33,16 @@ impl JsonSchema for SentName {
 }
 
 /// Reads a list of rooms.
-pub fn rooms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Room>, D::Error> {
+pub fn deserialize_rooms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Room>, D::Error> {
     let room =
-        |SentName(name)| Room::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a room's name", &name)));
+        |UncheckedName(name)| Room::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a room's name", &name)));
     Vec::deserialize(deserializer)?.into_iter().map(room).collect()
 }
 
 /// Reads a list of users.
-pub fn users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<User>, D::Error> {
+pub fn deserialize_users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<User>, D::Error> {
     let user =
-        |SentName(name)| User::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a user's name", &name)));
+        |UncheckedName(name)| User::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a user's name", &name)));
     Vec::deserialize(deserializer)?.into_iter().map(user).collect()
 }
 

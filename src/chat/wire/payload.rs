@@ -82,7 +82,7 @@ impl<'a> EventPayload<'a> {
     }
 
     /// The users in the member `names`.
-    pub fn names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
+    pub fn user_names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
         let Some(json) = self.field("names") else { return Ok(None) };
         let names = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|names| names.len() <= USER_NAMES_MAX);
         let users =
@@ -99,7 +99,7 @@ impl<'a> EventPayload<'a> {
 
     /// The members `room` and `id`.
     pub fn room_and_message_id(&self) -> Result<(Room, Position), ChatRefusal> {
-        Ok((self.room()?, self.id("id")?.ok_or_else(|| self.bad_request("id is missing"))?))
+        Ok((self.room()?, self.message_id("id")?.ok_or_else(|| self.bad_request("id is missing"))?))
     }
 
     /// The member `emoji`.
@@ -115,7 +115,7 @@ impl<'a> EventPayload<'a> {
     }
 
     /// Reads the member `name` as the id of a message.
-    pub fn id(&self, name: &str) -> Result<Option<Position>, ChatRefusal> {
+    pub fn message_id(&self, name: &str) -> Result<Option<Position>, ChatRefusal> {
         let Some(json) = self.field(name) else { return Ok(None) };
         let id = self.parse_text(name, json)?.parse();
         id.map(Some).map_err(|()| self.bad_request(format_args!("{name} is no message's id, such as \"000000000mk\"")))

@@ -6,7 +6,7 @@ use moim_raft::command::Refusal;
 
 use crate::{
     config::Ability,
-    protocol::{EventKind, reserved},
+    protocol::{EventKind, reserved_names},
     socketio::invalid_name_message,
 };
 
@@ -24,13 +24,13 @@ pub struct ChatRefusal {
 }
 
 pub const NOT_MEMBER: ChatRefusal = static_refusal("not_member", "join the room first", false);
-pub const FORBIDDEN: ChatRefusal =
+pub const FORBIDDEN_IN_ROOM: ChatRefusal =
     static_refusal("forbidden", "this client has no right to do this in this room", false);
 pub const FORBIDDEN_CONVERSATION: ChatRefusal =
     static_refusal("forbidden", "this client has no right to write to this user, or to join this room", false);
 pub const NOT_AUTHOR: ChatRefusal = static_refusal("forbidden", "only its author can edit or delete a message", false);
-pub const BLOCKED: ChatRefusal = static_refusal("blocked", "one of the two users has blocked the other", false);
-pub const NOT_FOUND: ChatRefusal =
+pub const USER_BLOCKED: ChatRefusal = static_refusal("blocked", "one of the two users has blocked the other", false);
+pub const MESSAGE_NOT_FOUND: ChatRefusal =
     static_refusal("not_found", "this room has no such message; it may be deleted, or no longer kept", false);
 pub const EDIT_TOO_LARGE: ChatRefusal = static_refusal(
     "too_large",
@@ -51,7 +51,7 @@ pub const MID_REUSED: ChatRefusal =
     static_refusal("mid_reused", "this mid was used for another message; make a new one for each message", false);
 pub const SESSION_MOVED: ChatRefusal =
     static_refusal("unavailable", "another connection has taken over this session", true);
-pub const UNAVAILABLE: ChatRefusal =
+pub const QUORUM_UNAVAILABLE: ChatRefusal =
     static_refusal("unavailable", "no quorum responded in time; the outcome is not known", true);
 pub const SESSION_ONLY_UNSUPPORTED: ChatRefusal = static_refusal(
     "unavailable",
@@ -89,7 +89,7 @@ impl ChatRefusal {
     /// Refuses a payload that is invalid for `event`. The message shows a valid example.
     pub fn bad_request(event: &str, wrong: impl Display) -> Self {
         let payload = EventKind::named(event).unwrap_or(EventKind::Relayed).spec().example;
-        let example = format!("socket.emit({}{}{payload})", quoted(event), if payload.is_empty() { "" } else { ", " });
+        let example = format!("socket.emit({}{}{payload})", quote_client_text(event), if payload.is_empty() { "" } else { ", " });
         Self::new("bad_request", format!("{wrong}; this event is sent like this: {example}"))
     }
 
@@ -100,7 +100,7 @@ impl ChatRefusal {
 
     /// Refuses an event whose arguments the application's handler cannot deserialize.
     pub fn bad_arguments(event: &str, wrong: impl Display) -> Self {
-        Self::new("bad_request", format!("the server's handler of {} takes other arguments: {wrong}", quoted(event)))
+        Self::new("bad_request", format!("the server's handler of {} takes other arguments: {wrong}", quote_client_text(event)))
     }
 
     /// Refuses an event that the application's middleware has rejected.
@@ -115,7 +115,7 @@ impl ChatRefusal {
 
     /// Refuses an event in a namespace without the chat.
     pub fn no_handler(event: &str) -> Self {
-        Self::new("unknown_event", format!("this server has no handler for the event {}", quoted(event)))
+        Self::new("unknown_event", format!("this server has no handler for the event {}", quote_client_text(event)))
     }
 
     /// Refuses a new token, with the reason. The previous token stays in use.
@@ -142,11 +142,11 @@ impl ChatRefusal {
     }
 
     pub fn unknown_event(event: &str) -> Self {
-        let message = match reserved::is_reserved(event) {
-            true => format!("only the server sends an event with the name {}; choose another name", quoted(event)),
+        let message = match reserved_names::is_reserved(event) {
+            true => format!("only the server sends an event with the name {}; choose another name", quote_client_text(event)),
             false => format!(
                 "this server does not know the event {}; its operator can list it in the setting \"relay\"",
-                quoted(event)
+                quote_client_text(event)
             ),
         };
         Self::new("unknown_event", message)
@@ -163,10 +163,10 @@ impl From<Refusal> for ChatRefusal {
             Refusal::NotMember => NOT_MEMBER,
             Refusal::TooManyRooms => TOO_MANY_ROOMS,
             Refusal::MidReused => MID_REUSED,
-            Refusal::NotFound => NOT_FOUND,
+            Refusal::NotFound => MESSAGE_NOT_FOUND,
             Refusal::Forbidden => FORBIDDEN_CONVERSATION,
             Refusal::NotAuthor => NOT_AUTHOR,
-            Refusal::Blocked => BLOCKED,
+            Refusal::Blocked => USER_BLOCKED,
             Refusal::TooLarge => EDIT_TOO_LARGE,
             Refusal::TooManyReactions => TOO_MANY_REACTIONS,
             Refusal::TooManyBlocks => TOO_MANY_BLOCKS,
@@ -182,12 +182,12 @@ impl From<Refusal> for ChatRefusal {
 }
 
 /// Client text as a JSON string, truncated if it is long.
-pub fn quoted(word: &str) -> String {
-    serde_json::json!(truncate(word)).to_string()
+pub fn quote_client_text(word: &str) -> String {
+    serde_json::json!(truncate_client_text(word)).to_string()
 }
 
 /// Truncates client text to `QUOTED_CHARS_MAX` characters and an ellipsis.
-pub fn truncate(word: &str) -> String {
+pub fn truncate_client_text(word: &str) -> String {
     let mut short: String = word.chars().take(QUOTED_CHARS_MAX).collect();
     if short.len() < word.len() {
         short.push('…');

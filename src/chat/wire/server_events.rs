@@ -5,7 +5,7 @@
 //! remembers the last argument of *any* event as its offset if it is a string. Volatile packets overtake others, so with an offset on
 //! them, a returning client would miss some events and get others twice.
 
-mod changes;
+mod message_changes;
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,9 +13,9 @@ use moim_raft::command::{Broadcast, EntryBody, MessageContent, Position, Reactio
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use self::changes::MessageMetadata;
-pub use self::changes::{EmojiCounts, ReactionAck, change_event, missed_event};
-use super::refusal::{ChatRefusal, truncate};
+use self::message_changes::MessageMetadata;
+pub use self::message_changes::{EmojiCounts, ReactionAck, change_event, missed_event};
+use super::refusal::{ChatRefusal, truncate_client_text};
 use crate::socketio::EncodedEvent;
 
 /// A message as its receivers get it. `text` is the sender's JSON, which is stored and forwarded verbatim.
@@ -228,7 +228,7 @@ pub const ERROR_EVENT: &str = "moim:error";
 /// Reports a refusal without an ack. It concerns the named event, or the connection if `event` is `None`.
 pub fn error(event: Option<&str>, refused: &ChatRefusal) -> EncodedEvent {
     let ChatRefusal { code, message, .. } = refused;
-    EncodedEvent::new(ERROR_EVENT, &[&to_raw_json(&ErrorEvent { event: event.map(truncate), code, message })])
+    EncodedEvent::new(ERROR_EVENT, &[&to_raw_json(&ErrorEvent { event: event.map(truncate_client_text), code, message })])
 }
 
 /// Body of a relayed event. `others` are the members that the client sent, as JSON without braces.
@@ -270,7 +270,7 @@ pub fn drain_notice(within: std::time::Duration) -> EncodedEvent {
 mod tests {
     use super::*;
 
-    fn entry(text: &str) -> RoomEntry {
+    fn message_entry(text: &str) -> RoomEntry {
         let what = EntryBody::Message { text: text.to_owned(), mid: None };
         RoomEntry { position: Position(812), at: 5, user: User::new("ada").unwrap(), what }
     }
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn message_text_is_sent_unchanged() {
         let room = Room::new("r").unwrap();
-        let json = message_json(&room, &entry("{\"n\": 1.0, \"big\": 12345678901234567890123}"));
+        let json = message_json(&room, &message_entry("{\"n\": 1.0, \"big\": 12345678901234567890123}"));
         assert_eq!(
             json.get(),
             r#"{"room":"r","user":"ada","text":{"n": 1.0, "big": 12345678901234567890123},"id":"000000000mk","at":5}"#

@@ -8,21 +8,21 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
 
 use super::balancer_probes::BalancerProbes;
-use crate::client::request::{RejectedMarker, is_websocket_handshake, opens_session};
+use crate::client::request::{RejectedHandshakeMarker, is_websocket_handshake, opens_session};
 
 /// A check of the node. Its error is the reason in one word.
-pub type NodeCheck = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
+pub type HealthCheckFn = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>;
 
 /// Checks of the node that the client port needs.
 #[derive(Clone)]
 pub struct AdmissionGate {
     /// Succeeds if a new Engine.IO session may be opened. Fails while the node is starting or has no quorum. A session
     /// that exists already may always be upgraded.
-    pub admit: NodeCheck,
+    pub admit: HealthCheckFn,
     /// `GET /readyz`: succeeds if a balancer should send clients.
-    pub ready: NodeCheck,
+    pub ready: HealthCheckFn,
     /// `GET /livez`: succeeds unless the process should be restarted.
-    pub live: NodeCheck,
+    pub live: HealthCheckFn,
     /// True for a connection beyond the node's capacity. It is served one request, and only a liveness probe can
     /// succeed.
     pub is_full: bool,
@@ -40,11 +40,11 @@ impl AdmissionGate {
     /// continues.
     pub(super) fn intercept<B>(&self, request: &mut Request<B>, from: IpAddr) -> Option<Response<Body>> {
         match request.uri().path() {
-            "/livez" => return Some(check_response((self.live)(), "live")),
-            _ if self.is_full => return Some(check_response(Err("full"), "")),
+            "/livez" => return Some(health_response((self.live)(), "live")),
+            _ if self.is_full => return Some(health_response(Err("full"), "")),
             "/readyz" => {
                 self.balancers.record_probe(from);
-                return Some(check_response((self.ready)(), "ready"));
+                return Some(health_response((self.ready)(), "ready"));
             }
             _ if opens_session(request.uri()) => {}
             _ => return None,
@@ -61,13 +61,13 @@ const BALANCER_RETRY_HEADER: &str = "x-moim-passes-on";
 /// responds to it, unless its balancer retries on the next node.
 pub(super) fn reject_session<B>(request: &mut Request<B>, reason: &'static str) -> Option<Response<Body>> {
     if is_websocket_handshake(request.headers()) && !request.headers().contains_key(BALANCER_RETRY_HEADER) {
-        request.extensions_mut().insert(RejectedMarker);
+        request.extensions_mut().insert(RejectedHandshakeMarker);
         return None;
     }
-    Some(check_response(Err(reason), ""))
+    Some(health_response(Err(reason), ""))
 }
 
-fn check_response(check: Result<(), &'static str>, ok_body: &'static str) -> Response<Body> {
+fn health_response(check: Result<(), &'static str>, ok_body: &'static str) -> Response<Body> {
     let Err(reason) = check else { return Response::new(Body::from(Bytes::from_static(ok_body.as_bytes()))) };
     let mut response = Response::new(Body::from(reason));
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;

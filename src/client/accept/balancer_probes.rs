@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 
 /// Time after which a balancer takes a node out, in tenths of its probe interval: three failed probes, and a little
 /// more for the balancer to act.
-const DETECTION_TENTHS: u32 = 31;
+const DETECTION_INTERVAL_TENTHS: u32 = 31;
 /// Longest probe interval that counts as a balancer's. Waiting for three longer intervals would delay every restart.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(2300);
 /// Largest number of addresses that are remembered.
-const ADDRESSES_MAX: usize = 256;
+const BALANCER_ADDRESSES_MAX: usize = 256;
 
 /// Time and interval of the requests for `/readyz`, by address. Cheap to clone.
 #[derive(Clone, Default)]
@@ -43,10 +43,10 @@ impl BalancerProbes {
 
     fn record_probe_at(&self, from: IpAddr, now: Instant) {
         let mut all = self.0.lock();
-        if all.len() >= ADDRESSES_MAX {
+        if all.len() >= BALANCER_ADDRESSES_MAX {
             all.retain(|_, history| history.is_recent(now));
         }
-        if all.len() < ADDRESSES_MAX {
+        if all.len() < BALANCER_ADDRESSES_MAX {
             let history = all.entry(from).or_insert(ProbeHistory { last: now, interval: Duration::ZERO });
             let interval = now.saturating_duration_since(history.last);
             // A single long interval is forgotten after a few probes.
@@ -59,7 +59,7 @@ impl BalancerProbes {
     fn detection_time_at(&self, now: Instant) -> Duration {
         let all = self.0.lock();
         let intervals = all.values().filter(|history| history.is_recent(now)).map(|history| history.interval);
-        intervals.max().unwrap_or_default() * DETECTION_TENTHS / 10
+        intervals.max().unwrap_or_default() * DETECTION_INTERVAL_TENTHS / 10
     }
 }
 

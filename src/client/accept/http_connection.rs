@@ -16,11 +16,11 @@ use tower::Service;
 
 use super::{
     admission::{AdmissionGate, is_health_probe, reject_session},
-    idle_connections::IdleState,
+    idle_connections::ConnectionIdleState,
     listener::PortLimits,
     origins,
     origins::{OriginContext, OriginVerdict, preflight_response},
-    setup::{PeerKind, ReadyConnection},
+    connection_setup::{PeerKind, ReadyConnection},
 };
 use crate::{
     client::{
@@ -30,14 +30,14 @@ use crate::{
         proxy::tunnel,
         request::{ProxiedMarker, is_poll, opens_session},
         transport::connection::Connection,
-        warnings::BALANCER_LOG,
+        warnings::BALANCER_LOG_THROTTLE,
     },
     limits::{address_quota::client_network, log_throttle::LogThrottle},
-    packet::PATH,
+    packet::SOCKET_IO_PATH,
 };
 
 /// Throttle for log lines about headers that are too large.
-static LARGE_HEADER_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+static HEADER_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
 
 /// A connection whose last request has its response. It may be a WebSocket now.
 pub(super) struct ServedConnection {
@@ -69,7 +69,7 @@ pub(super) async fn serve<S>(
     service: S,
     gate: AdmissionGate,
     limits: PortLimits,
-    (idle_state, app_requests): (IdleState, JobTracker),
+    (idle_state, app_requests): (ConnectionIdleState, JobTracker),
 ) -> ServedConnection
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
@@ -99,7 +99,7 @@ where
         }
         // Requests from another node had their origin checked there. The other paths belong to the application, which
         // decides what pages of other origins may do.
-        let is_ours = request.uri().path().starts_with(PATH) || is_health_probe(request.uri());
+        let is_ours = request.uri().path().starts_with(SOCKET_IO_PATH) || is_health_probe(request.uri());
         *app_request.lock() = (!is_ours).then(|| app_requests.begin());
         let verdict = match peer_kind {
             _ if !is_ours => OriginVerdict::Allowed(HeaderMap::new()),
@@ -111,12 +111,12 @@ where
         };
         let early = match verdict {
             _ if peer_kind == PeerKind::HeaderlessBalancer && !is_health_probe(request.uri()) => {
-                if BALANCER_LOG.is_due("no header") {
+                if BALANCER_LOG_THROTTLE.is_due("no header") {
                     tracing::warn!("{} is refused: {NO_PROXY_HEADER_MESSAGE}", conn.peer().ip());
                 }
                 Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE))
             }
-            OriginVerdict::Refused if request.uri().path().starts_with(PATH) => {
+            OriginVerdict::Refused if request.uri().path().starts_with(SOCKET_IO_PATH) => {
                 origins::log_refused_origin(request.headers());
                 Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE))
             }
@@ -174,7 +174,7 @@ where
         };
         match ended {
             Err(error) if error.is_parse_too_large() => {
-                if LARGE_HEADER_LOG.is_due(&client_network(connection.peer().ip()).to_string()) {
+                if HEADER_LOG_THROTTLE.is_due(&client_network(connection.peer().ip()).to_string()) {
                     tracing::warn!(
                         peer = %connection.peer(), max = limits.header_bytes,
                         "a request got status 431, because its header is too large. Many cookies are the usual cause"

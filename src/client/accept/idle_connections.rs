@@ -22,10 +22,10 @@ const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// All idle connections, in the order in which they became idle. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct IdleConnections(Arc<IdleInner>);
+pub(super) struct IdleConnections(Arc<IdleConnectionsInner>);
 
 #[derive(Default)]
-struct IdleInner {
+struct IdleConnectionsInner {
     last_key: AtomicU64,
     /// True while every connection is closed as soon as it is idle.
     closes_all: AtomicBool,
@@ -58,13 +58,13 @@ impl IdleConnections {
 }
 
 /// Idle state of one connection, which is idle from each response until its next request.
-pub(super) struct IdleState {
+pub(super) struct ConnectionIdleState {
     idle: IdleConnections,
     key: AtomicU64,
     close_signal: Arc<Notify>,
 }
 
-impl IdleState {
+impl ConnectionIdleState {
     pub fn new(idle: IdleConnections) -> Self {
         Self { idle, key: AtomicU64::new(0), close_signal: Arc::default() }
     }
@@ -96,7 +96,7 @@ impl IdleState {
     }
 }
 
-impl Drop for IdleState {
+impl Drop for ConnectionIdleState {
     fn drop(&mut self) {
         self.mark_busy();
     }
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn longest_idle_connection_is_evicted_first() {
         let idle = IdleConnections::default();
-        let states = [(); 3].map(|()| IdleState::new(idle.clone()));
-        states.iter().for_each(IdleState::mark_idle);
+        let states = [(); 3].map(|()| ConnectionIdleState::new(idle.clone()));
+        states.iter().for_each(ConnectionIdleState::mark_idle);
         // The first connection gets a request, and is idle again afterwards.
         states[0].mark_busy();
         states[0].mark_idle();

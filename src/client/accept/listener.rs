@@ -28,9 +28,9 @@ use tower::Service;
 use super::{
     admission::AdmissionGate,
     http_connection,
-    idle_connections::{IdleConnections, IdleState},
+    idle_connections::{IdleConnections, ConnectionIdleState},
     origins::AllowedOrigins,
-    setup::set_up_connection,
+    connection_setup::set_up_connection,
 };
 use crate::{
     client::{
@@ -39,7 +39,7 @@ use crate::{
         job_tracker::JobTracker,
     },
     limits::{address_quota::AddressQuota, capacity::ConnectionCapacity},
-    tls::Tls,
+    tls::PortTls,
 };
 
 /// Limits and settings of the client port.
@@ -69,7 +69,7 @@ pub struct PortLimits {
     /// Limit of connections per client address.
     pub address_limit: AddressLimit,
     /// Certificate of the port; without one the port speaks plain HTTP.
-    pub tls: Option<Tls>,
+    pub tls: Option<PortTls>,
 }
 
 impl Default for PortLimits {
@@ -186,7 +186,7 @@ pub async fn serve<S>(
                 idle.set_close_all(!*accept_control.enabled.borrow());
                 continue;
             }
-            tcp = accept(&listener, localhost.as_ref()), if is_open => (tcp, false),
+            tcp = accept_connection(&listener, localhost.as_ref()), if is_open => (tcp, false),
             Some(tcp) = tunnels.recv(), if has_opened => (tcp, true),
             Some(InheritedConnection { client, serve }) = inherited.recv() => {
                 // A connection that gets no slots is closed, and its client reconnects like after any restart.
@@ -214,7 +214,7 @@ pub async fn serve<S>(
         }
         let gate = AdmissionGate { is_full: overflow_permit.is_some(), ..gate.clone() };
         let (service, limits, token) = (service.clone(), limits.clone(), token.clone());
-        let idle_state = IdleState::new(idle.clone());
+        let idle_state = ConnectionIdleState::new(idle.clone());
         let app_requests = routes.in_flight.clone();
         let setup_token = accept_control.new_connections.token();
         // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
@@ -246,7 +246,7 @@ pub async fn serve<S>(
 
 /// Accepts the next connection. An error that concerns a single connection is skipped. Any other error (no descriptors
 /// left, no memory) may persist, so the retry is delayed.
-async fn accept(listener: &TcpListener, localhost: Option<&TcpListener>) -> TcpStream {
+async fn accept_connection(listener: &TcpListener, localhost: Option<&TcpListener>) -> TcpStream {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     loop {
         let accepted = match localhost {

@@ -35,7 +35,7 @@ const FILE_ORIGIN: &str = "file://";
 const PREFLIGHT_MAX_AGE: &str = "600";
 
 /// Largest number of characters of an origin that are logged.
-const LOGGED_CHARS_MAX: usize = 100;
+const LOGGED_ORIGIN_CHARS_MAX: usize = 100;
 
 /// The setting `origins`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -163,10 +163,10 @@ fn is_same_origin(origin: &str, headers: &HeaderMap, context: OriginContext) -> 
 
 /// Logs the origin of a refused page, because browsers do not show the page's developer the reason.
 pub(super) fn log_refused_origin(headers: &HeaderMap) {
-    static ORIGIN_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
+    static ORIGIN_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(3600));
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default();
-    let origin: String = origin.chars().take(LOGGED_CHARS_MAX).collect();
-    if ORIGIN_LOG.is_due(&origin) {
+    let origin: String = origin.chars().take(LOGGED_ORIGIN_CHARS_MAX).collect();
+    if ORIGIN_LOG_THROTTLE.is_due(&origin) {
         tracing::warn!("a page of {origin:?} may not connect: if it is yours, add that to the setting origins");
     }
 }

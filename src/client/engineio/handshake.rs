@@ -20,7 +20,7 @@ use tokio::{
 };
 use tungstenite::handshake::derive_accept_key;
 
-use crate::packet::frame::{CLOSE_RESTART, text_frame};
+use crate::packet::frame::{CLOSE_RESTART_FRAME, text_frame};
 
 /// Timeout from the handshake until the client closes the connection.
 const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ const PLACEHOLDER_OPEN_PACKET: &[u8] =
     br#"0{"sid":"none","upgrades":[],"pingInterval":25000,"pingTimeout":20000,"maxPayload":1000000}"#;
 
 /// Builds the response with status 101 and its headers. Returns `None` if the request has no key.
-pub(super) fn accept_response(request: &HeaderMap) -> Option<Response<Body>> {
+pub(super) fn websocket_accept_response(request: &HeaderMap) -> Option<Response<Body>> {
     let key = derive_accept_key(request.get(SEC_WEBSOCKET_KEY)?.as_bytes());
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -37,12 +37,12 @@ pub(super) fn accept_response(request: &HeaderMap) -> Option<Response<Body>> {
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(SEC_WEBSOCKET_ACCEPT, key.try_into().ok()?);
-    choose_protocol(request, headers);
+    choose_subprotocol(request, headers);
     Some(response)
 }
 
 /// Chooses the first of the protocols that the client names, if any. Browsers close the connection if none is chosen.
-pub(super) fn choose_protocol(request: &HeaderMap, response: &mut HeaderMap) {
+pub(super) fn choose_subprotocol(request: &HeaderMap, response: &mut HeaderMap) {
     let named = request.get(SEC_WEBSOCKET_PROTOCOL).and_then(|names| names.to_str().ok());
     let first = named.and_then(|names| names.split(',').next()).map(str::trim).filter(|name| !name.is_empty());
     if let Some(Ok(name)) = first.map(HeaderValue::from_str) {
@@ -51,10 +51,10 @@ pub(super) fn choose_protocol(request: &HeaderMap, response: &mut HeaderMap) {
 }
 
 /// Opens a WebSocket that was just accepted, and closes it at once.
-pub(super) async fn open_and_close(upgrade: OnUpgrade) {
+pub(super) async fn open_and_close_websocket(upgrade: OnUpgrade) {
     let close = async {
         let mut io = TokioIo::new(upgrade.await.ok()?);
-        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), &CLOSE_RESTART[..]].concat()).await.ok()?;
+        io.write_all(&[&text_frame(PLACEHOLDER_OPEN_PACKET), &CLOSE_RESTART_FRAME[..]].concat()).await.ok()?;
         io.shutdown().await.ok()?;
         // Bytes from the client are read and dropped until it closes. Closing earlier would reset the connection, and
         // the client could lose the response.
@@ -81,7 +81,7 @@ mod tests {
             if let Some(named) = named {
                 request.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(named));
             }
-            let response = accept_response(&request).unwrap();
+            let response = websocket_accept_response(&request).unwrap();
             // The example of RFC 6455, section 1.3.
             assert_eq!(response.headers()[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
             assert_eq!(
@@ -89,6 +89,6 @@ mod tests {
                 chosen.map(str::as_bytes)
             );
         }
-        assert!(accept_response(&HeaderMap::new()).is_none());
+        assert!(websocket_accept_response(&HeaderMap::new()).is_none());
     }
 }

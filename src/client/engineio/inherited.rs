@@ -70,7 +70,7 @@ where
         let connection = stream.connection();
         let _cut = CutConnectionOnDrop(&connection);
         let transport: Transport =
-            self.transports.open(InitialTransport::Inherited, client, self.max_payload, self.hangup.clone());
+            self.transports.open(InitialTransport::Inherited, client, self.max_payload, self.close_session.clone());
         transport.set_slot(Some(address_slot));
         transport.editor().substitute(Substitution::DropOpen);
         connects.iter().for_each(|packet| _ = transport.editor().connects.record_inbound(packet));

@@ -29,7 +29,7 @@ use crate::{
         request::{BAD_REQUEST, UNKNOWN_SID},
         transport::{PollGuard, Transport, connection::Connection},
     },
-    packet::body,
+    packet::polling_body,
     workarounds::outbound::strip_close_packet,
 };
 
@@ -72,16 +72,16 @@ where
         }
         // No packets are lost in the cases below: `inner` is still waiting, and has taken none from socketioxide.
         () = transport.closing() => cut_and_respond(guard),
-        () = transport.poll_released() => guarded_response(guard, Bytes::from_static(body::NOOP)),
+        () = transport.poll_released() => guarded_poll_response(guard, Bytes::from_static(polling_body::NOOP_PACKET)),
     }
 }
 
 fn packets_response(guard: PollGuard, body: Bytes) -> Response<Body> {
     let body = guard.transport().defer_excess_packets(body);
     let transport = guard.transport().clone();
-    let count = body::framed_bytes(&body);
+    let count = polling_body::framed_bytes(&body);
     let edited = transport.edit_body(&body);
-    let response = guarded_response(guard, edited.map_or(body, Bytes::from));
+    let response = guarded_poll_response(guard, edited.map_or(body, Bytes::from));
     transport.remove_queued(count);
     response
 }
@@ -107,7 +107,7 @@ fn rejection_response(transport: &Transport) -> Response<Body> {
     }
 }
 
-fn guarded_response(guard: PollGuard, body: Bytes) -> Response<Body> {
+fn guarded_poll_response(guard: PollGuard, body: Bytes) -> Response<Body> {
     let length = body.len();
     text_response(Body::new(PollBody { body: Some(body), guard }), length)
 }

@@ -15,12 +15,12 @@ use tower::Service;
 use super::{EngineIoRouter, UpgradedWebSocket, empty_response, handshake, long_poll, upgrade};
 use crate::{
     client::{
-        proxy::RETRY_STATUS,
+        proxy::UPGRADING_STATUS,
         request::{BAD_REQUEST, UNKNOWN_SID},
         transport::{PollingError, Transport, connection::Connection},
         warnings,
     },
-    packet::{body, head::is_ack},
+    packet::{polling_body, head::is_ack},
     workarounds::{connect_tracker::packet_head, event_name, synthetic_client::session_uri},
 };
 
@@ -45,11 +45,11 @@ where
             Ok(guard) => long_poll::respond(guard, connection, self.inner.call(request)).await,
             Err(PollingError::Ended) => UNKNOWN_SID.response(),
             Err(PollingError::Upgraded) => BAD_REQUEST.response(),
-            Err(PollingError::Paused) if proxied => empty_response(RETRY_STATUS),
+            Err(PollingError::Paused) if proxied => empty_response(UPGRADING_STATUS),
             // The connection is closed after this response, so the client's next poll waits for the successor.
-            Err(PollingError::Paused) => long_poll::text_response(Body::from(body::NOOP), body::NOOP.len()),
+            Err(PollingError::Paused) => long_poll::text_response(Body::from(polling_body::NOOP_PACKET), polling_body::NOOP_PACKET.len()),
             Err(PollingError::Overlapping) => {
-                transport.set_final_packet(body::CLOSE);
+                transport.set_final_packet(polling_body::CLOSE_PACKET);
                 transport.cut();
                 empty_response(StatusCode::BAD_REQUEST)
             }
@@ -66,19 +66,19 @@ where
         if body.starts_with(b"b") && connects.is_empty() {
             warnings::warn_wrong_parser(transport.peer());
         }
-        if !transport.is_websocket() && !body::packets(&body).all(|packet| connects.record_inbound(packet_head(packet)))
+        if !transport.is_websocket() && !polling_body::packets(&body).all(|packet| connects.record_inbound(packet_head(packet)))
         {
             transport.cut();
             return UNKNOWN_SID.response();
         }
-        let has_close = body::packets(&body).any(|packet| packet == body::CLOSE);
-        let delay = transport.count_received(body::packets(&body).count(), body.len());
-        let acks = body::packets(&body).filter(|packet| is_ack(packet)).count();
+        let has_close = polling_body::packets(&body).any(|packet| packet == polling_body::CLOSE_PACKET);
+        let delay = transport.count_received(polling_body::packets(&body).count(), body.len());
+        let acks = polling_body::packets(&body).filter(|packet| is_ack(packet)).count();
         let body = event_name::rewrite_body(body);
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::new(body))).await;
         transport.app_work().record_acks(acks);
         if has_close {
-            transport.set_final_packet(body::NOOP);
+            transport.set_final_packet(polling_body::NOOP_PACKET);
             transport.mark_ended();
         }
         match response.status() {
@@ -113,9 +113,9 @@ where
         }
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let (response, upgrade, guard) =
-            match (handshake::accept_response(request.headers()), upgrade, transport.begin_upgrade()) {
+            match (handshake::websocket_accept_response(request.headers()), upgrade, transport.begin_upgrade()) {
                 (Some(response), Some(upgrade), Ok(guard)) => (response, upgrade, guard),
-                (_, _, Err(PollingError::Paused)) if proxied => return empty_response(RETRY_STATUS),
+                (_, _, Err(PollingError::Paused)) if proxied => return empty_response(UPGRADING_STATUS),
                 _ => return BAD_REQUEST.response(),
             };
         let mut inner = self.inner.clone();

@@ -45,7 +45,7 @@ impl Proxy {
     }
 
     async fn request_release(&self, in_flight: ProxiedRequest) {
-        let request = self.send_control(Method::DELETE, in_flight.to, &in_flight.id);
+        let request = self.send_control(Method::DELETE, in_flight.target_node, &in_flight.id);
         // A client that is not released is cut when this node stops, and recovers then.
         if let Ok(Err(why)) = timeout(CLOSE_TIMEOUT * 2, request).await {
             tracing::debug!("a proxied connection could not be closed: {why}");

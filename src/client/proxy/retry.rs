@@ -1,6 +1,6 @@
 //! Retries requests for a node during its upgrade in place. They wait here until their session accepts requests again.
 //!
-//! Invariant: a request is retried only after its node has responded with [`RETRY_STATUS`]. A request that has failed
+//! Invariant: a request is retried only after its node has responded with [`UPGRADING_STATUS`]. A request that has failed
 //! in any other way may have taken effect. So the proxy first waits with an idempotent request, which has no effect.
 //!
 //! The cluster declares the node down if its successor is slow to start. The proxy waits all the same, because the
@@ -18,12 +18,12 @@ use tokio::time::{sleep, timeout};
 use super::{ProxiedRequest, Proxy, TrafficKind};
 
 /// Status for another node: the request was not executed, because its session is moving to the successor.
-pub(in crate::client) const RETRY_STATUS: StatusCode = StatusCode::TOO_EARLY;
+pub(in crate::client) const UPGRADING_STATUS: StatusCode = StatusCode::TOO_EARLY;
 
 /// Delay before a wait request is retried, after the predecessor's exit has ended it.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const WAIT_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Largest number of times that one request is sent. It meets one upgrade, or two that follow each other at once.
-const ATTEMPTS_MAX: usize = 3;
+const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 pub(super) type IsUpgradingFn = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
@@ -47,8 +47,8 @@ impl Proxy {
         client: SocketAddr,
     ) -> Result<Response<Body>, axum::BoxError> {
         let mut has_to_wait = self.is_upgrading(to);
-        for _ in 0..ATTEMPTS_MAX {
-            let in_flight = self.register(ProxiedRequest { to, id: id.to_owned(), kind: TrafficKind::Request });
+        for _ in 0..FORWARD_ATTEMPTS_MAX {
+            let in_flight = self.register(ProxiedRequest { target_node: to, id: id.to_owned(), kind: TrafficKind::Request });
             if has_to_wait {
                 let waited = in_flight
                     .watch_ended
@@ -57,7 +57,7 @@ impl Proxy {
                 waited.ok_or("its node does not respond")??;
             }
             let response = self.forward_once(in_flight, request.clone(), client).await?;
-            if response.status() != RETRY_STATUS {
+            if response.status() != UPGRADING_STATUS {
                 return Ok(response);
             }
             has_to_wait = true;
@@ -68,7 +68,7 @@ impl Proxy {
     /// Waits until the session accepts requests, or has ended.
     async fn wait_for_session(&self, to: u64, id: &str) {
         while self.send_control(Method::HEAD, to, id).await.is_err() {
-            sleep(RETRY_DELAY).await;
+            sleep(WAIT_RETRY_DELAY).await;
         }
     }
 }

@@ -30,7 +30,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::limits::descriptors::is_reserved;
+use crate::limits::file_descriptors::is_reserved;
 
 /// Header with the address of the client, for the other node. Accepted from a tunnel only.
 pub(in crate::client) const CLIENT_ADDRESS_HEADER: HeaderName = HeaderName::from_static("moim-client");
@@ -40,7 +40,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest number of idle tunnels to one node that are kept for the next request. More are closed.
 const IDLE_TUNNELS_MAX: usize = 64;
 /// Time for which an idle tunnel is kept. Shorter than the other node's timeout for the next request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes a connection to a node's peer port.
 pub type DialFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
@@ -68,7 +68,7 @@ impl TunnelPool {
     /// An idle tunnel to a node, or a new one.
     pub async fn get(&self, to: u64) -> Result<Tunnel, axum::BoxError> {
         while let Some((tunnel, since)) = self.idle().get_mut(&to).and_then(Vec::pop) {
-            if tunnel.is_ready() && since.elapsed() < IDLE_TIMEOUT {
+            if tunnel.is_ready() && since.elapsed() < TUNNEL_IDLE_TIMEOUT {
                 return Ok(tunnel);
             }
         }
@@ -88,7 +88,7 @@ impl TunnelPool {
     pub fn put_back(&self, to: u64, tunnel: Tunnel) {
         let mut idle = self.idle();
         let tunnels = idle.entry(to).or_default();
-        tunnels.retain(|(tunnel, since)| !tunnel.is_closed() && since.elapsed() < IDLE_TIMEOUT);
+        tunnels.retain(|(tunnel, since)| !tunnel.is_closed() && since.elapsed() < TUNNEL_IDLE_TIMEOUT);
         if tunnels.len() < IDLE_TUNNELS_MAX {
             tunnels.push((tunnel, Instant::now()));
         }
@@ -105,7 +105,7 @@ impl TunnelPool {
 
 /// Prepares a request for a tunnel: removes the headers that belong to the client's connection, and adds the client's
 /// address.
-pub(super) fn prepare_request(mut request: Request<Full<Bytes>>, client: SocketAddr) -> Request<Full<Bytes>> {
+pub(super) fn prepare_tunnel_request(mut request: Request<Full<Bytes>>, client: SocketAddr) -> Request<Full<Bytes>> {
     let headers = request.headers_mut();
     let upgrade = headers.contains_key(header::UPGRADE);
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::CONTENT_LENGTH, header::EXPECT] {
@@ -124,7 +124,7 @@ pub(super) fn prepare_request(mut request: Request<Full<Bytes>>, client: SocketA
 
 /// Prepares the head of a response for the client: removes the headers that belong to the tunnel, and the date, which
 /// is written anew.
-pub(super) fn prepare_response(mut parts: http::response::Parts) -> http::response::Parts {
+pub(super) fn prepare_client_response(mut parts: http::response::Parts) -> http::response::Parts {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::DATE] {
         parts.headers.remove(name);
     }

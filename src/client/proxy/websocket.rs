@@ -76,7 +76,7 @@ impl Proxy {
     ) -> io::Result<()> {
         let ProxiedWebSocket { client, peer, tunnel, to, id } = websocket;
         let client = ClientStream::new(MaybeTlsSocket::plain(client), peer, Bytes::new(), Some(slot))?;
-        let in_flight = self.register(ProxiedRequest { to, id, kind: TrafficKind::PlainWebSocket });
+        let in_flight = self.register(ProxiedRequest { target_node: to, id, kind: TrafficKind::PlainWebSocket });
         self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Proxy {
         if let Some(detached_tx) = self.0.detached_tx.get().filter(|_| has_stopped)
             && let Some(client) = connection.detach_proxied()
         {
-            let (peer, to, id) = (connection.peer(), in_flight.to, in_flight.session_id());
+            let (peer, to, id) = (connection.peer(), in_flight.target_node, in_flight.session_id());
             // An error means that it is too late. Both connections are closed then.
             _ = detached_tx.send(ProxiedWebSocket { client, peer, tunnel, to, id });
         }

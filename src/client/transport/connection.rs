@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::migration::DetachedConnection;
 
 use super::{Transport, tls_stream::MaybeTlsSocket};
-use crate::packet::frame::{CLOSE_RESTART, close_too_big_frame};
+use crate::packet::frame::{CLOSE_RESTART_FRAME, close_too_big_frame};
 
 /// Timeout of `close_gracefully` for a peer that reads slowly, or not at all. The connection is cut after it.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -156,7 +156,7 @@ impl Connection {
     /// Bytes that the peer sends meanwhile are dropped unread, because they could get no response. Dropping the future
     /// cuts the connection.
     pub async fn close_gracefully(&self) {
-        if self.begin_close(&CLOSE_RESTART) {
+        if self.begin_close(&CLOSE_RESTART_FRAME) {
             self.finish_close().await;
         }
     }
@@ -198,7 +198,7 @@ impl Connection {
     /// Wakes a reader that waits, because such a reader does not notice a new phase by itself.
     fn wake_reader(&self) {
         if let Some(transport) = self.transport() {
-            transport.0.reader.wake();
+            transport.0.reader_waker.wake();
         }
     }
 

@@ -24,7 +24,7 @@ impl Transport {
     /// Id by which requests name the session, if it polls and has no WebSocket on offer.
     pub(crate) fn polling_secret(&self) -> Option<Sid> {
         let state = self.lock();
-        state.ids.filter(|_| state.websocket.is_none() && !state.offered).map(|ids| ids.secret)
+        state.ids.filter(|_| state.websocket.is_none() && !state.is_websocket_offered).map(|ids| ids.secret)
     }
 
     /// Accepts no further request, ends the waiting poll with a noop, and waits until a post in progress has its
@@ -33,7 +33,7 @@ impl Transport {
         self.lock().pause = Some(PauseReason::Detaching);
         let is_busy = || {
             let state = self.lock();
-            !state.ended && (state.polled || state.posted)
+            !state.ended && (state.is_polling || state.is_posting)
         };
         while is_busy() {
             // Repeated, because a poll that has just begun may not wait for this yet.

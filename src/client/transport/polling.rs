@@ -4,7 +4,7 @@ use bytes::Bytes;
 use socketioxide::socket::Sid;
 
 use super::{Transport, TransportState};
-use crate::{packet::body, workarounds::burst::BurstQueue};
+use crate::{packet::polling_body, workarounds::burst::BurstQueue};
 
 /// Largest number of packets in the response to one poll. python-engineio accepts no more, and discards a longer
 /// response as a whole.
@@ -28,24 +28,24 @@ impl Transport {
     pub(in crate::client) fn begin_upgrade(&self) -> Result<UpgradeGuard, PollingError> {
         let mut state = self.lock();
         state.ensure_polling()?;
-        mark_in_progress(&mut state.offered).map(|()| UpgradeGuard(self.clone()))
+        mark_in_progress(&mut state.is_websocket_offered).map(|()| UpgradeGuard(self.clone()))
     }
 
     /// Begins a poll.
     pub(in crate::client) fn begin_poll(&self) -> Result<PollGuard, PollingError> {
         let mut state = self.lock();
         state.ensure_polling()?;
-        mark_in_progress(&mut state.polled).map(|()| PollGuard { transport: self.clone(), done: false })
+        mark_in_progress(&mut state.is_polling).map(|()| PollGuard { transport: self.clone(), done: false })
     }
 
     /// Returns as many packets of `body` as every client can read in one poll, and keeps the others as the backlog for
     /// the next poll. A client that is about to upgrade gets all of them, because it may not poll again.
     pub(in crate::client) fn defer_excess_packets(&self, body: Bytes) -> Bytes {
         let mut state = self.lock();
-        if state.offered || state.ended {
+        if state.is_websocket_offered || state.ended {
             return body;
         }
-        let (now, backlog) = body::split(body, POLL_PACKETS_MAX);
+        let (now, backlog) = polling_body::split(body, POLL_PACKETS_MAX);
         state.backlog = backlog;
         now
     }
@@ -64,7 +64,7 @@ impl Transport {
 
     /// True if a poll is waiting for its response.
     pub fn is_polled(&self) -> bool {
-        self.lock().polled
+        self.lock().is_polling
     }
 
     /// Id by which requests name the session, if another node proxies its WebSocket. That node needs it when it stops.
@@ -75,7 +75,7 @@ impl Transport {
     /// Storage for this client's bursts. `None` as long as a poll may get the next packets.
     pub(crate) fn bursts(&self) -> Option<&BurstQueue> {
         let state = self.lock();
-        (state.websocket.is_some() && !state.polled).then(|| &self.0.editor.bursts)
+        (state.websocket.is_some() && !state.is_polling).then(|| &self.0.editor.bursts)
     }
 
     /// Sets the packet that ends a waiting poll when the transport ends. Meant for a client that has caused the end
@@ -95,7 +95,7 @@ impl Transport {
         if state.pause.is_some() {
             return Err(PollingError::Paused);
         }
-        mark_in_progress(&mut state.posted).map(|()| PostGuard(self.clone()))
+        mark_in_progress(&mut state.is_posting).map(|()| PostGuard(self.clone()))
     }
 }
 
@@ -131,7 +131,7 @@ impl PollGuard {
     /// Marks the poll as done. Another one may begin.
     pub fn done(&mut self) {
         if !std::mem::replace(&mut self.done, true) {
-            self.transport.lock().polled = false;
+            self.transport.lock().is_polling = false;
         }
     }
 }
@@ -149,7 +149,7 @@ pub(in crate::client) struct PostGuard(Transport);
 
 impl Drop for PostGuard {
     fn drop(&mut self) {
-        self.0.lock().posted = false;
+        self.0.lock().is_posting = false;
     }
 }
 
@@ -159,6 +159,6 @@ pub(in crate::client) struct UpgradeGuard(Transport);
 
 impl Drop for UpgradeGuard {
     fn drop(&mut self) {
-        self.0.lock().offered = false;
+        self.0.lock().is_websocket_offered = false;
     }
 }

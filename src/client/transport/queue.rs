@@ -10,7 +10,7 @@ use crate::workarounds::outbound::{OutboundEditor, Substitution};
 pub(super) struct QueuedBytes {
     bytes: AtomicUsize,
     /// Bytes that may wait beyond the limit of the queue, until it is empty again.
-    extra: AtomicUsize,
+    extra_allowance: AtomicUsize,
 }
 
 impl Transport {
@@ -38,20 +38,20 @@ impl Transport {
         match self.queued_bytes() {
             // An empty queue accepts a packet of any size. Otherwise a packet above the limit could never be sent.
             0 => {
-                queue.extra.store(extra, Relaxed);
+                queue.extra_allowance.store(extra, Relaxed);
                 true
             }
             queued => {
                 if extra > 0 {
-                    queue.extra.fetch_max(extra, Relaxed);
+                    queue.extra_allowance.fetch_max(extra, Relaxed);
                 }
-                queued + bytes <= limit.saturating_add(queue.extra.load(Relaxed))
+                queued + bytes <= limit.saturating_add(queue.extra_allowance.load(Relaxed))
             }
         }
     }
 
     /// Waits until at most `max` bytes are queued, or the transport has ended.
-    pub async fn drained(&self, max: usize) {
+    pub async fn wait_until_drained(&self, max: usize) {
         self.wait_until(|| self.queued_bytes() <= max).await;
     }
 
@@ -98,7 +98,7 @@ impl Transport {
 
     /// Wakes the tasks that wait for a CONNECT reply or for a substitution.
     fn wake_waiters(&self) {
-        self.0.reader.wake();
+        self.0.reader_waker.wake();
         self.0.progress.notify_waiters();
     }
 }

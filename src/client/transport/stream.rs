@@ -48,7 +48,7 @@ pub struct ClientStream {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Bytes that may leave when the [commits](crate::client::job_tracker::ClientWork::commits) before them are done.
+/// Bytes that may leave when the [commits](crate::client::job_tracker::ClientAppWork::commits) before them are done.
 struct HeldWrite {
     bytes: usize,
     committed: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,

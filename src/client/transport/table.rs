@@ -156,7 +156,7 @@ impl Transports {
     }
 
     fn lock(&self) -> MutexGuard<'_, TransportTables> {
-        lock(&self.tables)
+        lock_tables(&self.tables)
     }
 }
 
@@ -174,7 +174,7 @@ impl TransportTables {
     }
 }
 
-pub(super) fn lock(tables: &Mutex<TransportTables>) -> MutexGuard<'_, TransportTables> {
+pub(super) fn lock_tables(tables: &Mutex<TransportTables>) -> MutexGuard<'_, TransportTables> {
     tables.lock()
 }
 

@@ -19,7 +19,7 @@ async fn websocket_transport() -> (Transport, ClientStream, TcpStream) {
 }
 
 #[tokio::test]
-async fn a_reply_is_replaced_as_long_as_the_connection_takes_bytes() {
+async fn connect_reply_is_still_replaced_while_the_transport_ends() {
     let (transport, mut stream, mut client) = websocket_transport().await;
     let frame = |text: &str| [&[0x81, text.len() as u8], text.as_bytes()].concat();
     transport.substitute(Substitution::Exact { from: b"40{}".to_vec(), to: b"40{\"pid\":1}".to_vec() });
@@ -34,7 +34,7 @@ async fn a_reply_is_replaced_as_long_as_the_connection_takes_bytes() {
 }
 
 #[tokio::test]
-async fn nothing_goes_out_after_a_cut_that_was_not_the_first() {
+async fn cut_stops_writes_while_another_caller_ends_the_transport() {
     let (transport, mut stream, mut client) = websocket_transport().await;
     // Another caller has begun to end the transport, but has not reached the connection yet.
     assert!(transport.end_once());

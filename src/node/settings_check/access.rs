@@ -33,21 +33,21 @@ const COMPARED_SETTINGS: [&str; 13] = [
 /// Setting whose keys are compared by a fingerprint: the files may have different names.
 const JWT_KEYS_SETTING: &str = "jwt.keys";
 /// Minimum interval between two broadcasts of the settings.
-const BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
+const SETTINGS_BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Compares the access settings of this node with those of the others.
 #[derive(Default)]
-pub struct AccessCheck {
+pub struct AccessComparison {
     sent_at: Mutex<Option<Instant>>,
     /// Differences of each other node, by its name, and whether they were received more than once.
     differences: Mutex<HashMap<String, (Vec<String>, bool)>>,
 }
 
-impl AccessCheck {
-    /// Broadcasts this node's settings, at most once per `BROADCAST_INTERVAL`. Call it periodically.
+impl AccessComparison {
+    /// Broadcasts this node's settings, at most once per `SETTINGS_BROADCAST_INTERVAL`. Call it periodically.
     pub fn broadcast(&self, config: &Config, auth: &Authenticator, hub: &Hub) {
         let mut sent_at = self.sent_at.lock();
-        if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= BROADCAST_INTERVAL) {
+        if sent_at.is_none_or(|sent_at| sent_at.elapsed() >= SETTINGS_BROADCAST_INTERVAL) {
             *sent_at = Some(Instant::now());
             // An error means that the lists are too long for a message. Then they are not compared.
             let notice = PeerNotice::Access { node: config.name.clone(), settings: access_settings(config, auth) };
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn node_with_different_rights_is_detected() {
-        let (own, access) = (Config::default(), AccessCheck::default());
+        let (own, access) = (Config::default(), AccessComparison::default());
         let auth = Authenticator::open(&own).unwrap();
         assert_eq!(access_settings(&own, &auth).len(), COMPARED_SETTINGS.len() + 1);
         let compare = |rooms: &str| {
@@ -118,7 +118,7 @@ mod tests {
             }
             (Authenticator::open(&config).unwrap(), config)
         };
-        let ((here, config), access) = (open(&[("a", "x"), ("b", "y")]), AccessCheck::default());
+        let ((here, config), access) = (open(&[("a", "x"), ("b", "y")]), AccessComparison::default());
         let differences = |there: &[(&str, &str)]| {
             let (there, of_it) = open(there);
             access.compare(&config, &here, "b".to_owned(), &access_settings(&of_it, &there));

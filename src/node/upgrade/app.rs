@@ -14,9 +14,9 @@ use std::{
 use moim_raft::level::Level;
 
 use super::{
-    Inheritance, UpgradeRefused,
+    InheritedState, UpgradeRefused,
     next_settings::NextSettings,
-    program::{self, CHECK_FLAG, Capabilities, Program, SETTINGS_FLAG, TAKE_OVER_FLAG},
+    program::{self, TAKE_OVER_CHECK_FLAG, ProgramCapabilities, Program, TAKE_OVER_SETTINGS_FLAG, TAKE_OVER_FLAG},
     record::predecessor_settings,
 };
 use crate::{config::Config, node::Node};
@@ -32,7 +32,7 @@ static SERVER_COUNT: AtomicUsize = AtomicUsize::new(0);
 pub struct AppUpgrade {
     /// `None` if the program cannot be found.
     pub program: Option<Program>,
-    pub inheritance: Option<Inheritance>,
+    pub inheritance: Option<InheritedState>,
     is_check: bool,
 }
 
@@ -49,14 +49,14 @@ impl AppUpgrade {
             let ours = flags.strip_prefix(&format!("{} ", process::id()))?;
             ours.split(' ').find_map(|flag| flag.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
         };
-        let inheritance = descriptor(TAKE_OVER_FLAG).map(Inheritance::open).transpose()?;
-        if let Some(settings) = descriptor(SETTINGS_FLAG) {
+        let inheritance = descriptor(TAKE_OVER_FLAG).map(InheritedState::open).transpose()?;
+        if let Some(settings) = descriptor(TAKE_OVER_SETTINGS_FLAG) {
             *config = predecessor_settings(settings)?;
         }
         let mut program = Program::of_this_process().ok();
         program.iter_mut().for_each(|program| program.is_app = true);
         SERVER_COUNT.fetch_add(1, Relaxed);
-        Ok(Self { program, inheritance, is_check: flags == format!("{} {CHECK_FLAG}", parent_id()) })
+        Ok(Self { program, inheritance, is_check: flags == format!("{} {TAKE_OVER_CHECK_FLAG}", parent_id()) })
     }
 
     /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
@@ -64,7 +64,7 @@ impl AppUpgrade {
     pub fn respond_to_check(&self, config: &Config) -> io::Result<()> {
         if self.is_check {
             let mut out = io::stdout().lock();
-            writeln!(out, "\n{}", serde_json::to_string(&Capabilities::from_config(config))?)?;
+            writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_config(config))?)?;
             process::exit(0);
         }
         Ok(())

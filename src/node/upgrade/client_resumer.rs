@@ -12,20 +12,20 @@ use tokio::{
 
 use super::record::{ClientRecord, PollingRecord};
 use crate::{
-    chat::connect::inherited::{InheritedSeat, InheritedSeats},
+    chat::connect::inherited_seats::{InheritedSeat, InheritedSeats},
     client::{
         accept::listener::InheritedConnection,
         address_limit::AddressSlot,
         engineio::inherited::{InheritedPolling, InheritedWebSocket},
     },
-    socketio::service::Service,
+    socketio::service::ClientPortService,
 };
 
 /// Resumes inherited clients, and counts those that are served again.
 pub(super) struct ClientResumer<'a> {
     /// Position up to which everything has been written to the clients.
     played: Position,
-    service: Service,
+    service: ClientPortService,
     serving: &'a mpsc::Sender<InheritedConnection>,
     /// One message for each client that is served again.
     resumed_tx: mpsc::UnboundedSender<()>,
@@ -33,7 +33,7 @@ pub(super) struct ClientResumer<'a> {
 }
 
 impl<'a> ClientResumer<'a> {
-    pub fn new(played: Position, service: Service, serving: &'a mpsc::Sender<InheritedConnection>) -> Self {
+    pub fn new(played: Position, service: ClientPortService, serving: &'a mpsc::Sender<InheritedConnection>) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
         Self { played, service, serving, resumed_tx, resumed_rx }
     }
@@ -98,12 +98,12 @@ pub(super) async fn serve_within_limits<F: Future<Output = io::Result<()>> + Sen
     serve: impl FnOnce(OwnedSemaphorePermit, AddressSlot) -> F + Send + 'static,
 ) {
     let serve =
-        Box::new(|slot, permit| serve(slot, permit).map(|served| _ = served.inspect_err(|e| log_not_kept(e))).boxed());
+        Box::new(|slot, permit| serve(slot, permit).map(|served| _ = served.inspect_err(|e| log_dropped_connection(e))).boxed());
     // An error means that the node stops.
     _ = serving.send(InheritedConnection { client: client.ip(), serve }).await;
 }
 
-pub(super) fn log_not_kept(error: &dyn std::error::Error) {
+pub(super) fn log_dropped_connection(error: &dyn std::error::Error) {
     tracing::info!(%error, "the connection of a client could not be kept, and is closed. The client reconnects");
 }
 

@@ -17,14 +17,14 @@ use crate::{
     auth::Rights,
     chat::{
         app::{AppHandlers, SocketHandlers, handshake::HandshakeAuth},
-        connect::inherited::InheritedSeat,
+        connect::inherited_seats::InheritedSeat,
         delivery::{graceful_close, seat::Seat, seats::Seats},
     },
     client::{
         Transport,
         transport::connection::{Connection, DetachedConnection},
     },
-    socketio::service::Service,
+    socketio::service::ClientPortService,
 };
 
 /// Timeout for clients that cannot be kept to receive everything that is due to them.
@@ -52,7 +52,7 @@ impl KeptClient {
             Some(websocket) => websocket.is_plain() && (keeps_all_kinds || !transport.is_proxied()),
             None => keeps_all_kinds && transport.polling_secret().is_some(),
         };
-        let is_kept = can_move && can_be_kept(app, seats);
+        let is_kept = can_move && can_keep_client(app, seats);
         let (transport, seats) = (transport.clone(), Vec::new());
         is_kept.then(|| Self {
             transport,
@@ -94,7 +94,7 @@ impl KeptClient {
         self.is_late |= timeout(within, acked).await.is_err();
         // The client may have left a namespace whose seat is still in the table.
         seats.retain(|seat| seat.is_live());
-        self.is_paused = !self.is_late && !self.transport.is_closed() && can_be_kept(app, &seats);
+        self.is_paused = !self.is_late && !self.transport.is_closed() && can_keep_client(app, &seats);
         self.seats = seats;
     }
 
@@ -107,7 +107,7 @@ impl KeptClient {
     }
 
     /// Detaches the client from this process. `None` on a timeout.
-    pub async fn detach(&self, all: &Seats, service: &Service, within: Duration) -> Option<DetachedClient> {
+    pub async fn detach(&self, all: &Seats, service: &ClientPortService, within: Duration) -> Option<DetachedClient> {
         let seats = self.seats.iter().map(|seat| {
             Some(InheritedSeat {
                 holder: seat.holder.clone(),
@@ -167,7 +167,7 @@ pub(super) enum DetachedClient {
 
 /// True if a client with these seats can be kept. The application must opt in, because everything that its handlers
 /// hold in memory is lost with this process.
-fn can_be_kept(app: &AppHandlers, seats: &[Arc<Seat>]) -> bool {
+fn can_keep_client(app: &AppHandlers, seats: &[Arc<Seat>]) -> bool {
     !seats.is_empty()
         && !seats
             .iter()

@@ -37,14 +37,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for committing one command. With a slower log, the clients would be paused for too long.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of each step for each client. The time that the log takes for two commands is added to it.
-const STEP_TIMEOUT: Duration = Duration::from_millis(250);
+const CLIENT_STEP_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for the application's handlers and requests. The operator's request waits meanwhile, and so do new clients.
 const APP_WORK_TIMEOUT: Duration = Duration::from_secs(7);
 /// Timeout for syncing the machine's disks, while the clients are still served.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+const DISK_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until an operator requests an upgrade and every client is paused for it. Refuses each request if there is no
 /// program to replace this process.
@@ -85,7 +85,7 @@ pub struct PausedNode<'a> {
     step_timeout: Duration,
     silent_since: SystemTime,
     /// Number of clients that were closed because they cannot be kept.
-    closed: usize,
+    closed_count: usize,
     /// True if the successor has reported its settings.
     has_next_settings: bool,
     /// True if the successor and all other nodes can keep proxied WebSockets and polling sessions.
@@ -99,13 +99,13 @@ impl<'a> PausedNode<'a> {
     async fn begin(node: &'a Node, program: &Program, listener: Arc<TcpListener>) -> Result<Self, UpgradeRefused> {
         let deadline = Instant::now() + APP_WORK_TIMEOUT;
         node.upgrade.wait_until_resumed().await;
-        ensure_ready(node)?;
+        ensure_node_ready(node)?;
         let next = program.check(node, node.store.read(|state| state.level())).await?;
         if let Some(next) = &next {
             next.validate(node).await?;
             node.upgrade.next_admin.send_replace(Some(next.admin).filter(|admin| *admin != node.config.admin));
         }
-        take_token(node).await?;
+        take_drain_token(node).await?;
         sync_disks().await;
         let keeps_all_kinds =
             next.as_ref().is_some_and(|next| next.keeps_all_kinds) && node.store.can_park_tunnels(PEER_TIMEOUT).await;
@@ -114,9 +114,9 @@ impl<'a> PausedNode<'a> {
             program: program.clone(),
             listener,
             clients: Vec::new(),
-            step_timeout: STEP_TIMEOUT,
+            step_timeout: CLIENT_STEP_TIMEOUT,
             silent_since: SystemTime::now(),
-            closed: 0,
+            closed_count: 0,
             has_next_settings: next.is_some(),
             keeps_all_kinds,
             is_final: false,
@@ -124,27 +124,27 @@ impl<'a> PausedNode<'a> {
         node.store.transfer_leadership().await;
         // The token is taken once more, to measure the current commit latency.
         let started = Instant::now();
-        timeout(COMMIT_TIMEOUT, take_token(node)).await.unwrap_or_else(|_| Err(too_slow_error()))?;
+        timeout(COMMIT_TIMEOUT, take_drain_token(node)).await.unwrap_or_else(|_| Err(too_slow_error()))?;
         paused.step_timeout += started.elapsed() * 2;
         // Polling clients get their acks only while connections are accepted.
         let mut working = node.chat.transports.all();
         working.retain(|transport| !transport.app_work().handlers.is_idle());
-        wait_for_app(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers))).await?;
+        wait_for_app_work(deadline, join_all(working.iter().map(graceful_close::wait_for_handlers))).await?;
         node.upgrade.accept_switch.send_replace(false);
         paused.wait_for_connects().await;
-        wait_for_app(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
+        wait_for_app_work(deadline, node.drain.routes.in_flight.wait_until_idle()).await?;
         paused.close_unkept_clients(deadline).await;
-        wait_for_app(deadline, node.drain.wait_for_handlers()).await?;
+        wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
         paused.silent_since = SystemTime::now();
         tracing::info!(
             clients = paused.clients.len(),
             "upgrading in place: waiting until the answers to all clients are written"
         );
         paused.pause_clients().await;
-        wait_for_app(deadline, node.drain.wait_for_handlers()).await?;
+        wait_for_app_work(deadline, node.drain.wait_for_handlers()).await?;
         // The node may have lost its quorum meanwhile. Then no command completes, and the successor could not resume
         // the clients.
-        ensure_ready(node)?;
+        ensure_node_ready(node)?;
         let any = |is: fn(&KeptClient) -> bool| paused.clients.iter().any(is);
         if any(|client| client.is_late) && !any(|client| client.is_paused) {
             return Err(too_slow_error());
@@ -162,7 +162,7 @@ impl<'a> PausedNode<'a> {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             // The client port may still accept one more connection.
-            sleep(POLL_INTERVAL).await;
+            sleep(PAUSE_POLL_INTERVAL).await;
             if Instant::now() > deadline || upgrade.new_connections.is_empty() && is_seated(&seats_by_transport(chat)) {
                 return;
             }
@@ -181,14 +181,14 @@ impl<'a> PausedNode<'a> {
             }
         }
         let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
-        self.closed = closing.len() + proxied_count();
+        self.closed_count = closing.len() + proxied_count();
         let proxied = async {
             match self.keeps_all_kinds {
                 true => proxy.drain_except_plain().await,
                 false => proxy.drain(iter::repeat_with(Instant::now)).await,
             }
             while proxied_count() > 0 {
-                sleep(POLL_INTERVAL).await;
+                sleep(PAUSE_POLL_INTERVAL).await;
             }
         };
         // Clients that are still here after that are cut off when the process ends.
@@ -216,7 +216,7 @@ impl<'a> PausedNode<'a> {
     /// sessions.
     async fn wait_for_session_ends(&self) {
         while self.node.chat.seats.all().iter().any(|seat| seat.has_ended()) {
-            sleep(POLL_INTERVAL).await;
+            sleep(PAUSE_POLL_INTERVAL).await;
         }
     }
 }
@@ -240,7 +240,7 @@ impl Drop for PausedNode<'_> {
 /// successor opens its checkpoint, while the clients are paused.
 async fn sync_disks() {
     // The successor waits for the rest if this takes longer.
-    _ = timeout(SYNC_TIMEOUT, tokio::task::spawn_blocking(rustix::fs::sync)).await;
+    _ = timeout(DISK_SYNC_TIMEOUT, tokio::task::spawn_blocking(rustix::fs::sync)).await;
 }
 
 /// The seats of each transport, by its id.
@@ -251,7 +251,7 @@ fn seats_by_transport(chat: &Chat) -> SeatsByTransport {
 }
 
 /// Waits for work of the application until `deadline`. Work that is already done succeeds even after the deadline.
-async fn wait_for_app(deadline: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
+async fn wait_for_app_work(deadline: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
     let why = "handlers or requests of this program are still running; try again later, or restart the node, which waits for \
                them up to drain.deadline";
     timeout_at(deadline, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
@@ -261,14 +261,14 @@ fn too_slow_error() -> UpgradeRefused {
     UpgradeRefused::NotNow("the log, or this machine, is too slow now; try again later".to_owned())
 }
 
-fn ensure_ready(node: &Node) -> Result<(), UpgradeRefused> {
-    match node.health.reasons().into_iter().next() {
+fn ensure_node_ready(node: &Node) -> Result<(), UpgradeRefused> {
+    match node.health.not_ready_reasons().into_iter().next() {
         None => Ok(()),
         Some(reason) => Err(UpgradeRefused::NotNow(format!("{}; upgrade it when it is ready", reason.why))),
     }
 }
 
 /// Takes the drain token. The successor releases it when it is ready.
-async fn take_token(node: &Node) -> Result<(), UpgradeRefused> {
+async fn take_drain_token(node: &Node) -> Result<(), UpgradeRefused> {
     node.drain.take_token(false).await.map_err(|refused| UpgradeRefused::NotNow(refused.0))
 }

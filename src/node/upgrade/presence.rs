@@ -16,7 +16,7 @@ use crate::{chat::delivery::seats::FanoutWriter, node::Node};
 pub type OnlineUsers = BTreeSet<(Namespace, User)>;
 
 /// Notifies this node's clients of the users that have come online or gone offline since `before`.
-pub fn emit_changes(node: &Node, before: &OnlineUsers) {
+pub fn emit_presence_changes(node: &Node, before: &OnlineUsers) {
     let now = node.store.read(State::online_users);
     let mut changed: Vec<_> = before.symmetric_difference(&now).map(|who| (who, now.contains(who))).collect();
     while !changed.is_empty() {

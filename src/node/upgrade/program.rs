@@ -31,12 +31,12 @@ use crate::{config::Config, node::Node};
 
 /// Flag that passes the predecessor's record to a program.
 pub(super) const TAKE_OVER_FLAG: &str = "--take-over";
-/// Flag that makes a program check the settings and print its [`Capabilities`].
-pub(super) const CHECK_FLAG: &str = "--take-over-check";
+/// Flag that makes a program check the settings and print its [`ProgramCapabilities`].
+pub(super) const TAKE_OVER_CHECK_FLAG: &str = "--take-over-check";
 /// Flag that passes the predecessor's settings to a program, which uses them instead of the current ones.
-pub(super) const SETTINGS_FLAG: &str = "--take-over-settings";
+pub(super) const TAKE_OVER_SETTINGS_FLAG: &str = "--take-over-settings";
 /// Timeout of the new program's check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const PROGRAM_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The program that this process runs, and its arguments.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub struct Program {
 
 /// Formats and levels that a program supports. The predecessor compares them with its own before it is replaced.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Capabilities {
+pub struct ProgramCapabilities {
     /// Version of the [record].
     record: u32,
     /// Format of the data folder.
@@ -60,11 +60,11 @@ pub struct Capabilities {
     settings: Option<NextSettings>,
 }
 
-impl Capabilities {
+impl ProgramCapabilities {
     /// The capabilities of this program, with the settings that it was started with.
     pub fn from_config(config: &Config) -> Self {
         let settings = Some(NextSettings::from_config(config));
-        Self { record: record::VERSION, format: codec::FORMAT, levels: KNOWN, settings }
+        Self { record: record::RECORD_VERSION, format: codec::FORMAT_VERSION, levels: KNOWN, settings }
     }
 
     /// Checks that the program can take over from this one. `level` is the cluster's current level.
@@ -74,7 +74,7 @@ impl Capabilities {
             let why = format!("is a version that does not understand this cluster's data any more (level {level})");
             return Err(UpgradeRefused::NotNow(why));
         }
-        match (*record, *format) == (record::VERSION, codec::FORMAT) {
+        match (*record, *format) == (record::RECORD_VERSION, codec::FORMAT_VERSION) {
             true => Ok(()),
             false => Err(incompatible_version()),
         }
@@ -111,13 +111,13 @@ impl Program {
         if self.is_app && app::has_several_servers() {
             return Err(UpgradeRefused::NeedsRestart("this process runs several servers".to_owned()));
         }
-        let mut command = tokio::process::Command::from(self.command(&self.path, &[CHECK_FLAG.to_owned()]));
+        let mut command = tokio::process::Command::from(self.command(&self.path, &[TAKE_OVER_CHECK_FLAG.to_owned()]));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let result = match timeout(CHECK_TIMEOUT, command.output()).await {
+        let result = match timeout(PROGRAM_CHECK_TIMEOUT, command.output()).await {
             Ok(Ok(output)) if self.is_app => app::parse_check_output(output, level, node),
             Ok(Ok(output)) => parse_check_output(&output, level),
             Ok(Err(error)) => Err(UpgradeRefused::NotNow(format!("cannot be run: {error}"))),
-            Err(_) => Err(UpgradeRefused::NotNow(format!("does not respond within {} s", CHECK_TIMEOUT.as_secs()))),
+            Err(_) => Err(UpgradeRefused::NotNow(format!("does not respond within {} s", PROGRAM_CHECK_TIMEOUT.as_secs()))),
         };
         let named = |why| format!("{} {why}", self.path.display());
         result.map_err(|refused| match refused {
@@ -129,7 +129,7 @@ impl Program {
 
     /// Replaces this process. The successor gets `record`, and every descriptor in `kept`. If the program cannot be run,
     /// the one that runs now is run again. Returns only if that fails too.
-    pub(super) fn replace(&self, record: &File, kept: &[BorrowedFd<'_>]) -> io::Error {
+    pub(super) fn exec_successor(&self, record: &File, kept: &[BorrowedFd<'_>]) -> io::Error {
         if let Err(error) = clear_cloexec(kept.iter().copied().chain([record.as_fd()])) {
             return error;
         }
@@ -154,7 +154,7 @@ impl Program {
         }
         notify_reloading();
         let flags =
-            [format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd()), format!("{SETTINGS_FLAG}={}", settings.as_raw_fd())];
+            [format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd()), format!("{TAKE_OVER_SETTINGS_FLAG}={}", settings.as_raw_fd())];
         self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())), &flags).exec()
     }
 
@@ -189,17 +189,17 @@ fn logical_current_dir() -> io::Result<PathBuf> {
     }
 }
 
-/// Parses the new program's response to [`CHECK_FLAG`].
+/// Parses the new program's response to [`TAKE_OVER_CHECK_FLAG`].
 pub(super) fn parse_check_output(
     output: &Output,
     level: Option<Level>,
 ) -> Result<Option<NextSettings>, UpgradeRefused> {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    match (output.status.success(), serde_json::from_slice::<Capabilities>(&output.stdout)) {
+    match (output.status.success(), serde_json::from_slice::<ProgramCapabilities>(&output.stdout)) {
         (true, Ok(capabilities)) => capabilities.check_compatible(level).map(|()| capabilities.settings),
         (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or not a whole one".to_owned())),
         // Versions without the upgrade in place print this.
-        (false, _) if stderr.contains(&format!("unexpected argument '{CHECK_FLAG}'")) => Err(incompatible_version()),
+        (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => Err(incompatible_version()),
         (false, _) => {
             let stderr = stderr.trim().trim_start_matches("moim: ");
             let why = if stderr.is_empty() { output.status.to_string() } else { stderr.to_owned() };
@@ -233,8 +233,8 @@ mod tests {
     #[test]
     fn successor_must_support_record_format_and_level() {
         let capabilities =
-            |record, format, max| Capabilities { record, format, levels: Levels { min: 1, max }, settings: None };
-        let (record, format) = (record::VERSION, codec::FORMAT);
+            |record, format, max| ProgramCapabilities { record, format, levels: Levels { min: 1, max }, settings: None };
+        let (record, format) = (record::RECORD_VERSION, codec::FORMAT_VERSION);
         assert!(capabilities(record, format, 3).check_compatible(Some(3)).is_ok());
         assert!(capabilities(record, format, 3).check_compatible(None).is_ok());
         // A restart would not help here.

@@ -17,11 +17,11 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
 use socketioxide::socket::Sid;
 
-use super::{presence::OnlineUsers, proxied::ProxyRecord};
-use crate::{chat::connect::inherited::InheritedSeat, config::Config};
+use super::{presence::OnlineUsers, proxied_websockets::ProxyRecord};
+use crate::{chat::connect::inherited_seats::InheritedSeat, config::Config};
 
 /// Version of the format. A process upgrades only to a program with the same version.
-pub const VERSION: u32 = 1;
+pub const RECORD_VERSION: u32 = 1;
 /// Name of the file in memory. The system shows it as the target of the descriptor.
 const MEMFD_NAME: &str = "moim-handover";
 
@@ -118,8 +118,8 @@ impl UpgradeRecord {
         // Read as a whole, because parsing from a reader takes several times as long, and the clients wait.
         let record: Self = serde_json::from_str(&io::read_to_string(file)?)?;
         match record.version {
-            VERSION => Ok(record),
-            other => Err(io::Error::other(format!("the record has version {other}, and this program knows {VERSION}"))),
+            RECORD_VERSION => Ok(record),
+            other => Err(io::Error::other(format!("the record has version {other}, and this program knows {RECORD_VERSION}"))),
         }
     }
 }

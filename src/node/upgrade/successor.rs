@@ -18,25 +18,25 @@ use tokio::{
 };
 
 use super::{
-    Outcome,
+    UpgradeOutcome,
     client_resumer::ClientResumer,
     presence,
     program::Program,
-    proxied::InheritedProxyState,
+    proxied_websockets::InheritedProxyState,
     record::{PredecessorProcess, UpgradeRecord, adopt_socket},
 };
-use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::Service};
+use crate::{client::accept::listener::InheritedConnection, node::Node, socketio::service::ClientPortService};
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
 /// Until then, a rollback can return it to the predecessor. Clones share it.
 #[derive(Clone)]
-pub struct Inheritance(Arc<Mutex<Option<InheritanceInner>>>);
+pub struct InheritedState(Arc<Mutex<Option<InheritedStateInner>>>);
 
-struct InheritanceInner {
+struct InheritedStateInner {
     record: UpgradeRecord,
     /// The client port. `None` once it is closed, because the new settings change its address.
     listener: Option<TcpListener>,
@@ -48,7 +48,7 @@ struct InheritanceInner {
     predecessor: Option<PredecessorProcess>,
 }
 
-impl Inheritance {
+impl InheritedState {
     /// Takes ownership of the record in this descriptor, and of every descriptor in the record.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl Inheritance {
         let sockets = record.clients.iter().map(|client| adopt_socket(client.fd)).collect::<io::Result<_>>()?;
         let proxied = InheritedProxyState::adopt(&record.relayed)?;
         let predecessor = record.former.map(PredecessorProcess::adopt).transpose()?;
-        Ok(Self(Arc::new(Mutex::new(Some(InheritanceInner {
+        Ok(Self(Arc::new(Mutex::new(Some(InheritedStateInner {
             record,
             listener,
             accepted: Vec::new(),
@@ -82,7 +82,7 @@ impl Inheritance {
     /// Closes the client port, so that it can be opened again. The connections that wait there are kept.
     pub(crate) fn close_listener(&self) {
         let mut inner = self.0.lock();
-        let Some(InheritanceInner { listener, accepted, .. }) = inner.as_mut() else { return };
+        let Some(InheritedStateInner { listener, accepted, .. }) = inner.as_mut() else { return };
         if let Some(listener) = listener.take().filter(|listener| listener.set_nonblocking(true).is_ok()) {
             accepted.extend(listener.incoming().map_while(Result::ok));
         }
@@ -99,7 +99,7 @@ impl Inheritance {
 
     /// Namespaces that the clients are in.
     pub(crate) fn namespaces(&self) -> BTreeSet<Namespace> {
-        let Some(InheritanceInner { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
+        let Some(InheritedStateInner { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
         let websockets = record.clients.iter().flat_map(|client| &client.seats);
         let polling = record.polling.iter().flat_map(|client| &client.seats);
         websockets.chain(polling).map(|seat| seat.ns.clone()).collect()
@@ -117,7 +117,7 @@ impl Inheritance {
     }
 
     pub(super) fn roll_back_with(&self, program: &Program, why: &str) -> io::Error {
-        let Some(InheritanceInner { mut record, listener, sockets, proxied, predecessor: Some(predecessor), .. }) =
+        let Some(InheritedStateInner { mut record, listener, sockets, proxied, predecessor: Some(predecessor), .. }) =
             self.0.lock().take()
         else {
             return io::Error::other("there is no predecessor to roll back to");
@@ -132,24 +132,24 @@ impl Inheritance {
 }
 
 /// Resumes the inherited connections as soon as this node is in its cluster, and admits new clients.
-pub(crate) async fn take_over(
+pub(crate) async fn take_over_clients(
     node: &Node,
-    inheritance: Inheritance,
-    service: Service,
+    inheritance: InheritedState,
+    service: ClientPortService,
     serving: mpsc::Sender<InheritedConnection>,
 ) {
     let ready = async {
-        while node.health.admit().is_err() {
-            sleep(POLL_INTERVAL).await;
+        while node.health.check_admission().is_err() {
+            sleep(READY_POLL_INTERVAL).await;
         }
     };
-    let ready = timeout(START_TIMEOUT, ready).await;
+    let ready = timeout(REJOIN_TIMEOUT, ready).await;
     // The predecessor was in its cluster, so the new settings are the reason.
     if let Some(why) = node.store.status().refused.filter(|_| ready.is_err() && inheritance.can_roll_back()) {
         node.upgrade.join_refusal.send_replace(Some(why));
         return;
     }
-    let Some(InheritanceInner { record, mut sockets, mut proxied, .. }) = inheritance.0.lock().take() else { return };
+    let Some(InheritedStateInner { record, mut sockets, mut proxied, .. }) = inheritance.0.lock().take() else { return };
     let UpgradeRecord { played, online, silent_since, closed, clients, mut polling, failed, .. } = record;
     let total = clients.len() + polling.len() + proxied.websockets() + closed;
     match ready {
@@ -173,7 +173,7 @@ pub(crate) async fn take_over(
         resuming.resume_websockets(sockets.into_iter().zip(clients)).await;
         let kept = resuming.count_resumed().await;
         if kept > 0 {
-            presence::emit_changes(node, &online);
+            presence::emit_presence_changes(node, &online);
         }
         kept
     };
@@ -181,7 +181,7 @@ pub(crate) async fn take_over(
     let (local, lost) = tokio::join!(local, proxied.resume(node, &serving));
     let kept = (local + proxied_count).saturating_sub(lost);
     let silence_ms = silent_since.elapsed().unwrap_or_default().as_millis() as u64;
-    let outcome = Outcome { kept, closed: total - kept, silence_ms, failed };
+    let outcome = UpgradeOutcome { kept, closed: total - kept, silence_ms, failed };
     match &outcome.failed {
         None => tracing::info!(kept, closed = outcome.closed, silence_ms, "upgraded in place"),
         Some(why) => {

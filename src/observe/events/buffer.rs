@@ -14,12 +14,12 @@ use moim_raft::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::{ClusterEvent, EVENT_TYPES, EventKind};
+use super::{ClusterEvent, EVENT_TYPES, ClusterEventKind};
 
 /// Maximum number of concurrent readers. Each holds a connection of the admin port.
-const READERS_MAX: usize = 64;
+const EVENT_READERS_MAX: usize = 64;
 /// Maximum number of buffered events, and of the bytes of their texts.
-const EVENTS_MAX: usize = 50_000;
+const BUFFERED_EVENTS_MAX: usize = 50_000;
 const EVENT_BYTES_MAX: usize = 16 << 20;
 
 /// Buffer of the newest events.
@@ -27,7 +27,7 @@ pub struct EventBuffer {
     /// One permit for each reader.
     pub readers: Arc<Semaphore>,
     rings: Mutex<EventRings>,
-    changes: watch::Sender<u64>,
+    subscribe: watch::Sender<u64>,
 }
 
 /// Selects the events that a reader gets: all, or only node events.
@@ -47,15 +47,15 @@ impl EventScope {
 
 #[derive(Default)]
 struct EventRings {
-    all: Ring,
-    nodes: Ring,
+    all: EventRing,
+    nodes: EventRing,
     /// Position of the last command that was played.
     played: Position,
 }
 
 /// The newest events of a scope.
 #[derive(Default)]
-struct Ring {
+struct EventRing {
     events: VecDeque<Arc<ClusterEvent>>,
     bytes: usize,
     /// Sequence number of the next event, counted from the node's start.
@@ -66,13 +66,13 @@ struct Ring {
 
 impl Default for EventBuffer {
     fn default() -> Self {
-        Self { readers: Arc::new(Semaphore::new(READERS_MAX)), rings: Mutex::default(), changes: watch::channel(0).0 }
+        Self { readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)), rings: Mutex::default(), subscribe: watch::channel(0).0 }
     }
 }
 
 /// A reader's position in the buffer.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Cursor {
+pub struct EventCursor {
     scope: EventScope,
     /// Sequence number of the next event to read.
     next: u64,
@@ -91,7 +91,7 @@ pub struct EventBatch {
 impl EventBuffer {
     /// Records the effects of a command.
     pub fn record(&self, applied: &AppliedCommand) {
-        let made = applied.effects.iter().filter_map(EventKind::from_effect);
+        let made = applied.effects.iter().filter_map(ClusterEventKind::from_effect);
         self.add(applied.position, made.map(|kind| ClusterEvent { position: applied.position, at: applied.at, kind }));
     }
 
@@ -100,15 +100,15 @@ impl EventBuffer {
         let position = self.rings.lock().played;
         // The entry has no time of its own.
         let at = wall_clock();
-        self.add(position, [ClusterEvent { position, at, kind: EventKind::Leader { term, node } }]);
+        self.add(position, [ClusterEvent { position, at, kind: ClusterEventKind::Leader { term, node } }]);
     }
 
     /// Drops all events, because the state has skipped commands.
     pub fn clear(&self) {
         let mut rings = self.rings.lock();
         let EventRings { all, nodes, .. } = &mut *rings;
-        [all, nodes].into_iter().for_each(Ring::clear);
-        self.changes.send_modify(|version| *version += 1);
+        [all, nodes].into_iter().for_each(EventRing::clear);
+        self.subscribe.send_modify(|version| *version += 1);
     }
 
     fn add(&self, position: Position, events: impl IntoIterator<Item = ClusterEvent>) {
@@ -128,7 +128,7 @@ impl EventBuffer {
         all.trim();
         nodes.trim();
         if all.next > before {
-            self.changes.send_modify(|version| *version += 1);
+            self.subscribe.send_modify(|version| *version += 1);
         }
     }
 
@@ -138,20 +138,20 @@ impl EventBuffer {
     }
 
     /// Cursor after everything that was played.
-    pub fn cursor_at_end(&self, scope: EventScope) -> Cursor {
+    pub fn cursor_at_end(&self, scope: EventScope) -> EventCursor {
         let rings = self.rings.lock();
-        Cursor { scope, next: rings.ring(scope).next, after: rings.played }
+        EventCursor { scope, next: rings.ring(scope).next, after: rings.played }
     }
 
     /// Cursor at the oldest buffered event.
-    pub fn cursor_at_start(&self, scope: EventScope) -> Cursor {
+    pub fn cursor_at_start(&self, scope: EventScope) -> EventCursor {
         let rings = self.rings.lock();
         let ring = rings.ring(scope);
-        Cursor { scope, next: ring.first(), after: ring.since.unwrap_or_default() }
+        EventCursor { scope, next: ring.first(), after: ring.since.unwrap_or_default() }
     }
 
     /// Cursor after the command at `position`. The flag is true if later events are not buffered any more.
-    pub fn cursor_after(&self, scope: EventScope, position: Position) -> (Cursor, bool) {
+    pub fn cursor_after(&self, scope: EventScope, position: Position) -> (EventCursor, bool) {
         let rings = self.rings.lock();
         let ring = rings.ring(scope);
         let mut found = ring.events.partition_point(|event| event.position <= position);
@@ -160,13 +160,13 @@ impl EventBuffer {
             found -= 1;
         }
         let missed = ring.since.is_none_or(|since| position < since);
-        (Cursor { scope, next: ring.first() + found as u64, after: position }, missed)
+        (EventCursor { scope, next: ring.first() + found as u64, after: position }, missed)
     }
 
     /// Reads about `count` events from `cursor`, and advances it. The events of one command are never split.
-    pub fn read(&self, cursor: &mut Cursor, count: usize) -> EventBatch {
+    pub fn read(&self, cursor: &mut EventCursor, count: usize) -> EventBatch {
         let rings = self.rings.lock();
-        let Ring { events, .. } = rings.ring(cursor.scope);
+        let EventRing { events, .. } = rings.ring(cursor.scope);
         let first = rings.ring(cursor.scope).first();
         let missed = cursor.next < first;
         let begin = cursor.next.max(first).saturating_sub(first) as usize;
@@ -185,10 +185,10 @@ impl EventBuffer {
     }
 
     /// Number of starts of each node after this time, as far as this node has seen them.
-    pub fn starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
+    pub fn node_starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
         let mut starts = BTreeMap::new();
         for event in self.rings.lock().nodes.events.iter().rev().take_while(|event| event.at >= since) {
-            if let EventKind::Up(node) = event.kind {
+            if let ClusterEventKind::Up(node) = event.kind {
                 *starts.entry(node).or_default() += 1;
             }
         }
@@ -196,13 +196,13 @@ impl EventBuffer {
     }
 
     /// A receiver whose value changes with every event.
-    pub fn changes(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
+        self.subscribe.subscribe()
     }
 }
 
 impl EventRings {
-    fn ring(&self, scope: EventScope) -> &Ring {
+    fn ring(&self, scope: EventScope) -> &EventRing {
         match scope {
             EventScope::All => &self.all,
             EventScope::Nodes => &self.nodes,
@@ -210,7 +210,7 @@ impl EventRings {
     }
 }
 
-impl Ring {
+impl EventRing {
     /// Sequence number of the oldest buffered event.
     fn first(&self) -> u64 {
         self.next - self.events.len() as u64
@@ -223,7 +223,7 @@ impl Ring {
     }
 
     fn trim(&mut self) {
-        while self.events.len() > EVENTS_MAX || self.bytes > EVENT_BYTES_MAX {
+        while self.events.len() > BUFFERED_EVENTS_MAX || self.bytes > EVENT_BYTES_MAX {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.kind.bytes();
             self.since = Some(oldest.position);
@@ -242,12 +242,12 @@ mod tests {
 
     use super::*;
 
-    fn nodes_up(position: u64, nodes: &[NodeId]) -> AppliedCommand {
+    fn nodes_up_command(position: u64, nodes: &[NodeId]) -> AppliedCommand {
         let effects = nodes.iter().map(|node| Effect::Up { node: *node, incarnation: 1 }).collect();
         AppliedCommand { position: Position(position), at: position, reply: Reply::Done, effects }
     }
 
-    fn positions(read: &EventBatch) -> Vec<u64> {
+    fn event_positions(read: &EventBatch) -> Vec<u64> {
         read.events.iter().map(|event| event.position.0).collect()
     }
 
@@ -255,12 +255,12 @@ mod tests {
     fn reader_resumes_after_a_command_and_gets_all_events_of_the_next() {
         let events = EventBuffer::default();
         for (position, nodes) in [(7, &[1][..]), (8, &[2, 3]), (9, &[]), (10, &[4])] {
-            events.record(&nodes_up(position, nodes));
+            events.record(&nodes_up_command(position, nodes));
         }
         let (mut cursor, missed) = events.cursor_after(EventScope::All, Position(7));
         assert!(!missed);
-        assert_eq!(positions(&events.read(&mut cursor, 1)), [8, 8], "a command's events stay together");
-        assert_eq!(positions(&events.read(&mut cursor, 9)), [10]);
+        assert_eq!(event_positions(&events.read(&mut cursor, 1)), [8, 8], "a command's events stay together");
+        assert_eq!(event_positions(&events.read(&mut cursor, 9)), [10]);
         assert_eq!(cursor, events.cursor_at_end(EventScope::All));
         assert!(events.read(&mut cursor, 9).events.is_empty());
         assert!(
@@ -272,25 +272,25 @@ mod tests {
     #[test]
     fn leader_event_has_the_previous_position_and_is_repeated() {
         let events = EventBuffer::default();
-        events.record(&nodes_up(7, &[1]));
+        events.record(&nodes_up_command(7, &[1]));
         let mut live = events.cursor_at_end(EventScope::All);
         events.record_leader(3, Some(1));
-        assert_eq!(positions(&events.read(&mut live, 9)), [7]);
-        events.record(&nodes_up(8, &[1]));
-        assert_eq!(positions(&events.read(&mut live, 9)), [8]);
-        assert_eq!(positions(&events.read(&mut events.cursor_after(EventScope::All, Position(7)).0, 9)), [7, 8]);
+        assert_eq!(event_positions(&events.read(&mut live, 9)), [7]);
+        events.record(&nodes_up_command(8, &[1]));
+        assert_eq!(event_positions(&events.read(&mut live, 9)), [8]);
+        assert_eq!(event_positions(&events.read(&mut events.cursor_after(EventScope::All, Position(7)).0, 9)), [7, 8]);
     }
 
     #[test]
     fn slow_reader_is_notified_of_missed_events() {
         let events = EventBuffer::default();
-        events.record(&nodes_up(1, &[1]));
+        events.record(&nodes_up_command(1, &[1]));
         let mut cursor = events.cursor_at_start(EventScope::All);
-        for position in 2..=EVENTS_MAX as u64 + 2 {
-            events.record(&nodes_up(position, &[1]));
+        for position in 2..=BUFFERED_EVENTS_MAX as u64 + 2 {
+            events.record(&nodes_up_command(position, &[1]));
         }
         let read = events.read(&mut cursor, 1);
-        assert!(read.missed && positions(&read) == [3], "{read:?}");
+        assert!(read.missed && event_positions(&read) == [3], "{read:?}");
         assert!(!events.read(&mut cursor, 1).missed);
         events.clear();
         assert!(events.read(&mut cursor, 1).missed);
@@ -300,11 +300,11 @@ mod tests {
     #[test]
     fn lagging_node_returns_no_event_twice() {
         let events = EventBuffer::default();
-        events.record(&nodes_up(1, &[1]));
+        events.record(&nodes_up_command(1, &[1]));
         let (mut cursor, missed) = events.cursor_after(EventScope::All, Position(3));
         assert!(!missed);
-        (2..=4).for_each(|position| events.record(&nodes_up(position, &[1])));
-        assert_eq!(positions(&events.read(&mut cursor, 9)), [4]);
+        (2..=4).for_each(|position| events.record(&nodes_up_command(position, &[1])));
+        assert_eq!(event_positions(&events.read(&mut cursor, 9)), [4]);
     }
 
     #[test]
@@ -316,13 +316,13 @@ mod tests {
             let effects = vec![Effect::Unseated { holder: epoch, ns, user, why: UnseatReason::Lost }];
             AppliedCommand { position: Position(position), at: position, reply: Reply::Done, effects }
         };
-        events.record(&nodes_up(1, &[7]));
-        (2..=EVENTS_MAX as u64 + 2).for_each(|position| events.record(&lost(position)));
+        events.record(&nodes_up_command(1, &[7]));
+        (2..=BUFFERED_EVENTS_MAX as u64 + 2).for_each(|position| events.record(&lost(position)));
         let [up, lost] = ["up", "lost"].map(str::to_owned);
         let read = |types: &[String]| events.read(&mut events.cursor_at_start(EventScope::for_types(types)), 1);
-        assert_eq!(positions(&read(std::slice::from_ref(&up))), [1]);
-        assert_eq!((events.starts_since(1), events.starts_since(2)), (BTreeMap::from([(7, 1)]), BTreeMap::new()));
-        assert_eq!([positions(&read(&[])), positions(&read(&[up, lost]))], [[3], [3]]);
+        assert_eq!(event_positions(&read(std::slice::from_ref(&up))), [1]);
+        assert_eq!((events.node_starts_since(1), events.node_starts_since(2)), (BTreeMap::from([(7, 1)]), BTreeMap::new()));
+        assert_eq!([event_positions(&read(&[])), event_positions(&read(&[up, lost]))], [[3], [3]]);
         let types = EVENT_TYPES.map(|name| EventScope::for_types(&[name.to_owned()]));
         assert_eq!(types.iter().filter(|scope| **scope == EventScope::Nodes).count(), 5);
     }

@@ -2,26 +2,26 @@
 
 use std::time::UNIX_EPOCH;
 
-use moim_raft::{Status, StoreGauges};
+use moim_raft::{StoreStatus, StoreGauges};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
 use super::MetricFactory;
-use crate::{client::TransportCounts, observe::health, tls::expiry::Expiry};
+use crate::{client::TransportCounts, observe::health, tls::expiry::CertificateExpiry};
 
 /// Transports of clients, in the order of [`TransportCounts`].
-const TRANSPORTS: [&str; 2] = ["websocket", "polling"];
+const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
 /// Ports that may have a certificate.
-const PORTS: [&str; 3] = ["client", "admin", "peer"];
+const PORT_LABELS: [&str; 3] = ["client", "admin", "peer"];
 
 /// Values that are read at each scrape.
 pub struct GaugeValues {
-    pub status: Status,
+    pub status: StoreStatus,
     pub sockets: usize,
     /// True while the node may get clients.
     pub ready: bool,
     pub bus_dropped: u64,
     pub clients: TransportCounts,
-    pub measures: StoreGauges,
+    pub store_gauges: StoreGauges,
     /// Number of times that the node was started.
     pub starts: u64,
     pub certificates: Vec<PortCertificate>,
@@ -30,9 +30,9 @@ pub struct GaugeValues {
 /// The certificate of a port that has one.
 #[derive(Clone, Debug)]
 pub struct PortCertificate {
-    /// One of `PORTS`.
+    /// One of `PORT_LABELS`.
     pub port: &'static str,
-    pub expiry: Expiry,
+    pub expiry: CertificateExpiry,
 }
 
 pub(super) struct Gauges {
@@ -74,8 +74,8 @@ impl Gauges {
         );
         let certificates: IntGaugeVec = factory.register(IntGaugeVec::new(certificates, &["port"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
-        TRANSPORTS.iter().for_each(|transport| _ = opened.with_label_values(&[*transport]));
-        PORTS.iter().for_each(|port| _ = certificates.with_label_values(&[*port]));
+        TRANSPORT_LABELS.iter().for_each(|transport| _ = opened.with_label_values(&[*transport]));
+        PORT_LABELS.iter().for_each(|port| _ = certificates.with_label_values(&[*port]));
         let build = Opts::new("moim_build_info", "1, with the version of this build.");
         let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
@@ -114,10 +114,10 @@ impl Gauges {
     }
 
     pub fn set(&self, now: &GaugeValues) {
-        let GaugeValues { status, sockets, ready, bus_dropped, clients, measures, starts, certificates } = now;
+        let GaugeValues { status, sockets, ready, bus_dropped, clients, store_gauges: measures, starts, certificates } = now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
-        for (nth, transport) in TRANSPORTS.iter().enumerate() {
+        for (nth, transport) in TRANSPORT_LABELS.iter().enumerate() {
             raise(&self.opened.with_label_values(&[*transport]), clients.opened[nth]);
             set(&self.connections.with_label_values(&[*transport]), clients.open[nth]);
         }

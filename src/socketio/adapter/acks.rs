@@ -33,9 +33,9 @@ use crate::{
 /// Timeout after which a poll gets a response even if no ack has arrived.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Largest number of acks in one response.
-const ACKS_MAX: usize = 256;
+const ACKS_PER_RESPONSE_MAX: usize = 256;
 /// Largest number of broadcasts whose acks a node collects for other nodes. A further one is not sent to its sockets.
-const COLLECTORS_MAX: usize = 4096;
+const ACK_COLLECTORS_MAX: usize = 4096;
 /// Time after which a collector that is no longer polled expires. Expired ones are evicted when the table is full.
 const COLLECTOR_TTL: Duration = Duration::from_secs(10);
 
@@ -43,10 +43,10 @@ type BoxAckStream = BoxStream<'static, (Sid, Result<Value, AckError>)>;
 
 /// The broadcasts whose acks this node collects for other nodes.
 #[derive(Default)]
-pub struct AckCollectors(Mutex<CollectorTable>);
+pub struct AckCollectors(Mutex<AckCollectorTable>);
 
 #[derive(Default)]
-struct CollectorTable {
+struct AckCollectorTable {
     last_id: u64,
     by_id: HashMap<u64, AckCollector>,
 }
@@ -60,11 +60,11 @@ struct AckCollector {
 impl AckCollectors {
     fn has_capacity(&self) -> bool {
         let mut table = self.0.lock();
-        if table.by_id.len() >= COLLECTORS_MAX {
+        if table.by_id.len() >= ACK_COLLECTORS_MAX {
             let now = Instant::now();
             table.by_id.retain(|_, collector| collector.expires_at > now);
         }
-        table.by_id.len() < COLLECTORS_MAX
+        table.by_id.len() < ACK_COLLECTORS_MAX
     }
 
     fn insert(&self, acks: BoxAckStream) -> u64 {
@@ -89,7 +89,7 @@ impl AckCollectors {
                 Ok(None) => break false,
                 Ok(Some((sid, result))) => received.push((sid.to_string(), AckOutcome::from(result))),
             }
-            if received.len() == ACKS_MAX {
+            if received.len() == ACKS_PER_RESPONSE_MAX {
                 break true;
             }
             match acks.next().now_or_never() {

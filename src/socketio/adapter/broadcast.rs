@@ -20,7 +20,7 @@ use socketioxide_core::{
 use crate::{
     limits::log_throttle::LogThrottle,
     peer,
-    peer::{PeerEvent, PeerNotice, PeerSendError, Selection},
+    peer::{PeerEvent, PeerNotice, PeerSendError, SocketSelection},
     socketio::{PeerAdapter, TargetNodes},
     workarounds::offsets,
 };
@@ -52,7 +52,7 @@ impl PeerAdapter {
     fn broadcast_command(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Option<Command> {
         let is_transient = opts.has_flag(BroadcastFlags::Volatile) || opts.has_flag(BroadcastFlags::Local);
         let keep = self.event_retention.filter(|_| !is_transient && store.supports(level::STORED_BROADCASTS))?;
-        let Selection { mut rooms, mut except, all, one } = self.remote_selection(opts);
+        let SocketSelection { mut rooms, mut except, all, one } = self.remote_selection(opts);
         rooms.extend(one);
         match all {
             true => except.extend(self.ids.public_sids(opts.sid).iter().map(ToString::to_string)),
@@ -103,8 +103,8 @@ impl PeerAdapter {
     }
 
     fn report_failure(&self, why: &str) -> BroadcastError {
-        static FAILURE_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(10));
-        if FAILURE_LOG.is_due(self.local.path()) {
+        static FAILURE_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(10));
+        if FAILURE_LOG_THROTTLE.is_due(self.local.path()) {
             tracing::warn!(ns = self.ns(), "a handler's broadcast has failed: {why}");
         }
         AdapterError(Box::new(std::io::Error::other(why))).into()

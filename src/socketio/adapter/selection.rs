@@ -7,7 +7,7 @@ use socketioxide_core::{
     adapter::{BroadcastFlags, BroadcastOptions, Room},
 };
 
-use crate::{peer::Selection, socketio::PeerAdapter};
+use crate::{peer::SocketSelection, socketio::PeerAdapter};
 
 /// Nodes on which the sockets of a selection can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +52,9 @@ impl PeerAdapter {
     }
 
     /// The selection for other nodes. It leaves out the id of the sending socket, which is on this node.
-    pub(super) fn remote_selection(&self, opts: &BroadcastOptions) -> Selection {
+    pub(super) fn remote_selection(&self, opts: &BroadcastOptions) -> SocketSelection {
         let texts = |rooms: &[Room]| rooms.iter().map(|room| room.to_string()).collect();
-        Selection {
+        SocketSelection {
             rooms: texts(&opts.rooms),
             except: texts(&opts.except),
             all: opts.has_flag(BroadcastFlags::Broadcast),
@@ -73,7 +73,7 @@ impl PeerAdapter {
     }
 }
 
-impl Selection {
+impl SocketSelection {
     /// The selection for the local adapter of the receiving node. A single socket still has its public sid.
     pub fn into_options(self) -> BroadcastOptions {
         let mut opts = BroadcastOptions::default();

@@ -7,11 +7,11 @@ use tungstenite::protocol::frame::{
     coding::{Data, OpCode},
 };
 
-use super::{FRAME_BYTES_MAX, StopReason};
+use super::{FRAME_BYTES_MAX, ReadStopReason};
 use crate::workarounds::{
-    connect_tracker::is_tracked,
+    connect_tracker::is_connect_or_disconnect,
     event_name,
-    event_name::{HEAD_BYTES, NameRewrite},
+    event_name::{NAME_SCAN_BYTES, NameRewrite},
 };
 
 /// Number of payload bytes that are enough to decide how nearly every message is forwarded.
@@ -30,12 +30,12 @@ pub struct ClientFrame {
 impl ClientFrame {
     /// Parses the header of the frame at the start of `bytes`. Returns the frame and the length of the header. Frames
     /// that a client may not send are an error.
-    pub fn parse(bytes: &[u8]) -> Result<(Self, usize), StopReason> {
+    pub fn parse(bytes: &[u8]) -> Result<(Self, usize), ReadStopReason> {
         let mut cursor = Cursor::new(bytes);
         let (header, remaining) =
-            FrameHeader::parse(&mut cursor).map_err(|_| StopReason::Malformed)?.ok_or(StopReason::Incomplete)?;
+            FrameHeader::parse(&mut cursor).map_err(|_| ReadStopReason::Malformed)?.ok_or(ReadStopReason::Incomplete)?;
         let is_reserved = header.rsv1 || header.rsv2 || header.rsv3;
-        let mask = header.mask.filter(|_| !is_reserved).ok_or(StopReason::Malformed)?;
+        let mask = header.mask.filter(|_| !is_reserved).ok_or(ReadStopReason::Malformed)?;
         Ok((Self { header, mask, remaining, fragment_remaining: remaining }, cursor.position() as usize))
     }
 
@@ -55,8 +55,8 @@ impl ClientFrame {
     /// True if the first bytes of the payload show that a message that begins with this text frame can pass unchanged.
     pub fn can_pass_unchanged(&self, peeked: &[u8]) -> bool {
         let is_whole = self.header.is_final && self.remaining == peeked.len() as u64;
-        !is_tracked(peeked)
-            && match event_name::plan_rewrite(peeked) {
+        !is_connect_or_disconnect(peeked)
+            && match event_name::plan_name_rewrite(peeked) {
                 NameRewrite::Unchanged => true,
                 NameRewrite::Incomplete => is_whole,
                 NameRewrite::Replace { .. } => false,
@@ -66,7 +66,7 @@ impl ClientFrame {
     /// Unmasks payload and appends it to a message's `head`, until that is long enough. Returns the number of bytes
     /// taken.
     pub fn unmask_into(&mut self, payload: &[u8], head: &mut Vec<u8>) -> usize {
-        let wanted = (HEAD_BYTES - head.len()).min(payload.len());
+        let wanted = (NAME_SCAN_BYTES - head.len()).min(payload.len());
         let length = usize::try_from(self.remaining).map_or(wanted, |remaining| remaining.min(wanted));
         head.extend(payload[..length].iter().zip(self.mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
         self.mask.rotate_left(length % 4);

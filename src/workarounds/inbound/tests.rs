@@ -7,15 +7,15 @@ use tungstenite::{
 
 use super::*;
 
-const FIN: u8 = 0x80;
-const TEXT: u8 = 1;
-const BINARY: u8 = 2;
+const FIN_BIT: u8 = 0x80;
+const TEXT_OPCODE: u8 = 1;
+const BINARY_OPCODE: u8 = 2;
 const PACKET_BYTES_MAX: u64 = 1 << 20;
 
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+fn client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x11, 0xee, 0x80, 0x07];
     let header = FrameHeader {
-        is_final: first & FIN != 0,
+        is_final: first & FIN_BIT != 0,
         opcode: (first & 0x0f).into(),
         mask: Some(mask),
         ..Default::default()
@@ -27,7 +27,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 fn text_frame(payload: &str) -> Vec<u8> {
-    frame(FIN | TEXT, payload.as_bytes())
+    client_frame(FIN_BIT | TEXT_OPCODE, payload.as_bytes())
 }
 
 /// Reads `bytes` in steps of `step`. Returns the bytes that are forwarded, and the heads that are reported.
@@ -40,9 +40,9 @@ fn read_in_steps(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
             |_| false,
             |head| reported.push(String::from_utf8(head.to_vec()).unwrap()),
         ) {
-            Forwarding::Unchanged => out.extend(piece),
-            Forwarding::Replace(instead) => out.extend(instead),
-            Forwarding::TooLong(bytes) => panic!("{bytes} bytes"),
+            ForwardedBytes::Unchanged => out.extend(piece),
+            ForwardedBytes::Replace(instead) => out.extend(instead),
+            ForwardedBytes::TooLong(bytes) => panic!("{bytes} bytes"),
         }
     }
     assert!(inbound.held.capacity() == 0 && inbound.frame.is_none(), "nothing is kept");
@@ -83,19 +83,19 @@ fn connect_and_disconnect_are_reported_for_any_fragmentation() {
         text_frame("3"),
         text_frame("40"),
         text_frame(&format!("42[\"message\",\"{}\"]", "40/not,".repeat(20_000))),
-        frame(FIN | BINARY, b"40/binary,"),
+        client_frame(FIN_BIT | BINARY_OPCODE, b"40/binary,"),
         text_frame(""),
         text_frame(&auth),
-        frame(FIN | 9, b"40/ping,"),
+        client_frame(FIN_BIT | 9, b"40/ping,"),
         // A fragmented text message, with a pong between the fragments.
-        frame(TEXT, b"4"),
-        frame(FIN | 10, b"40"),
-        frame(0, b""),
-        frame(0, b"1/ch"),
-        frame(FIN, b"at,"),
+        client_frame(TEXT_OPCODE, b"4"),
+        client_frame(FIN_BIT | 10, b"40"),
+        client_frame(0, b""),
+        client_frame(0, b"1/ch"),
+        client_frame(FIN_BIT, b"at,"),
         // A fragmented binary message.
-        frame(BINARY, b"4"),
-        frame(FIN, b"0/no,"),
+        client_frame(BINARY_OPCODE, b"4"),
+        client_frame(FIN_BIT, b"0/no,"),
         text_frame("41"),
     ]
     .concat();
@@ -131,10 +131,10 @@ fn event_names_are_rewritten_for_any_fragmentation() {
     let fragmented: Vec<u8> = sent
         .iter()
         .flat_map(|packet| {
-            let pieces = packet.as_bytes().chunks(11).map(|piece| frame(0, piece));
+            let pieces = packet.as_bytes().chunks(11).map(|piece| client_frame(0, piece));
             let mut frames: Vec<_> = pieces.collect();
-            frames[0][0] |= TEXT;
-            frames.last_mut().unwrap()[0] |= FIN;
+            frames[0][0] |= TEXT_OPCODE;
+            frames.last_mut().unwrap()[0] |= FIN_BIT;
             frames.concat()
         })
         .collect();
@@ -150,10 +150,10 @@ fn an_ordinary_message_is_not_copied() {
     let bytes = [
         text_frame(r#"421["message",{"room":"a","text":"\u00e9"}]"#),
         text_frame("3"),
-        frame(FIN | BINARY, &[7; 10_000]),
+        client_frame(FIN_BIT | BINARY_OPCODE, &[7; 10_000]),
     ]
     .concat();
-    assert_eq!(InboundFrames::default().read(&bytes, PACKET_BYTES_MAX, |_| false, |_| {}), Forwarding::Unchanged);
+    assert_eq!(InboundFrames::default().read(&bytes, PACKET_BYTES_MAX, |_| false, |_| {}), ForwardedBytes::Unchanged);
 }
 
 #[test]
@@ -161,16 +161,16 @@ fn a_packet_with_its_attachments_is_bounded() {
     let head = r#"452-["file",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
     let after = 1000 - head.len();
     let tries = |frames: &[Vec<u8>]| InboundFrames::default().read(&frames.concat(), 1000, |_| false, |_| {});
-    let half = frame(FIN | BINARY, &vec![0; after / 2]);
-    assert_eq!(tries(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]), Forwarding::Unchanged);
+    let half = client_frame(FIN_BIT | BINARY_OPCODE, &vec![0; after / 2]);
+    assert_eq!(tries(&[text_frame(head), half.clone(), half.clone(), text_frame(head)]), ForwardedBytes::Unchanged);
     assert_eq!(
         tries(&[text_frame(head), half.clone(), half.clone(), half.clone()]),
-        Forwarding::TooLong((head.len() + after / 2 * 3) as u64)
+        ForwardedBytes::TooLong((head.len() + after / 2 * 3) as u64)
     );
-    assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), Forwarding::Unchanged);
-    assert_eq!(tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]), Forwarding::TooLong(1001), "before it has come");
-    assert_eq!(tries(&[frame(TEXT, &[b'2'; 600]), frame(FIN, &[b'2'; 600])]), Forwarding::TooLong(1200));
-    assert_eq!(tries(&[frame(TEXT, b"4"), frame(FIN, &[b'2'; 1000])]), Forwarding::TooLong(1001));
+    assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), ForwardedBytes::Unchanged);
+    assert_eq!(tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]), ForwardedBytes::TooLong(1001), "before it has come");
+    assert_eq!(tries(&[client_frame(TEXT_OPCODE, &[b'2'; 600]), client_frame(FIN_BIT, &[b'2'; 600])]), ForwardedBytes::TooLong(1200));
+    assert_eq!(tries(&[client_frame(TEXT_OPCODE, b"4"), client_frame(FIN_BIT, &[b'2'; 1000])]), ForwardedBytes::TooLong(1001));
 }
 
 #[test]
@@ -179,26 +179,26 @@ fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
     let mut seed = 7_u32;
     for _ in 0..100_000 {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        if let Forwarding::TooLong(_) = inbound.read(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {}) {
+        if let ForwardedBytes::TooLong(_) = inbound.read(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {}) {
             inbound = InboundFrames::default();
         }
         assert!(inbound.held.len() <= HELD_BYTES_MAX);
     }
     // A client sends empty frames without end.
     let mut inbound = InboundFrames::default();
-    inbound.read(&frame(TEXT, b""), PACKET_BYTES_MAX, |_| false, |_| {});
+    inbound.read(&client_frame(TEXT_OPCODE, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     for _ in 0..10_000 {
-        inbound.read(&frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
+        inbound.read(&client_frame(0, b""), PACKET_BYTES_MAX, |_| false, |_| {});
     }
     assert!(inbound.is_malformed && inbound.held.is_empty());
     // No correct client sends these frames.
     for bytes in [
-        &[FIN | TEXT, 2, b'4', b'0'][..],
-        &[FIN | 0x40 | TEXT, 0x82, 0, 0, 0, 0, b'4', b'0'],
-        &[FIN | 3, 0x80, 0, 0, 0, 0],
+        &[FIN_BIT | TEXT_OPCODE, 2, b'4', b'0'][..],
+        &[FIN_BIT | 0x40 | TEXT_OPCODE, 0x82, 0, 0, 0, 0, b'4', b'0'],
+        &[FIN_BIT | 3, 0x80, 0, 0, 0, 0],
     ] {
         let mut inbound = InboundFrames::default();
-        assert_eq!(inbound.read(bytes, PACKET_BYTES_MAX, |_| false, |_| panic!("reported")), Forwarding::Unchanged);
+        assert_eq!(inbound.read(bytes, PACKET_BYTES_MAX, |_| false, |_| panic!("reported")), ForwardedBytes::Unchanged);
         assert!(inbound.is_malformed);
     }
 }

@@ -18,7 +18,7 @@ fn received_packets(bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let editor = with_substitutions(&[(ORIGINAL_REPLY, NEW_REPLY), (ORIGINAL_NS_REPLY, NEW_NS_REPLY)]);
     let seen = bodies.iter().flat_map(|body| {
         let body = editor.edit_body(body, || {}).unwrap_or_else(|| body.clone());
-        body::packets(&body).map(<[u8]>::to_vec).collect::<Vec<_>>()
+        polling_body::packets(&body).map(<[u8]>::to_vec).collect::<Vec<_>>()
     });
     seen.collect()
 }
@@ -78,7 +78,7 @@ fn a_close_packet_is_left_out() {
 #[test]
 fn only_sid_and_max_payload_of_an_open_packet_change() {
     let body = br#"0{"sid":"AAAAAAAAAAAAAAHs","upgrades":["websocket"],"pingInterval":25000,"pingTimeout":20000,"maxPayload":9}"#;
-    let (sid, rewritten) = rewrite_open(body, 131_072, |sid| format!("tag-{sid}")).unwrap();
+    let (sid, rewritten) = rewrite_open_packet(body, 131_072, |sid| format!("tag-{sid}")).unwrap();
     assert_eq!(sid.as_str(), "AAAAAAAAAAAAAAHs");
     let seen: Value = serde_json::from_slice(rewritten.strip_prefix(b"0").unwrap()).unwrap();
     let wanted = serde_json::json!({
@@ -91,7 +91,7 @@ fn only_sid_and_max_payload_of_an_open_packet_change() {
 #[test]
 fn only_a_valid_open_packet_is_rewritten() {
     for body in [&b""[..], b"0", b"1{}", b"0[]", b"0{\"sid\":7}", b"0{\"sid\":\"short\"}", ORIGINAL_REPLY] {
-        assert_eq!(rewrite_open(body, 1, |sid| sid.to_string()), None);
+        assert_eq!(rewrite_open_packet(body, 1, |sid| sid.to_string()), None);
     }
 }
 

@@ -8,19 +8,19 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-type Ws = WebSocketStream<TcpStream>;
+type WebSocket = WebSocketStream<TcpStream>;
 
 /// Connects a client, and returns it with the `auth` that resumes its session.
-async fn connect_client(nodes: &TestCluster, node: usize, auth: &Value) -> (Ws, Value) {
-    let mut ws = websocket(nodes.addresses(node).client).await;
-    send(&mut ws, &format!("40{auth}")).await;
+async fn connect_client(nodes: &TestCluster, node: usize, auth: &Value) -> (WebSocket, Value) {
+    let mut ws = open_websocket(nodes.addresses(node).client).await;
+    send_packet(&mut ws, &format!("40{auth}")).await;
     let reply: Value = serde_json::from_str(&wait_for_packet(&mut ws, "40").await[2..]).expect("JSON");
     wait_for_packet(&mut ws, r#"42["ready""#).await;
     (ws, json!({ "pid": reply["pid"] }))
 }
 
-async fn emit_with_ack(ws: &mut Ws, event: Value) -> Value {
-    send(ws, &format!("421{event}")).await;
+async fn emit_with_ack(ws: &mut WebSocket, event: Value) -> Value {
+    send_packet(ws, &format!("421{event}")).await;
     serde_json::from_str::<Value>(&wait_for_packet(ws, "431").await[3..]).expect("JSON")[0].take()
 }
 
@@ -88,7 +88,7 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     let mut both = async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
     let (mut ws, _) = connect_client(&nodes, 0, &json!({})).await;
     for packet in [r#"42["hello"]"#, "41"] {
-        send(&mut ws, packet).await;
+        send_packet(&mut ws, packet).await;
         timeout(WAIT_TIMEOUT, both()).await.expect("called");
     }
     nodes.cluster(0).server_side_emit::<()>("hello", &()).await.expect("sent");
@@ -97,11 +97,11 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
-    fn join<A: Adapter>(socket: &extract::SocketRef<A>, room: String) {
+    fn join_socket_to_room<A: Adapter>(socket: &extract::SocketRef<A>, room: String) {
         socket.join(room);
     }
     let connected = async |socket: SocketRef| {
-        socket.on("sit", async |socket: SocketRef, Data(room)| join(&socket, room));
+        socket.on("sit", async |socket: SocketRef, Data(room)| join_socket_to_room(&socket, room));
         socket.on("sits", async |socket: SocketRef, ack: AckSender| {
             _ = ack.send(&socket.rooms().contains(&"oak".into()))
         });
@@ -109,7 +109,7 @@ async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
     };
     let mut nodes = TestCluster::start(3, |server| server.on("/", connected)).await.expect("started");
     let (mut ws, auth) = connect_client(&nodes, 0, &json!({})).await;
-    send(&mut ws, r#"42["sit","oak"]"#).await;
+    send_packet(&mut ws, r#"42["sit","oak"]"#).await;
     assert_eq!(emit_with_ack(&mut ws, json!(["sits"])).await, true);
     drop(ws);
     nodes.stop_node(0).await.expect("no failure");

@@ -21,7 +21,7 @@ struct AppCluster {
 }
 
 /// The handlers of one node. The first `on_session_end` call for the user "slow" never returns.
-fn handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, slow: Arc<Mutex<bool>>) -> Handlers {
+fn game_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, slow: Arc<Mutex<bool>>) -> Handlers {
     Handlers::default()
         .on_connect("/game", async |socket: SocketRef| {
             socket.on("sit", async |socket: SocketRef, game: Namespace, Data::<String>(table), ack: AckSender| {
@@ -50,14 +50,14 @@ impl AppCluster {
         let config = |n: usize| Config {
             join: join.clone(),
             expect: Some(3),
-            ..in_process::config(
+            ..in_process::single_node_config(
                 &format!("node{n}"),
                 data.path().join(n.to_string()),
                 [addresses[n], addresses[n + 3], addresses[n + 6]],
             )
         };
         let ((ended, session_ends), slow) = (mpsc::unbounded_channel(), Arc::default());
-        let handlers = (0..3).map(|n| handlers(n, ended.clone(), Arc::clone(&slow))).collect();
+        let handlers = (0..3).map(|n| game_handlers(n, ended.clone(), Arc::clone(&slow))).collect();
         Self {
             configs: (0..3).map(config).collect(),
             handlers,
@@ -84,21 +84,21 @@ impl AppCluster {
         assert_eq!(ended.expect("no error"), ExitReason::Shutdown);
     }
 
-    fn cluster(&self, n: usize) -> Cluster {
+    fn cluster_handle(&self, n: usize) -> Cluster {
         self.handlers[n].cluster()
     }
 
     fn game_namespace(&self, n: usize) -> Namespace {
-        self.cluster(n).namespace("/game")
+        self.cluster_handle(n).namespace("/game")
     }
 
     /// A client on a node, and its id.
-    async fn client(&self, n: usize, user: &str) -> (WebSocketStream<TcpStream>, String) {
+    async fn connect_client(&self, n: usize, user: &str) -> (WebSocketStream<TcpStream>, String) {
         let address = self.configs[n].client;
         let tcp = TcpStream::connect(address).await.expect("accepted");
         let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
         let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
-        send(&mut ws, &format!("40/game,{}", json!({ "user": user }))).await;
+        send_packet(&mut ws, &format!("40/game,{}", json!({ "user": user }))).await;
         let reply: Value =
             serde_json::from_str(&wait_for_packet(&mut ws, "40/game,").await["40/game,".len()..]).expect("JSON");
         wait_for_packet(&mut ws, "42/game,[\"ready\"").await;
@@ -111,7 +111,7 @@ impl AppCluster {
 }
 
 /// Returns the texts of all messages up to and including `last`.
-async fn texts_until(ws: &mut WebSocketStream<TcpStream>, last: &str) -> Vec<String> {
+async fn message_texts_until(ws: &mut WebSocketStream<TcpStream>, last: &str) -> Vec<String> {
     let mut texts = Vec::new();
     while texts.last().is_none_or(|text| text != last) {
         let event = wait_for_packet(ws, "42/game,[\"message\"").await;
@@ -139,9 +139,9 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     assert!(early.as_ref().is_ok_and(|count| *count == 1) || early.is_err_and(|why| why.retry));
     assert_eq!(app.game_namespace(0).join("ada", "lobby").await, Ok(1), "it is idempotent");
 
-    let (mut ada, _) = app.client(0, "ada").await;
-    let (mut tab, _) = app.client(1, "ada").await;
-    let (mut bob, bob_id) = app.client(2, "bob").await;
+    let (mut ada, _) = app.connect_client(0, "ada").await;
+    let (mut tab, _) = app.connect_client(1, "ada").await;
+    let (mut bob, bob_id) = app.connect_client(2, "bob").await;
     assert_eq!(app.game_namespace(1).join("bob", "lobby").await, Ok(2));
     assert_eq!(member_names(&app.game_namespace(1), "lobby"), ["ada", "bob"]);
     app.game_namespace(2).publish("lobby", "hello").await.expect("sent");
@@ -151,7 +151,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     assert_eq!(app.game_namespace(1).publish_as("bob", "lobby", &goal).await.expect("sent"), first);
     app.game_namespace(1).publish("lobby", "over").await.expect("sent");
     for client in [&mut ada, &mut tab, &mut bob] {
-        assert_eq!(texts_until(client, "over").await, ["hello", "goal", "over"]);
+        assert_eq!(message_texts_until(client, "over").await, ["hello", "goal", "over"]);
     }
     let history = app.game_namespace(1).history("lobby", None, 2);
     assert_eq!(
@@ -161,7 +161,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     assert_eq!((&history[1]["text"], &history[1]["user"]), (&json!("over"), &Value::Null));
 
     // A handler can make the same calls.
-    send(&mut bob, r#"42/game,1["sit","table"]"#).await;
+    send_packet(&mut bob, r#"42/game,1["sit","table"]"#).await;
     assert_eq!(wait_for_packet(&mut bob, "43/game,1").await, r#"43/game,1[[1,[{"online":true,"user":"bob"}]]]"#);
     assert_eq!(app.game_namespace(2).rooms("bob"), ["lobby", "table"]);
     assert_eq!(app.game_namespace(2).leave("bob", "table").await, Ok(()));
@@ -177,7 +177,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     let code = |result: Result<u64, moim::handlers::CallError>| result.map_err(|why| (why.code, why.retry));
     assert_eq!(code(app.game_namespace(0).join("ada", "").await), Err(("room_name", false)));
     assert_eq!(code(app.game_namespace(0).join("", "lobby").await), Err(("bad_request", false)));
-    assert_eq!(code(app.cluster(0).namespace("/gmae").join("ada", "lobby").await), Err(("not_found", false)));
+    assert_eq!(code(app.cluster_handle(0).namespace("/gmae").join("ada", "lobby").await), Err(("not_found", false)));
     let reused = app.game_namespace(0).publish_as("bob", "lobby", &json!({ "text": "other", "mid": "1" })).await;
     assert_eq!(reused.expect_err("it was used").code, "mid_reused");
     assert_eq!(
@@ -190,26 +190,26 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     );
 
     // Each of the other nodes sends its own response.
-    let added = app.cluster(0).server_side_emit::<usize>("add", &10).await.expect("sent");
+    let added = app.cluster_handle(0).server_side_emit::<usize>("add", &10).await.expect("sent");
     assert_eq!(added.answers, [("node1".to_owned(), 11), ("node2".to_owned(), 12)]);
     assert!(added.missing.is_empty());
-    let wrong = app.cluster(0).server_side_emit::<usize>("add", "ten").await.expect("sent");
+    let wrong = app.cluster_handle(0).server_side_emit::<usize>("add", "ten").await.expect("sent");
     assert_eq!((wrong.answers, wrong.missing), (vec![], vec!["node1".to_owned(), "node2".to_owned()]));
-    let unknown = app.cluster(0).server_side_emit::<usize>("subtract", &1).await.expect("sent");
+    let unknown = app.cluster_handle(0).server_side_emit::<usize>("subtract", &1).await.expect("sent");
     assert!(unknown.answers.is_empty() && unknown.missing.is_empty(), "nobody has a handler for it");
 
     // A session's end is handled once, even if the node that has begun to handle it stops.
-    let (mut slow, slow_id) = app.client(1, "slow").await;
-    send(&mut slow, r#"42/game,1["sit","lobby"]"#).await;
+    let (mut slow, slow_id) = app.connect_client(1, "slow").await;
+    send_packet(&mut slow, r#"42/game,1["sit","lobby"]"#).await;
     wait_for_packet(&mut slow, "43/game,1").await;
-    send(&mut slow, "41/game,").await;
+    send_packet(&mut slow, "41/game,").await;
     let (down, end) = app.next_session_end().await;
     assert_eq!((end.id.as_str(), end.user.as_str(), end.reason), (&*slow_id, "slow", EndReason::Closed));
     assert_eq!((end.namespace.as_str(), &end.rooms), ("/game", &vec!["lobby".to_owned()]));
     app.request_stop(down);
     let up = (down + 1) % 3;
-    let (mut eve, eve_id) = app.client(up, "eve").await;
-    send(&mut eve, "41/game,").await;
+    let (mut eve, eve_id) = app.connect_client(up, "eve").await;
+    send_packet(&mut eve, "41/game,").await;
     app.wait_stopped(down).await;
     let (one, two) = (app.next_session_end().await, app.next_session_end().await);
     let mut handled = [&one, &two].map(|(_, end)| end.id.to_string());

@@ -20,7 +20,7 @@ type SocketRegistry = Arc<Mutex<HashMap<Sid, SocketRef>>>;
 
 /// Application state in which a handler stores the server's handle.
 #[derive(Clone, Debug)]
-struct App {
+struct AppState {
     io: SocketIo,
 }
 
@@ -49,7 +49,7 @@ async fn on_named_connect(socket: SocketRef) {
     socket.on("tell", async |io: SocketIo, socket: SocketRef, Data::<String>(text)| {
         let main: Vec<SocketRef> = io.to("hall").sockets();
         assert!(main.is_empty() && io.get_socket(socket.id).is_none(), "these are of another namespace");
-        let app = App { io };
+        let app = AppState { io };
         assert!(is_connected(&socket) && namespace_count(&app.io) > 0);
         named_namespace(&app.io).within("table").emit("told", &(session_id(&socket), text)).await.expect("sent");
     });
@@ -78,20 +78,20 @@ async fn handlers_of_the_first_release_compile_and_run() {
         })
         .on("/generic", on_generic_connect);
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     // The events of a generic function are not found before it has registered them.
-    send(&mut ws, "40/generic,").await;
+    send_packet(&mut ws, "40/generic,").await;
     wait_for_packet(&mut ws, r#"42/generic,["ready""#).await;
     for ns in ["/named", "/untyped"] {
-        send(&mut ws, &format!("40{ns},")).await;
+        send_packet(&mut ws, &format!("40{ns},")).await;
     }
-    send(&mut ws, r#"42/untyped,1["ask"]"#).await;
+    send_packet(&mut ws, r#"42/untyped,1["ask"]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "43/untyped,").await, r#"43/untyped,1[{"ok":true}]"#);
-    send(&mut ws, r#"42/generic,2["add",3,4]"#).await;
+    send_packet(&mut ws, r#"42/generic,2["add",3,4]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "43/generic,").await, "43/generic,2[7]");
-    send(&mut ws, r#"42/named,["tell","hello"]"#).await;
+    send_packet(&mut ws, r#"42/named,["tell","hello"]"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/named,["told""#).await.ends_with(r#","hello"]"#));
-    send(&mut ws, "40/kept,").await;
+    send_packet(&mut ws, "40/kept,").await;
     wait_for_packet(&mut ws, r#"42/kept,["ready""#).await;
     for (id, socket) in &*kept.lock().expect("no panic") {
         socket.emit("you", &json!({ "id": id })).expect("connected");

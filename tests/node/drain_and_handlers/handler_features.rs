@@ -15,14 +15,14 @@ use super::{handler_guarantees::list_sessions, *};
 
 /// Connects to a namespace, and returns the CONNECT reply.
 async fn connect_namespace(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
-    send(ws, &format!("40{ns},{auth}")).await;
+    send_packet(ws, &format!("40{ns},{auth}")).await;
     let reply = wait_for_packet(ws, &format!("40{ns},")).await;
     serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
 }
 
 /// Sends an event with the ack id 7, and returns the ack.
 async fn emit_with_ack(ws: &mut WebSocketStream<TcpStream>, ns: &str, event: Value) -> Value {
-    send(ws, &format!("42{ns},7{event}")).await;
+    send_packet(ws, &format!("42{ns},7{event}")).await;
     let ack = wait_for_packet(ws, &format!("43{ns},7")).await;
     serde_json::from_str::<Value>(&ack[4 + ns.len()..]).expect("JSON")[0].clone()
 }
@@ -30,11 +30,11 @@ async fn emit_with_ack(ws: &mut WebSocketStream<TcpStream>, ns: &str, event: Val
 #[tokio::test(flavor = "multi_thread")]
 async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() {
     #[derive(serde::Deserialize)]
-    struct Auth {
+    struct TeamAuth {
         team: String,
     }
     #[derive(Clone)]
-    struct Team(String);
+    struct TeamName(String);
     type EventCount = Arc<AtomicU32>;
 
     let gate = Arc::new(Semaphore::new(0));
@@ -42,13 +42,13 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     let handlers = Handlers::default()
         .state(EventCount::default())
         .state(gate.clone())
-        .on("/game", async move |socket: SocketRef, Data(auth): Data<Auth>, State(gate): State<Arc<Semaphore>>| {
+        .on("/game", async move |socket: SocketRef, Data(auth): Data<TeamAuth>, State(gate): State<Arc<Semaphore>>| {
             socket.on_disconnect(async move |State(count): State<EventCount>| _ = ended.send(count.load(Relaxed)));
             gate.acquire().await.expect("never closed").forget();
-            socket.extensions.insert(Team(auth.team));
+            socket.extensions.insert(TeamName(auth.team));
         })
         .event("/game", "team", async |socket: SocketRef, State(count): State<EventCount>, ack: AckSender| {
-            let Team(team) = socket.extensions.get().expect("the connect handler has returned");
+            let TeamName(team) = socket.extensions.get().expect("the connect handler has returned");
             ack.send(&json!({ "team": team, "count": count.fetch_add(1, Relaxed) })).expect("connected");
         })
         .middleware("/game", async |socket: SocketRef, event: Event| match event.name.as_str() {
@@ -63,9 +63,9 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
             _ => Ok(()),
         });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/game", r#"{"user":"ada","team":"red"}"#).await;
-    send(&mut ws, r#"42/game,1["team",1]"#).await;
+    send_packet(&mut ws, r#"42/game,1["team",1]"#).await;
     gate.add_permits(1);
     assert_eq!(wait_for_packet(&mut ws, "43/game,1").await, r#"43/game,1[{"count":0,"team":"red"}]"#);
     let refused = |message| json!({ "ok": false, "error": { "code": "refused", "message": message, "retry": false } });
@@ -76,9 +76,9 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
         "the chat's events too"
     );
     assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 2])).await["count"], 1);
-    send(&mut ws, r#"42/game,["join","lobby"]"#).await;
+    send_packet(&mut ws, r#"42/game,["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
-    send(&mut ws, "41/game,").await;
+    send_packet(&mut ws, "41/game,").await;
     assert_eq!(timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called"), Some(2));
     // A client whose `auth` the handler cannot parse gets an error event.
     connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
@@ -94,7 +94,7 @@ async fn a_fallback_handler_gets_the_name_and_the_arguments_of_an_event() {
         });
     });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/any", "").await;
     assert_eq!(emit_with_ack(&mut ws, "/any", json!(["move", 1, "north"])).await, json!(["move", [1, "north"]]));
     assert_eq!(emit_with_ack(&mut ws, "/any", json!(["bare"])).await, json!(["bare", null]));
@@ -106,7 +106,7 @@ async fn missing_handler_state_fails_the_start() {
     let data = tempfile::tempdir().expect("a folder");
     let addresses = ports::reserve_addresses(3).try_into().expect("three");
     let run = |handlers| {
-        RunningNode::with_handlers(in_process::config("node1", data.path().join("data"), addresses), handlers)
+        RunningNode::with_handlers(in_process::single_node_config("node1", data.path().join("data"), addresses), handlers)
     };
     let error = run(handlers.clone()).exit_result(WAIT_TIMEOUT).await.expect_err("refused").to_string();
     assert!(error.contains("/game") && error.contains("State<u64>"), "{error}");
@@ -118,9 +118,9 @@ async fn missing_handler_state_fails_the_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_may_be_without_the_chat() {
     // The slash may be left out.
-    const NS: &str = "t/{tenant}/game";
+    const TENANT_NAMESPACE: &str = "t/{tenant}/game";
     let handlers =
-        Handlers::default().without_chat(NS).event(NS, "where", async |socket: SocketRef, ack: AckSender| {
+        Handlers::default().without_chat(TENANT_NAMESPACE).event(TENANT_NAMESPACE, "where", async |socket: SocketRef, ack: AckSender| {
             let rights = ["team-1", "news", "other"].map(|room| (socket.may_read(room), socket.may_write(room)));
             ack.send(&json!({ "ns": socket.ns(), "recovered": socket.recovered(), "rights": rights }))
                 .expect("connected");
@@ -133,9 +133,9 @@ async fn a_namespace_may_be_without_the_chat() {
     })
     .await;
     let ns = "/t/a/game";
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     let reply = connect_namespace(&mut ws, ns, r#"{"user":"ada"}"#).await;
-    send(&mut ws, &format!(r#"42{ns},7["where"]"#)).await;
+    send_packet(&mut ws, &format!(r#"42{ns},7["where"]"#)).await;
     let rights = json!([[true, true], [true, false], [false, false]]);
     let first = json!([{ "ns": ns, "recovered": false, "rights": rights }]);
     // The ack is the first packet: there is no `ready`.
@@ -144,12 +144,12 @@ async fn a_namespace_may_be_without_the_chat() {
         assert_eq!(emit_with_ack(&mut ws, ns, event).await["error"]["code"], "unknown_event");
     }
     drop(ws);
-    let mut ws = node.websocket().await;
+    let mut ws = node.open_websocket().await;
     let again = connect_namespace(&mut ws, ns, &json!({ "user": "ada", "pid": reply["pid"] }).to_string()).await;
     assert_eq!(again, reply);
     assert_eq!(emit_with_ack(&mut ws, ns, json!(["where"])).await["recovered"], true);
     // The chat still works in other namespaces.
-    connect(&mut ws, "").await;
+    connect_until_ready(&mut ws, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,12 +177,12 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
         },
     );
     let node = AppNode::start(handlers).await;
-    let (mut one, mut two) = (node.websocket().await, node.websocket().await);
+    let (mut one, mut two) = (node.open_websocket().await, node.open_websocket().await);
     let id = |reply: Value| reply["sid"].as_str().expect("text").to_owned();
     let (first, second) =
         (id(connect_namespace(&mut one, "/game", "").await), id(connect_namespace(&mut two, "/game", "").await));
     wait_for_packet(&mut one, r#"42/game,["ready""#).await;
-    send(&mut two, r#"42/game,7["ids"]"#).await;
+    send_packet(&mut two, r#"42/game,7["ids"]"#).await;
     let ack = wait_for_packet(&mut two, "43/game,7").await;
     let (found, main): (Value, usize) = serde_json::from_str(&ack["43/game,7".len()..]).expect("JSON");
     let sorted = |name: &str| {
@@ -213,32 +213,32 @@ mod generic {
 
     use super::*;
 
-    pub async fn connected<A: Adapter>(socket: SocketRef<A>) {
-        socket.on("echo", echo::<A>);
+    pub async fn on_socket_connect<A: Adapter>(socket: SocketRef<A>) {
+        socket.on("echo", on_echo::<A>);
         socket.on_disconnect(async |_: SocketRef<A>, _: DisconnectReason| {});
     }
 
-    async fn echo<A: Adapter>(socket: SocketRef<A>, Data(data): Data<Value>) {
+    async fn on_echo<A: Adapter>(socket: SocketRef<A>, Data(data): Data<Value>) {
         socket.emit("echo", &data).expect("connected");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handlers_for_any_adapter_run_and_leave_no_session_behind() {
-    let node = AppNode::start(Handlers::default().on("/game", generic::connected)).await;
-    let mut ws = node.client().await;
+    let node = AppNode::start(Handlers::default().on("/game", generic::on_socket_connect)).await;
+    let mut ws = node.connect_client().await;
     connect_namespace(&mut ws, "/game", "").await;
     wait_for_packet(&mut ws, r#"42/game,["ready""#).await;
-    send(&mut ws, r#"42/game,["echo","a"]"#).await;
+    send_packet(&mut ws, r#"42/game,["echo","a"]"#).await;
     assert_eq!(wait_for_packet(&mut ws, r#"42/game,["echo""#).await, r#"42/game,["echo","a"]"#);
     assert_eq!(list_sessions(&node, "/game").await.len(), 1);
-    send(&mut ws, "41/game,").await;
+    send_packet(&mut ws, "41/game,").await;
     let ended = async {
         while !list_sessions(&node, "/game").await.is_empty() {
             sleep(Duration::from_millis(20)).await;
         }
     };
     timeout(WAIT_TIMEOUT, ended).await.expect("its session ends");
-    send(&mut ws, r#"421["rooms"]"#).await;
+    send_packet(&mut ws, r#"421["rooms"]"#).await;
     assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#), "the chat still works");
 }

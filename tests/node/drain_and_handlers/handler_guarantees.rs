@@ -28,7 +28,7 @@ pub async fn list_sessions(node: &AppNode, ns: &str) -> Vec<Value> {
 
 /// Connects to a namespace, waits for `ready`, and returns the CONNECT reply.
 async fn connect_namespace(ws: &mut WebSocketStream<TcpStream>, ns: &str, auth: &str) -> Value {
-    send(ws, &format!("40{ns},{auth}")).await;
+    send_packet(ws, &format!("40{ns},{auth}")).await;
     let reply = wait_for_packet(ws, &format!("40{ns},")).await;
     wait_for_packet(ws, &format!("42{ns},[\"ready\"")).await;
     serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
@@ -64,30 +64,30 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         std::future::ready(())
     });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.client().await;
+    let mut ws = node.connect_client().await;
     // The client does this more often than one connection may have sessions.
     for n in 0..40 {
         let reply = connect_namespace(&mut ws, "/game", "").await;
-        send(&mut ws, r#"42/game,["say",1]"#).await;
-        send(&mut ws, r#"42/game,["say",2]"#).await;
+        send_packet(&mut ws, r#"42/game,["say",1]"#).await;
+        send_packet(&mut ws, r#"42/game,["say",2]"#).await;
         let (last, reason) = match n % 2 {
             0 => ("41/game,", DisconnectReason::ClientNSDisconnect),
             _ => (r#"42/game,["go"]"#, DisconnectReason::ServerNSDisconnect),
         };
-        send(&mut ws, last).await;
+        send_packet(&mut ws, last).await;
         let end = timeout(WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
         assert_eq!(end, (reply["sid"].as_str().expect("text").to_owned(), reason, true, vec![1, 2]));
     }
     // The chat still works. This join is behind the end of the last session in the log.
-    send(&mut ws, r#"421["join","lobby"]"#).await;
+    send_packet(&mut ws, r#"421["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#));
     assert_eq!(list_sessions(&node, "/game").await, Vec::<Value>::new());
     // A disconnect is also reported if it happens before the connect handler has registered a handler for it.
-    send(&mut ws, "40/late,").await;
+    send_packet(&mut ws, "40/late,").await;
     let reply: Value =
         serde_json::from_str(&wait_for_packet(&mut ws, "40/late,").await["40/late,".len()..]).expect("JSON");
     begun.acquire().await.expect("never closed").forget();
-    send(&mut ws, "41/late,").await;
+    send_packet(&mut ws, "41/late,").await;
     while !list_sessions(&node, "/late").await.is_empty() {
         sleep(Duration::from_millis(20)).await;
     }
@@ -119,14 +119,14 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
         }
     });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40/game,").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40/game,").await;
     wait_for_packet(&mut ws, "40/game,").await;
     for n in 0..EVENT_COUNT {
-        send(&mut ws, &format!(r#"42/game,["move",{n}]"#)).await;
+        send_packet(&mut ws, &format!(r#"42/game,["move",{n}]"#)).await;
     }
-    send(&mut ws, r#"42/game,["slow"]"#).await;
-    send(&mut ws, r#"42/game,7["join","lobby"]"#).await;
+    send_packet(&mut ws, r#"42/game,["slow"]"#).await;
+    send_packet(&mut ws, r#"42/game,7["join","lobby"]"#).await;
     gate.add_permits(1);
     for n in 0..EVENT_COUNT {
         assert_eq!(wait_for_packet(&mut ws, r#"42/game,["moved""#).await, format!(r#"42/game,["moved",{n}]"#));
@@ -136,7 +136,7 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
         "an event without a handler goes to the chat"
     );
     // An event with wrong arguments gets an error as its ack.
-    send(&mut ws, r#"42/game,8["move","north"]"#).await;
+    send_packet(&mut ws, r#"42/game,8["move","north"]"#).await;
     assert!(wait_for_packet(&mut ws, "43/game,8").await.contains(r#""code":"bad_request""#));
 }
 
@@ -157,17 +157,17 @@ async fn handlers_know_a_socket_by_the_id_that_its_client_has() {
         });
     });
     let node = AppNode::start(handlers).await;
-    let (mut one, mut two) = (node.websocket().await, node.websocket().await);
-    send(&mut one, "40/game,").await;
+    let (mut one, mut two) = (node.open_websocket().await, node.open_websocket().await);
+    send_packet(&mut one, "40/game,").await;
     let reply = wait_for_packet(&mut one, "40/game,").await;
     let one_id: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");
     let one_id = one_id["sid"].as_str().expect("text");
     assert_eq!(wait_for_packet(&mut one, r#"42/game,["you""#).await, format!(r#"42/game,["you",{{"id":"{one_id}"}}]"#));
     let two_id = connect_namespace(&mut two, "/game", "").await;
     let two_id = two_id["sid"].as_str().expect("text");
-    send(&mut two, r#"42/game,0["me"]"#).await;
+    send_packet(&mut two, r#"42/game,0["me"]"#).await;
     assert_eq!(wait_for_packet(&mut two, "43/game,0").await, "43/game,0[true,true]");
-    send(&mut two, &format!(r#"42/game,1["whisper","{one_id}"]"#)).await;
+    send_packet(&mut two, &format!(r#"42/game,1["whisper","{one_id}"]"#)).await;
     assert_eq!(
         wait_for_packet(&mut one, r#"42/game,["whisper""#).await,
         format!(r#"42/game,["whisper",{{"from":"{two_id}"}}]"#)
@@ -192,9 +192,9 @@ impl RecoveringClient {
     }
 
     async fn connect_to(node: &AppNode, ns: &'static str, auth: Value) -> Self {
-        let mut ws = node.websocket().await;
+        let mut ws = node.open_websocket().await;
         let prefix = if ns == "/" { String::new() } else { format!("{ns},") };
-        send(&mut ws, &format!("40{prefix}{auth}")).await;
+        send_packet(&mut ws, &format!("40{prefix}{auth}")).await;
         let reply = wait_for_packet(&mut ws, &format!("40{prefix}")).await;
         let reply: Value = serde_json::from_str(&reply[2 + prefix.len()..]).expect("JSON");
         Self { ws, ns, pid: reply["pid"].as_str().expect("text").to_owned(), offset: None }
@@ -243,12 +243,12 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
         });
     });
     let node = AppNode::start(handlers).await;
-    let mut writer = node.websocket().await;
+    let mut writer = node.open_websocket().await;
     connect_namespace(&mut writer, "/game", "").await;
-    send(&mut writer, r#"42/game,1["join","r"]"#).await;
+    send_packet(&mut writer, r#"42/game,1["join","r"]"#).await;
     wait_for_packet(&mut writer, "43/game,1").await;
     let mut send_message = async |text: &str| {
-        send(&mut writer, &format!(r#"42/game,2["message",{{"room":"r","text":"{text}"}}]"#)).await;
+        send_packet(&mut writer, &format!(r#"42/game,2["message",{{"room":"r","text":"{text}"}}]"#)).await;
         assert!(wait_for_packet(&mut writer, "43/game,2").await.contains(r#""ok":true"#));
     };
 
@@ -258,11 +258,11 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     // Nothing but the handler's events has come so far.
     let mut ada = ada.reconnect(&node).await;
     assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true);
-    send(&mut ada.ws, r#"42/game,["join","r"]"#).await;
+    send_packet(&mut ada.ws, r#"42/game,["join","r"]"#).await;
     ada.wait_for_event("joined").await;
     send_message("first").await;
     assert_eq!(ada.wait_for_event("message").await[1]["text"], "first");
-    send(&mut ada.ws, r#"42/game,["greet"]"#).await;
+    send_packet(&mut ada.ws, r#"42/game,["greet"]"#).await;
     assert_eq!(ada.next_event().await, json!(["greeting", 1, "hello"]));
     assert_eq!(ada.next_event().await[0], "moim:offset");
     assert_eq!(ada.next_event().await, json!(["bare"]));
@@ -323,14 +323,14 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
         });
     });
     let node = AppNode::start(handlers).await;
-    let mut other = node.client().await;
+    let mut other = node.connect_client().await;
     let mut ada = RecoveringClient::connect_to(&node, "/", json!({ "user": "ada" })).await;
     ada.wait_for_event("ready").await;
     for way in EMIT_METHODS {
         let send_it = format!(r#"42["send","{way}"]"#);
         match way {
-            "to" | "broadcast" => send(&mut other, &send_it).await,
-            _ => send(&mut ada.ws, &send_it).await,
+            "to" | "broadcast" => send_packet(&mut other, &send_it).await,
+            _ => send_packet(&mut ada.ws, &send_it).await,
         }
         let event = ada.next_event().await;
         if way == "file" {
@@ -344,59 +344,59 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
         ada = ada.reconnect(&node).await;
         assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{way}");
     }
-    send(&mut ada.ws, r#"42["ask"]"#).await;
+    send_packet(&mut ada.ws, r#"42["ask"]"#).await;
     let request = wait_for_packet(&mut ada.ws, "42").await;
     let id = request
         .strip_prefix("42")
         .and_then(|rest| rest.strip_suffix(r#"["asked","you"]"#))
         .expect("no other arguments");
-    send(&mut ada.ws, &format!("43{id}[7]")).await;
+    send_packet(&mut ada.ws, &format!("43{id}[7]")).await;
     let request = wait_for_packet(&mut other, r#"421["#).await;
     assert_eq!(request, r#"421["asked","you"]"#);
-    send(&mut other, "431[7]").await;
+    send_packet(&mut other, "431[7]").await;
     assert_eq!(ada.next_event().await, json!(["answered", 2]), "nothing follows an event with an ack");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn app_admits_clients_and_reads_their_identity() {
     #[derive(serde::Deserialize)]
-    struct Auth {
+    struct InviteAuth {
         invite: Option<String>,
     }
-    const NS: &str = "/t/{tenant}/game";
+    const TENANT_NAMESPACE: &str = "/t/{tenant}/game";
     let handlers = Handlers::default()
-        .admit(NS, async |client: Handshake| match client.auth::<Auth>() {
-            Ok(Auth { invite: Some(_) }) => Ok(()),
+        .admit(TENANT_NAMESPACE, async |client: Handshake| match client.auth::<InviteAuth>() {
+            Ok(InviteAuth { invite: Some(_) }) => Ok(()),
             _ if client.user == "late" => Err(Refusal::ForNow),
             _ => Err("not invited".into()),
         })
-        .on_connect(NS, async |socket: SocketRef| {
-            let invite = socket.auth::<Auth>().expect("it was read before").invite;
+        .on_connect(TENANT_NAMESPACE, async |socket: SocketRef| {
+            let invite = socket.auth::<InviteAuth>().expect("it was read before").invite;
             let known = json!({
                 "user": socket.user(), "invite": invite, "recovered": socket.recovered(), "rooms": socket.chat_rooms(),
             });
             socket.emit("known", &known).expect("connected");
         });
     let node = AppNode::start(handlers).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, r#"40/t/a/game,{"user":"eve"}"#).await;
     assert_eq!(next_text(&mut ws).await.expect("a refusal"), r#"44/t/a/game,{"message":"not invited"}"#);
-    send(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
+    send_packet(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
     assert_eq!(next_text(&mut ws).await, None, "its client retries");
 
     let known = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
         let event = wait_for_packet(ws, r#"42/t/a/game,["known""#).await;
         serde_json::from_str::<Value>(&event["42/t/a/game,".len()..]).expect("JSON")[1].clone()
     };
-    let mut ws = node.websocket().await;
-    send(&mut ws, r#"40/t/a/game,{"user":"ada","invite":"x"}"#).await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, r#"40/t/a/game,{"user":"ada","invite":"x"}"#).await;
     let reply = wait_for_packet(&mut ws, "40/t/a/game,").await;
     let reply: Value = serde_json::from_str(&reply["40/t/a/game,".len()..]).expect("JSON");
     assert_eq!(known(&mut ws).await, json!({ "user": "ada", "invite": "x", "recovered": false, "rooms": [] }));
-    send(&mut ws, r#"42/t/a/game,1["join","r"]"#).await;
+    send_packet(&mut ws, r#"42/t/a/game,1["join","r"]"#).await;
     wait_for_packet(&mut ws, "43/t/a/game,1").await;
     drop(ws);
-    let mut ws = node.websocket().await;
-    send(&mut ws, &format!(r#"40/t/a/game,{{"user":"ada","invite":"y","pid":{}}}"#, reply["pid"])).await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, &format!(r#"40/t/a/game,{{"user":"ada","invite":"y","pid":{}}}"#, reply["pid"])).await;
     assert_eq!(known(&mut ws).await, json!({ "user": "ada", "invite": "y", "recovered": true, "rooms": ["r"] }));
 }

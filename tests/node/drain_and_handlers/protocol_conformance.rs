@@ -42,24 +42,24 @@ async fn start_echo_node_with(change: impl FnOnce(&mut Config)) -> AppNode {
     AppNode::with_config(handlers, change).await
 }
 
-const ATTACHMENTS: [&[u8]; 2] = [&[1, 2, 3], &[4, 5, 6]];
+const SAMPLE_ATTACHMENTS: [&[u8]; 2] = [&[1, 2, 3], &[4, 5, 6]];
 
 /// Returns a connection to `/echo` with no packets in flight.
 async fn connect_to_echo(node: &AppNode) -> WebSocketStream<TcpStream> {
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40/echo,").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40/echo,").await;
     wait_for_packet(&mut ws, r#"42/echo,["ready""#).await;
     ws
 }
 
 /// Sends two attachments after `head`, and returns the head of the response, which must have the same attachments.
 async fn echo_attachments(ws: &mut WebSocketStream<TcpStream>, head: &str) -> String {
-    send(ws, head).await;
-    for file in ATTACHMENTS {
+    send_packet(ws, head).await;
+    for file in SAMPLE_ATTACHMENTS {
         ws.send(Message::binary(file)).await.expect("open");
     }
     let head = next_text(ws).await.expect("a response");
-    for file in ATTACHMENTS {
+    for file in SAMPLE_ATTACHMENTS {
         let next = client_port::next_message(ws).await.expect("a file").expect("open");
         assert_eq!(next, Message::binary(file));
     }
@@ -69,13 +69,13 @@ async fn echo_attachments(ws: &mut WebSocketStream<TcpStream>, head: &str) -> St
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
     let node = start_echo_node_with(|config| config.ping = Config::default().ping).await;
-    let base = format!("{}/socket.io/", node.client);
+    let base = format!("{}/socket.io/", node.connect_client);
     let websocket = async |query: &str| {
-        let tcp = TcpStream::connect(node.client).await.expect("accepted");
+        let tcp = TcpStream::connect(node.connect_client).await.expect("accepted");
         tokio_tungstenite::client_async(format!("ws://{base}?{query}"), tcp).await.map(|(ws, _)| ws)
     };
     let polling = async |method: &str, query: &str| {
-        http::try_request(node.client, method, &format!("/socket.io/?{query}"), http::LOCALHOST_HEADER, "")
+        http::try_request(node.connect_client, method, &format!("/socket.io/?{query}"), http::LOCALHOST_HEADER, "")
             .await
             .expect("a response")
     };
@@ -108,17 +108,17 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
 async fn client_stays_connected_while_it_responds_to_pings() {
     let interval = Duration::from_millis(400);
     let node = start_echo_node_with(|config| (config.ping.interval, config.ping.timeout) = (interval, interval)).await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40/echo,").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40/echo,").await;
     let mut pings = 0;
     while pings < 4 {
         let packet = ws.next().await.expect("open").expect("open");
         if packet == Message::text("2") {
             pings += 1;
-            send(&mut ws, "3").await;
+            send_packet(&mut ws, "3").await;
         }
     }
-    send(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
+    send_packet(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"back\"").await, r#"42/echo,["back",1,"2",{}]"#);
     // The client sends no more pongs.
     wait_closed(&mut ws).await;
@@ -127,12 +127,12 @@ async fn client_stays_connected_while_it_responds_to_pings() {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_and_acks_come_back_as_they_were_sent() {
     let node = start_echo_node().await;
-    let mut ws = node.websocket().await;
-    send(&mut ws, "40/random").await;
+    let mut ws = node.open_websocket().await;
+    send_packet(&mut ws, "40/random").await;
     assert_eq!(next_text(&mut ws).await.expect("a response"), r#"44/random,{"message":"Invalid namespace"}"#);
     for (auth, shown) in [("", "{}"), (r#"{"token":"abc"}"#, r#"{"token":"abc"}"#)] {
-        let mut ws = node.websocket().await;
-        send(&mut ws, &format!("40/echo,{auth}")).await;
+        let mut ws = node.open_websocket().await;
+        send_packet(&mut ws, &format!("40/echo,{auth}")).await;
         assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"auth\"").await, format!(r#"42/echo,["auth",{shown}]"#));
     }
 
@@ -143,7 +143,7 @@ async fn events_and_acks_come_back_as_they_were_sent() {
         (r#"42/echo,["ask","why"]"#, r#"42/echo,1["question","why"]"#),
         (r#"43/echo,1[{"because":1}]"#, r#"42/echo,["answered",{"because":1}]"#),
     ] {
-        send(&mut ws, sent).await;
+        send_packet(&mut ws, sent).await;
         assert_eq!(next_text(&mut ws).await.expect("a response"), response);
     }
     let files = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
@@ -153,10 +153,10 @@ async fn events_and_acks_come_back_as_they_were_sent() {
     assert_eq!(ack, format!("462-/echo,789[{files}"));
 
     // A client that leaves one namespace stays in the other.
-    send(&mut ws, "40").await;
+    send_packet(&mut ws, "40").await;
     wait_for_packet(&mut ws, r#"42["ready""#).await;
-    send(&mut ws, "41").await;
-    send(&mut ws, r#"42/echo,["message",1,"",null]"#).await;
+    send_packet(&mut ws, "41").await;
+    send_packet(&mut ws, r#"42/echo,["message",1,"",null]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "42/echo").await, r#"42/echo,["back",1,"",null]"#);
 }
 
@@ -165,7 +165,7 @@ async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
     let node = start_echo_node().await;
     for broken in ["abc", "4abc", "42/echo,{}", r#"42/echo,abc["message-ack",1,"2",{}]"#, "1"] {
         let mut ws = connect_to_echo(&node).await;
-        send(&mut ws, broken).await;
+        send_packet(&mut ws, broken).await;
         let response = next_text(&mut ws).await;
         assert_eq!(response, None, "{broken}");
     }
@@ -176,7 +176,7 @@ async fn events_of_one_post_are_handled_in_their_order() {
     let node = start_echo_node().await;
     let request = async |method: &str, path: &str, body: &str| {
         let (status, body) =
-            http::try_request(node.client, method, path, http::LOCALHOST_HEADER, body).await.expect("a response");
+            http::try_request(node.connect_client, method, path, http::LOCALHOST_HEADER, body).await.expect("a response");
         assert_eq!(status, 200, "{body}");
         body
     };

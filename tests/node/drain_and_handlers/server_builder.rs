@@ -16,7 +16,7 @@ use tokio::{
 use super::{WAIT_TIMEOUT, client_port, http, wait_for_packet};
 
 /// The settings that a program has to give, and free ports.
-fn config(data: &TempDir) -> Config {
+fn minimal_config(data: &TempDir) -> Config {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let data = data.path().join("data");
     Config { data, client: any, admin: any, peer: any, auth: Some(Auth::Open), ..Config::default() }
@@ -26,7 +26,7 @@ fn config(data: &TempDir) -> Config {
 async fn app_serves_its_routes_and_handlers_on_one_port() {
     let data = tempfile::tempdir().expect("a folder");
     let (stop, stopped) = oneshot::channel::<()>();
-    let server = Server::builder(config(&data))
+    let server = Server::builder(minimal_config(&data))
         .on("/game", async |socket: SocketRef| socket.join("table"))
         .event("/game", "add", async |socket: SocketRef, Data::<(i64, i64)>((a, b))| {
             socket.emit("sum", &(a + b)).expect("it is there");
@@ -63,8 +63,8 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
     let tcp = TcpStream::connect(address).await.expect("accepted");
     let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
     let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
-    client_port::send(&mut ws, "40/game,").await;
-    client_port::send(&mut ws, r#"42/game,["add",2,3]"#).await;
+    client_port::send_packet(&mut ws, "40/game,").await;
+    client_port::send_packet(&mut ws, r#"42/game,["add",2,3]"#).await;
     assert_eq!(wait_for_packet(&mut ws, r#"42/game,["sum""#).await, r#"42/game,["sum",5]"#);
     let (head, _) = http::request(address, "GET", "/bell", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
@@ -79,16 +79,16 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
 async fn startup_errors_explain_the_fix() {
     let data = tempfile::tempdir().expect("a folder");
     let why = |config: Config| Server::builder(config).build().err().map(|error| format!("{error:?}"));
-    let unknown = why(Config { auth: None, ..config(&data) }).expect("nobody is known");
+    let unknown = why(Config { auth: None, ..minimal_config(&data) }).expect("nobody is known");
     assert!(unknown.starts_with("the settings do not say how users are known. Set `auth`"), "{unknown}");
 
-    let server = Server::builder(config(&data)).build().expect("nothing is missing");
+    let server = Server::builder(minimal_config(&data)).build().expect("nothing is missing");
     let taken = server.addresses();
-    let why = why(Config { admin: taken.admin, ..config(&data) }).expect("the port is taken");
+    let why = why(Config { admin: taken.admin, ..minimal_config(&data) }).expect("the port is taken");
     assert!(why.starts_with(&format!("`admin` {}: ", taken.admin)) && why.contains("choose another"), "{why}");
 
     // A data folder belongs to one node. `main` exits with the reason, and not with 0.
-    let other = Server::builder(config(&data)).build().expect("it has ports of its own");
+    let other = Server::builder(minimal_config(&data)).build().expect("it has ports of its own");
     let (stop, stopped) = oneshot::channel::<()>();
     let first = tokio::spawn(server.with_graceful_shutdown(async { _ = stopped.await }).run());
     http::wait_ready(taken.client).await;

@@ -18,10 +18,10 @@ use tokio::{
 use tokio_tungstenite::tungstenite::Message;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::handlers::NS;
+use super::handlers::ADAPTER_NAMESPACE;
 use crate::harness::{WAIT_TIMEOUT, http};
 
-pub struct Client {
+pub struct SocketIoClient {
     pub sid: String,
     /// Secret with which the session can be resumed.
     pub pid: String,
@@ -42,7 +42,7 @@ struct ClientState {
     changed: Notify,
 }
 
-impl Client {
+impl SocketIoClient {
     pub async fn connect(address: SocketAddr, node: usize) -> Self {
         Self::connect_with_auth(address, node, &json!({})).await
     }
@@ -77,7 +77,7 @@ impl Client {
                     Some(message) = outgoing.recv() => if to.send(message).await.is_err() { break },
                     message = incoming.next_message(&mut from) => match message {
                         Some(Ok(Message::Text(text))) => {
-                            if let Some(connected) = text.strip_prefix(&format!("40{NS},")) {
+                            if let Some(connected) = text.strip_prefix(&format!("40{ADAPTER_NAMESPACE},")) {
                                 let reply: Value = serde_json::from_str(connected).unwrap();
                                 me = reply["sid"].as_str().unwrap().to_owned();
                                 pid = reply["pid"].as_str().unwrap().to_owned();
@@ -99,7 +99,7 @@ impl Client {
             incoming.disconnected.store(true, SeqCst);
             incoming.changed.notify_waiters();
         });
-        shared.send_queue.send(Message::text(format!("40{NS},{auth}"))).ok()?;
+        shared.send_queue.send(Message::text(format!("40{ADAPTER_NAMESPACE},{auth}"))).ok()?;
         let (sid, pid) = sid.await.ok()?;
         Some(Self { sid, pid, node, shared, next_ack_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
     }
@@ -115,7 +115,7 @@ impl Client {
     }
 
     pub async fn emit(&self, name: &str, arg: Value) {
-        self.shared.send_queue.send(Message::text(format!("42{NS},{}", json!([name, arg])))).unwrap();
+        self.shared.send_queue.send(Message::text(format!("42{ADAPTER_NAMESPACE},{}", json!([name, arg])))).unwrap();
     }
 
     /// Emits an event with an ack. The receiver gets the ack's arguments.
@@ -123,7 +123,7 @@ impl Client {
         let id = self.next_ack_id.fetch_add(1, SeqCst);
         let (sender, receiver) = oneshot::channel();
         self.shared.acks.lock().unwrap().insert(id, sender);
-        self.shared.send_queue.send(Message::text(format!("42{NS},{id}{}", json!([name, arg])))).unwrap();
+        self.shared.send_queue.send(Message::text(format!("42{ADAPTER_NAMESPACE},{id}{}", json!([name, arg])))).unwrap();
         receiver
     }
 
@@ -188,7 +188,7 @@ impl ClientState {
     fn handle_packet(&self, text: &str, me: &str) {
         if text == "2" {
             self.send_queue.send(Message::text("3")).ok();
-        } else if text == format!("41{NS},") {
+        } else if text == format!("41{ADAPTER_NAMESPACE},") {
             self.disconnected.store(true, SeqCst);
         } else if let Some((kind, id, args)) = parse_packet(text) {
             match kind {
@@ -211,7 +211,7 @@ impl ClientState {
         if let Some(id) = id
             && self.acking.load(SeqCst)
         {
-            self.send_queue.send(Message::text(format!("43{NS},{id}{}", json!([format!("ack from {me}")])))).ok();
+            self.send_queue.send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {me}")])))).ok();
         }
     }
 }
@@ -220,7 +220,7 @@ impl ClientState {
 fn parse_packet(text: &str) -> Option<(char, Option<u64>, Vec<Value>)> {
     let packet = text.strip_prefix('4')?;
     let kind = packet.chars().next()?;
-    let (_, rest) = packet[1..].split_once(&format!("{NS},"))?;
+    let (_, rest) = packet[1..].split_once(&format!("{ADAPTER_NAMESPACE},"))?;
     let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     Some((kind, rest[..digits].parse().ok(), serde_json::from_str(&rest[digits..]).ok()?))
 }

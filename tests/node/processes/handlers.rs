@@ -10,10 +10,10 @@ use moim::{
 use serde_json::json;
 use socketioxide::{extract::Data, socket::Sid};
 
-pub const NS: &str = "/adapter";
+pub const ADAPTER_NAMESPACE: &str = "/adapter";
 
-pub fn handlers() -> Handlers {
-    Handlers::default().on_connect(NS, async |socket: SocketRef| {
+pub fn adapter_handlers() -> Handlers {
+    Handlers::default().on_connect(ADAPTER_NAMESPACE, async |socket: SocketRef| {
         socket.join(["room1", "room2", "room4", "room5"]);
         register_broadcasts(&socket);
         register_selections(&socket);
@@ -23,33 +23,33 @@ pub fn handlers() -> Handlers {
     })
 }
 
-fn greeting(socket: &SocketRef) -> String {
+fn greeting_text(socket: &SocketRef) -> String {
     format!("hello from {}", public_sid(socket).unwrap())
 }
 
-fn namespace(io: &SocketIo) -> socketioxide::operators::BroadcastOperators<moim::adapter::PeerAdapter> {
-    io.of(NS).unwrap()
+fn namespace_operators(io: &SocketIo) -> socketioxide::operators::BroadcastOperators<moim::adapter::PeerAdapter> {
+    io.of(ADAPTER_NAMESPACE).unwrap()
 }
 
 fn register_broadcasts(socket: &SocketRef) {
     socket.on("broadcast", async |all: SocketIo, socket: SocketRef, ack: AckSender| {
-        namespace(&all).emit("broadcast", &greeting(&socket)).await.unwrap();
+        namespace_operators(&all).emit("broadcast", &greeting_text(&socket)).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("volatile_broadcast", async |all: SocketIo, socket: SocketRef, ack: AckSender| {
-        namespace(&all).volatile().emit("volatile_broadcast", &greeting(&socket)).await.unwrap();
+        namespace_operators(&all).volatile().emit("volatile_broadcast", &greeting_text(&socket)).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("emit_text", async |all: SocketIo, Data::<String>(text), ack: AckSender| {
-        let sent = namespace(&all).emit("text", &json!({ "text": text })).await;
+        let sent = namespace_operators(&all).emit("text", &json!({ "text": text })).await;
         ack.send(&sent.is_ok()).unwrap();
     });
     socket.on("emit_binary", async |all: SocketIo, ack: AckSender| {
-        namespace(&all).emit("binary", &bytes::Bytes::from_static(&[1, 2, 3])).await.unwrap();
+        namespace_operators(&all).emit("binary", &bytes::Bytes::from_static(&[1, 2, 3])).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("fence", async |all: SocketIo, ack: AckSender| {
-        namespace(&all).emit("fence", &1).await.unwrap();
+        namespace_operators(&all).emit("fence", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
 }
@@ -72,29 +72,29 @@ fn register_selections(socket: &SocketRef) {
         ack.send(&()).unwrap();
     });
     socket.on("except_rooms", async |all: SocketIo, Data::<Vec<String>>(rooms), ack: AckSender| {
-        namespace(&all).except(rooms).emit("except_rooms", &1).await.unwrap();
+        namespace_operators(&all).except(rooms).emit("except_rooms", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("local", async |all: SocketIo, ack: AckSender| {
-        namespace(&all).local().emit("local", &1).await.unwrap();
+        namespace_operators(&all).local().emit("local", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
 }
 
 fn register_acks(socket: &SocketRef) {
     socket.on("broadcast_with_ack", async |all: SocketIo, ack: AckSender| {
-        let acks = namespace(&all).emit_with_ack::<_, String>("broadcast_with_ack", &1).await.unwrap();
+        let acks = namespace_operators(&all).emit_with_ack::<_, String>("broadcast_with_ack", &1).await.unwrap();
         let acks: Vec<String> = acks.filter_map(async |(_, ack)| ack.ok()).collect().await;
         ack.send(&acks).unwrap();
     });
     socket.on("who_acks", async |all: SocketIo, ack: AckSender| {
-        let acks = namespace(&all).emit_with_ack::<_, String>("who_acks", &1).await.unwrap();
+        let acks = namespace_operators(&all).emit_with_ack::<_, String>("who_acks", &1).await.unwrap();
         let sids: Vec<Sid> = acks.map(|(sid, _)| sid).collect().await;
         ack.send(&sids).unwrap();
     });
     // The sender also gets each ack as it comes.
     socket.on("acks_within", async |all: SocketIo, me: SocketRef, Data::<u64>(ms), ack: AckSender| {
-        let all = namespace(&all).timeout(Duration::from_millis(ms));
+        let all = namespace_operators(&all).timeout(Duration::from_millis(ms));
         let acks = all.emit_with_ack::<_, String>("acks_within", &1).await.unwrap();
         let word =
             |ack: Result<String, socketioxide::AckError>| ack.map_or_else(|e| e.to_string(), |_| "ok".to_owned());
@@ -109,41 +109,41 @@ fn register_acks(socket: &SocketRef) {
 
 fn register_socket_queries(socket: &SocketRef) {
     socket.on("fetch_sockets", async |all: SocketIo, ack: AckSender| {
-        let sockets = namespace(&all).broadcast().fetch_sockets().await.unwrap();
+        let sockets = namespace_operators(&all).broadcast().fetch_sockets().await.unwrap();
         let sids: Vec<Sid> = sockets.into_iter().map(|socket| socket.into_data().id).collect();
         ack.send(&sids).unwrap();
     });
     socket.on("rooms", async |all: SocketIo, ack: AckSender| {
-        ack.send(&namespace(&all).broadcast().rooms().await.unwrap()).unwrap();
+        ack.send(&namespace_operators(&all).broadcast().rooms().await.unwrap()).unwrap();
     });
     socket.on("own_rooms", async |socket: SocketRef, ack: AckSender| ack.send(&socket.rooms()).unwrap());
     socket.on("join_room", async |all: SocketIo, ack: AckSender| {
-        namespace(&all).broadcast().join("room7").await.unwrap();
+        namespace_operators(&all).broadcast().join("room7").await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("leave_room", async |all: SocketIo, ack: AckSender| {
-        namespace(&all).broadcast().leave("room4").await.unwrap();
+        namespace_operators(&all).broadcast().leave("room4").await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("disconnect_socket", async |all: SocketIo| {
-        namespace(&all).broadcast().disconnect().await.unwrap();
+        namespace_operators(&all).broadcast().disconnect().await.unwrap();
     });
 }
 
-type Remote = socketioxide::socket::RemoteSocket<moim::adapter::PeerAdapter>;
+type PeerRemoteSocket = socketioxide::socket::RemoteSocket<moim::adapter::PeerAdapter>;
 
 /// A remote socket that a handler keeps.
-static KEPT_SOCKET: Mutex<Option<Remote>> = Mutex::new(None);
+static SAVED_REMOTE_SOCKET: Mutex<Option<PeerRemoteSocket>> = Mutex::new(None);
 
-async fn fetch_remote_socket(all: &SocketIo, id: Sid) -> Remote {
-    let mut sockets = namespace(all).to(id).fetch_sockets().await.unwrap();
+async fn fetch_remote_socket(all: &SocketIo, id: Sid) -> PeerRemoteSocket {
+    let mut sockets = namespace_operators(all).to(id).fetch_sockets().await.unwrap();
     assert_eq!(sockets.len(), 1);
     sockets.remove(0)
 }
 
 fn register_remote_sockets(socket: &SocketRef) {
     socket.on("emit_from_remote_sock", async |all: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
-        fetch_remote_socket(&all, id).await.emit("emit", &greeting(&me)).await.unwrap();
+        fetch_remote_socket(&all, id).await.emit("emit", &greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("emit_with_ack_from_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {
@@ -152,7 +152,7 @@ fn register_remote_sockets(socket: &SocketRef) {
         ack.send(&response).unwrap();
     });
     socket.on("join_room_from_remote_sock", async |all: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
-        fetch_remote_socket(&all, id).await.join(greeting(&me)).await.unwrap();
+        fetch_remote_socket(&all, id).await.join(greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("leave_room_from_remote_sock", async |all: SocketIo, Data::<Vec<String>>(named), ack: AckSender| {
@@ -164,12 +164,12 @@ fn register_remote_sockets(socket: &SocketRef) {
         ack.send(&fetch_remote_socket(&all, id).await.rooms().await.unwrap()).unwrap();
     });
     socket.on("keep_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {
-        *KEPT_SOCKET.lock().unwrap() = Some(fetch_remote_socket(&all, id).await);
+        *SAVED_REMOTE_SOCKET.lock().unwrap() = Some(fetch_remote_socket(&all, id).await);
         ack.send(&()).unwrap();
     });
     socket.on("emit_to_kept_sock", async |me: SocketRef, ack: AckSender| {
-        let kept = KEPT_SOCKET.lock().unwrap().clone().unwrap();
-        kept.emit("kept", &greeting(&me)).await.unwrap();
+        let kept = SAVED_REMOTE_SOCKET.lock().unwrap().clone().unwrap();
+        kept.emit("kept", &greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });
     socket.on("disconnect_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {

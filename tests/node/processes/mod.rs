@@ -13,7 +13,7 @@ use tokio::{
     time::timeout,
 };
 
-use self::client::Client;
+use self::client::SocketIoClient;
 use crate::harness::{WAIT_TIMEOUT, http, in_process, ports};
 
 const NODE_SETTINGS_VAR: &str = "MOIM_TEST_NODE";
@@ -21,7 +21,7 @@ const NODE_SETTINGS_VAR: &str = "MOIM_TEST_NODE";
 pub struct ProcessCluster {
     nodes: Vec<Option<Child>>,
     settings: Vec<Value>,
-    pub clients: Vec<SocketAddr>,
+    pub connect_clients: Vec<SocketAddr>,
     pub admin_addresses: Vec<SocketAddr>,
     _data: tempfile::TempDir,
 }
@@ -38,7 +38,7 @@ impl ProcessCluster {
             })
         });
         let settings = settings.collect();
-        let mut cluster = Self { nodes: vec![None, None, None], settings, clients, admin_addresses, _data: data };
+        let mut cluster = Self { nodes: vec![None, None, None], settings, connect_clients: clients, admin_addresses, _data: data };
         (0..3).for_each(|n| cluster.spawn(n));
         cluster.wait_ready().await;
         cluster
@@ -57,7 +57,7 @@ impl ProcessCluster {
 
     /// Waits until all nodes are ready.
     async fn wait_ready(&self) {
-        for node in &self.clients {
+        for node in &self.connect_clients {
             http::wait_ready(*node).await;
         }
     }
@@ -77,10 +77,10 @@ impl ProcessCluster {
     }
 
     /// Connects clients to the nodes, round-robin.
-    pub async fn clients(&self, count: usize) -> Vec<Client> {
+    pub async fn connect_clients(&self, count: usize) -> Vec<SocketIoClient> {
         let mut clients = Vec::new();
         for n in 0..count {
-            clients.push(Client::connect(self.clients[n % 3], n % 3).await);
+            clients.push(SocketIoClient::connect(self.connect_clients[n % 3], n % 3).await);
         }
         clients
     }
@@ -116,7 +116,7 @@ async fn node() {
     let settings: Value = serde_json::from_str(&settings).unwrap();
     let text = |key: &str| settings[key].as_str().unwrap().to_owned();
     let addresses = ["client", "admin", "peer"].map(|key| text(key).parse().unwrap());
-    let mut config = in_process::config(&text("name"), text("data").into(), addresses);
+    let mut config = in_process::single_node_config(&text("name"), text("data").into(), addresses);
     config.join = serde_json::from_value(settings["join"].clone()).unwrap();
     config.expect = Some(3);
     config.drain.window = Duration::from_millis(200);
@@ -130,5 +130,5 @@ async fn node() {
             std::process::exit(1);
         }
     });
-    moim::server::run(config, handlers::handlers(), async { _ = stopped.await }).await.unwrap();
+    moim::server::run(config, handlers::adapter_handlers(), async { _ = stopped.await }).await.unwrap();
 }

@@ -7,7 +7,7 @@
 //! | leap | accepted |
 //! | --- | --- |
 //! | found by the first comparison after a start, less than a year | at once: the whole cluster may have been off |
-//! | any other | when every comparison during [`LEAP_DEBOUNCE`] has found it |
+//! | any other | when every comparison during [`CLOCK_LEAP_DEBOUNCE`] has found it |
 //!
 //! An accepted leap becomes a [`Command::Shift`](crate::command::Command::Shift). Below level 4 the stamps themselves
 //! leap then, because the state's clock is the time of day there.
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{SKEW_MAX_MS, millis, signed_stamp};
+use super::{SKEW_MAX_MS, saturating_millis, signed_stamp};
 use crate::{
     command::Stamp,
     level,
@@ -24,14 +24,14 @@ use crate::{
 };
 
 /// Time for which a leap must persist before it is accepted.
-pub const LEAP_DEBOUNCE: Duration = Duration::from_secs(20);
+pub const CLOCK_LEAP_DEBOUNCE: Duration = Duration::from_secs(20);
 /// Length of the longest leap that is accepted at once after a start. Machines without a battery start with a date that
 /// is many years wrong, and fetch the right one a moment later.
 const YEAR_MS: i64 = 366 * 24 * 3_600_000;
 
 /// The part of the log's state that is about time.
 #[derive(Clone, Copy, Debug)]
-pub struct LogTime {
+pub struct ReplicatedTime {
     /// The state's clock; zero before the first command.
     pub clock: Stamp,
     pub shift: Shift,
@@ -39,7 +39,7 @@ pub struct LogTime {
     pub can_shift: bool,
 }
 
-impl LogTime {
+impl ReplicatedTime {
     pub fn of(state: &State) -> Self {
         let can_shift = state.supports(level::CLOCK_SHIFTS);
         Self { clock: state.clock(), shift: state.shifts().last(), can_shift }
@@ -49,33 +49,33 @@ impl LogTime {
 #[derive(Debug)]
 pub struct Timekeeper {
     /// The state's clock at `read_at`, under the shift that was made at `shift_since`.
-    clock: Stamp,
+    state_clock: Stamp,
     shift_since: Stamp,
     read_at: Instant,
     /// The wall clocks as the last comparison found them, and its time.
     last_wall: Option<(Stamp, Instant)>,
     /// True once the wall clocks have agreed with the log.
     has_agreed: bool,
-    leap: Option<Leap>,
+    leap: Option<ClockLeap>,
 }
 
 /// A difference that each comparison since `first_seen` has found.
 #[derive(Clone, Copy, Debug)]
-struct Leap {
+struct ClockLeap {
     off_ms: i64,
     first_seen: Instant,
 }
 
 impl Timekeeper {
     pub fn new(now: Instant) -> Self {
-        Self { clock: 0, shift_since: 0, read_at: now, last_wall: None, has_agreed: false, leap: None }
+        Self { state_clock: 0, shift_since: 0, read_at: now, last_wall: None, has_agreed: false, leap: None }
     }
 
     /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
-    pub fn clock(&mut self, log: LogTime, now: Instant) -> Stamp {
+    pub fn state_clock(&mut self, log: ReplicatedTime, now: Instant) -> Stamp {
         // A node that gets its state from others may have known nothing of their shifts. Its own clock does not count then.
-        let estimate = if self.shift_since == log.shift.since && self.clock > 0 {
-            self.clock + elapsed_ms(self.read_at, now)
+        let estimate = if self.shift_since == log.shift.since && self.state_clock > 0 {
+            self.state_clock + elapsed_ms(self.read_at, now)
         } else {
             0
         };
@@ -85,28 +85,28 @@ impl Timekeeper {
             // The reference point is kept. A new one for each call would lose a fraction of a millisecond each time.
             return estimate;
         }
-        (self.clock, self.shift_since, self.read_at) = (log.clock, log.shift.since, now);
+        (self.state_clock, self.shift_since, self.read_at) = (log.clock, log.shift.since, now);
         log.clock
     }
 
     /// The time of day: the state's clock with its shift, or the wall clocks as long as there is neither.
-    pub fn time(&mut self, log: LogTime, now: Instant) -> Option<Stamp> {
-        Some(self.clock(log, now)).filter(|clock| *clock > 0).map(|clock| clock.saturating_add_signed(log.shift.ms))
+    pub fn time_of_day(&mut self, log: ReplicatedTime, now: Instant) -> Option<Stamp> {
+        Some(self.state_clock(log, now)).filter(|clock| *clock > 0).map(|clock| clock.saturating_add_signed(log.shift.ms))
     }
 
     /// Records that the wall clocks show `wall`. Returns a leap that is new and not accepted yet.
-    pub fn observe_wall_clock(&mut self, log: LogTime, wall: Stamp, now: Instant) -> Option<i64> {
+    pub fn observe_wall_clock(&mut self, log: ReplicatedTime, wall: Stamp, now: Instant) -> Option<i64> {
         self.last_wall = Some((wall, now));
-        let off_ms = match self.clock(log, now) {
+        let off_ms = match self.state_clock(log, now) {
             0 => 0,
             clock => self.wall_offset_ms(log, clock, now),
         };
         let is_new = self.leap.is_none_or(|leap| leap.off_ms.abs_diff(off_ms) > SKEW_MAX_MS.unsigned_abs());
         if off_ms.abs() > SKEW_MAX_MS && is_new {
-            self.leap = Some(Leap { off_ms, first_seen: now });
+            self.leap = Some(ClockLeap { off_ms, first_seen: now });
         }
         if off_ms.abs() <= SKEW_MAX_MS || (!log.can_shift && self.accepts_leap(off_ms, now)) {
-            (self.clock, self.shift_since, self.read_at) =
+            (self.state_clock, self.shift_since, self.read_at) =
                 (wall.saturating_add_signed(-log.shift.ms), log.shift.since, now);
             (self.has_agreed, self.leap) = (true, None);
         }
@@ -114,8 +114,8 @@ impl Timekeeper {
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
-    pub fn due_shift(&mut self, log: LogTime, now: Instant) -> Option<i64> {
-        let clock = self.clock(log, now);
+    pub fn due_shift(&mut self, log: ReplicatedTime, now: Instant) -> Option<i64> {
+        let clock = self.state_clock(log, now);
         let off_ms = self.wall_offset_ms(log, clock, now);
         let is_due = log.can_shift && log.clock > 0 && off_ms.abs() > SKEW_MAX_MS && self.accepts_leap(off_ms, now);
         is_due.then(|| log.shift.ms.saturating_add(off_ms))
@@ -127,36 +127,36 @@ impl Timekeeper {
     }
 
     /// True if the first comparison has found a leap that the log does not have yet.
-    pub fn awaits_shift(&mut self, log: LogTime, now: Instant) -> bool {
+    pub fn awaits_shift(&mut self, log: ReplicatedTime, now: Instant) -> bool {
         !self.has_agreed && self.due_shift(log, now).is_some()
     }
 
     /// The wall clocks minus the time of day.
-    fn wall_offset_ms(&self, log: LogTime, clock: Stamp, now: Instant) -> i64 {
+    fn wall_offset_ms(&self, log: ReplicatedTime, clock: Stamp, now: Instant) -> i64 {
         let Some((wall, at)) = self.last_wall else { return 0 };
         signed_stamp(wall + elapsed_ms(at, now)).saturating_sub(signed_stamp(clock).saturating_add(log.shift.ms))
     }
 
     fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
-        let lasts = self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= LEAP_DEBOUNCE);
+        let lasts = self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= CLOCK_LEAP_DEBOUNCE);
         lasts || (!self.has_agreed && off_ms.abs() < YEAR_MS)
     }
 }
 
 fn elapsed_ms(since: Instant, now: Instant) -> Stamp {
-    millis(now.saturating_duration_since(since))
+    saturating_millis(now.saturating_duration_since(since))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const HOUR: i64 = 3_600_000;
-    const NOON: Stamp = 1_700_000_000_000;
+    const HOUR_MS: i64 = 3_600_000;
+    const START_TIME_MS: Stamp = 1_700_000_000_000;
 
     /// A cluster with one node, whose log takes what the timekeeper proposes.
     struct SimulatedCluster {
-        log: LogTime,
+        log: ReplicatedTime,
         keeper: Timekeeper,
         now: Instant,
         /// The wall clocks minus the time that has really passed.
@@ -166,9 +166,9 @@ mod tests {
     impl SimulatedCluster {
         fn stopped_at(clock: Stamp, wrong_ms: i64) -> Self {
             let now = Instant::now();
-            let log = LogTime { clock, shift: Shift::default(), can_shift: true };
+            let log = ReplicatedTime { clock, shift: Shift::default(), can_shift: true };
             let mut keeper = Timekeeper::new(now);
-            keeper.clock(log, now);
+            keeper.state_clock(log, now);
             Self { log, keeper, now, wrong_ms }
         }
 
@@ -177,22 +177,22 @@ mod tests {
         fn run_for(&mut self, seconds: u64, begun: Instant) -> i64 {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);
-                let right = NOON + elapsed_ms(begun, self.now);
+                let right = START_TIME_MS + elapsed_ms(begun, self.now);
                 self.keeper.observe_wall_clock(self.log, right.saturating_add_signed(self.wrong_ms), self.now);
-                self.log.clock = self.keeper.clock(self.log, self.now);
+                self.log.clock = self.keeper.state_clock(self.log, self.now);
                 if let Some(ms) = self.keeper.due_shift(self.log, self.now) {
                     self.log.shift = Shift { since: self.log.clock, ms };
                 }
             }
-            let time = self.keeper.time(self.log, self.now).expect("a time");
-            (signed_stamp(time) - signed_stamp(NOON + elapsed_ms(begun, self.now))) / 1000
+            let time = self.keeper.time_of_day(self.log, self.now).expect("a time");
+            (signed_stamp(time) - signed_stamp(START_TIME_MS + elapsed_ms(begun, self.now))) / 1000
         }
     }
 
     #[test]
     fn a_persistent_leap_shifts_the_time_of_day_but_not_the_state_clock() {
-        for leap in [HOUR, -HOUR, 30 * 24 * HOUR, 50 * 366 * 24 * HOUR] {
-            let mut cluster = SimulatedCluster::stopped_at(NOON, 0);
+        for leap in [HOUR_MS, -HOUR_MS, 30 * 24 * HOUR_MS, 50 * 366 * 24 * HOUR_MS] {
+            let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS, 0);
             let begun = cluster.now;
             assert_eq!(cluster.run_for(10, begun), 0);
             cluster.wrong_ms = leap;
@@ -201,24 +201,24 @@ mod tests {
             assert_eq!(cluster.run_for(40, begun), 0, "{leap}");
             cluster.wrong_ms = leap;
             assert_eq!(cluster.run_for(24, begun), leap / 1000, "{leap}: it has lasted");
-            assert_eq!(signed_stamp(cluster.log.clock) / 1000, signed_stamp(NOON) / 1000 + 92, "{leap}");
+            assert_eq!(signed_stamp(cluster.log.clock) / 1000, signed_stamp(START_TIME_MS) / 1000 + 92, "{leap}");
             cluster.wrong_ms = 0;
             assert_eq!(cluster.run_for(24, begun), 0, "{leap}: and back");
         }
     }
 
     #[test]
-    fn after_a_stop_the_time_is_right_at_once_unless_it_is_years_away() {
-        for off in [8 * HOUR, -9 * HOUR] {
-            let mut cluster = SimulatedCluster::stopped_at(NOON.saturating_add_signed(-off), 0);
+    fn a_leap_after_a_cluster_restart_is_accepted_at_once_unless_it_is_years() {
+        for off in [8 * HOUR_MS, -9 * HOUR_MS] {
+            let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS.saturating_add_signed(-off), 0);
             let begun = cluster.now;
-            cluster.keeper.observe_wall_clock(cluster.log, NOON, begun);
+            cluster.keeper.observe_wall_clock(cluster.log, START_TIME_MS, begun);
             assert!(cluster.keeper.awaits_shift(cluster.log, begun));
             assert_eq!(cluster.run_for(2, begun), 0);
             assert!(!cluster.keeper.awaits_shift(cluster.log, cluster.now));
         }
         // A machine without a battery has the year 1970 until a time server responds.
-        let mut cluster = SimulatedCluster::stopped_at(NOON - 60_000, -signed_stamp(NOON));
+        let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS - 60_000, -signed_stamp(START_TIME_MS));
         let begun = cluster.now;
         assert_eq!(cluster.run_for(6, begun), -60);
         cluster.wrong_ms = 0;
@@ -227,12 +227,12 @@ mod tests {
 
     #[test]
     fn small_differences_are_corrected_and_below_level_4_the_stamps_follow_a_leap() {
-        let mut cluster = SimulatedCluster::stopped_at(NOON, 4000);
+        let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS, 4000);
         let begun = cluster.now;
         assert_eq!(cluster.run_for(2, begun), 4);
         assert_eq!(cluster.log.shift, Shift::default());
-        for leap in [HOUR, -HOUR] {
-            let mut cluster = SimulatedCluster::stopped_at(NOON, 0);
+        for leap in [HOUR_MS, -HOUR_MS] {
+            let mut cluster = SimulatedCluster::stopped_at(START_TIME_MS, 0);
             cluster.log.can_shift = false;
             let begun = cluster.now;
             cluster.run_for(10, begun);
@@ -246,20 +246,20 @@ mod tests {
     #[test]
     fn frequent_reads_do_not_slow_the_clock() {
         let begun = Instant::now();
-        let (log, mut keeper) = (SimulatedCluster::stopped_at(NOON, 0).log, Timekeeper::new(begun));
-        let readings = (0..=100_000).map(|n| keeper.clock(log, begun + Duration::from_micros(20 * n)));
-        assert_eq!(readings.last(), Some(NOON + 2000));
+        let (log, mut keeper) = (SimulatedCluster::stopped_at(START_TIME_MS, 0).log, Timekeeper::new(begun));
+        let readings = (0..=100_000).map(|n| keeper.state_clock(log, begun + Duration::from_micros(20 * n)));
+        assert_eq!(readings.last(), Some(START_TIME_MS + 2000));
     }
 
     #[test]
     fn a_node_that_gets_its_state_from_others_takes_their_clock() {
         let now = Instant::now();
         let mut keeper = Timekeeper::new(now);
-        let empty = LogTime { clock: 0, shift: Shift::default(), can_shift: false };
-        keeper.observe_wall_clock(empty, NOON, now);
-        assert_eq!(keeper.clock(empty, now), NOON, "a new cluster begins with the wall clock");
-        let shift = Shift { since: NOON - 5000, ms: HOUR };
-        let log = LogTime { clock: NOON.saturating_add_signed(-HOUR), shift, can_shift: true };
-        assert_eq!((keeper.clock(log, now), keeper.time(log, now)), (log.clock, Some(NOON)));
+        let empty = ReplicatedTime { clock: 0, shift: Shift::default(), can_shift: false };
+        keeper.observe_wall_clock(empty, START_TIME_MS, now);
+        assert_eq!(keeper.state_clock(empty, now), START_TIME_MS, "a new cluster begins with the wall clock");
+        let shift = Shift { since: START_TIME_MS - 5000, ms: HOUR_MS };
+        let log = ReplicatedTime { clock: START_TIME_MS.saturating_add_signed(-HOUR_MS), shift, can_shift: true };
+        assert_eq!((keeper.state_clock(log, now), keeper.time_of_day(log, now)), (log.clock, Some(START_TIME_MS)));
     }
 }

@@ -15,18 +15,18 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{Formation, REQUEST_TIMEOUT};
+use super::{Formation, FORMATION_REQUEST_TIMEOUT};
 use crate::{
     disk::identity::{ClusterBinding, ClusterId},
     error::Error,
     net::{
-        CallRequest, MAJORITY_SUFFIX, Peers,
-        connect::handshake::{Occupant, identify_occupant},
+        CallRequest, HAS_MAJORITY_SUFFIX, Peers,
+        connect::handshake::{AddressOccupant, identify_occupant},
     },
 };
 
 /// Interval at which a node that is alone polls the addresses of `--join`.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const JOIN_ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of polls after which an unreachable address counts as having no node.
 const UNREACHABLE_POLLS_MIN: u32 = 10;
@@ -49,7 +49,7 @@ pub struct ForeignCluster {
 
 /// Result of the check whether this node has served clients while no other node refused it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Seniority {
+enum ServiceHistory {
     /// Not decided yet. Holds the number of polls so far.
     Unknown(u32),
     Served,
@@ -60,9 +60,9 @@ enum Seniority {
 impl Formation {
     /// Probes whether these addresses refuse this node: once in a cluster of several nodes, else while it is alone.
     pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, local_cluster: impl Fn() -> LocalCluster) {
-        let ClusterBinding::Settled { cluster, .. } = self.affiliation() else { return };
+        let ClusterBinding::Settled { cluster, .. } = self.cluster_binding() else { return };
         let has_served = self.local.identity().has_served();
-        let (mut warned, mut seniority) = (false, if has_served { Seniority::Served } else { Seniority::Unknown(0) });
+        let (mut warned, mut seniority) = (false, if has_served { ServiceHistory::Served } else { ServiceHistory::Unknown(0) });
         loop {
             let refusals = join_all(join.iter().map(|addr| probe_refusal(&self.peers, addr))).await;
             let refusals: Vec<String> = refusals.into_iter().flatten().collect();
@@ -75,49 +75,49 @@ impl Formation {
                 );
                 warned = true;
             }
-            let served = seniority == Seniority::Served;
+            let served = seniority == ServiceHistory::Served;
             let now = if is_alone {
-                resolve_conflict(&cluster, &refusals, served, &predecessors)
+                resolve_cluster_conflict(&cluster, &refusals, served, &predecessors)
             } else {
                 ForeignCluster::default()
             };
-            self.elsewhere.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
+            self.foreign_cluster.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             if join.is_empty() || !is_alone {
                 return;
             }
-            if let Seniority::Unknown(polls) = seniority {
-                seniority = self.check_seniority(&join, polls + 1).await;
+            if let ServiceHistory::Unknown(polls) = seniority {
+                seniority = self.check_service_history(&join, polls + 1).await;
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(JOIN_ADDRESS_POLL_INTERVAL).await;
         }
     }
 
     /// Finds out whether this node is the only one at the addresses of `--join`. A refused connection proves that no
     /// node is there; an unreachable address does so only after several polls.
-    async fn check_seniority(&self, join: &[String], polls: u32) -> Seniority {
+    async fn check_service_history(&self, join: &[String], polls: u32) -> ServiceHistory {
         let (me, responses) = (self.local.node(), join_all(join.iter().map(|addr| identify_occupant(addr))).await);
-        let is_other = |response: &Occupant| match response {
-            Occupant::Node(there) => there.node != me,
-            Occupant::Silent => true,
-            Occupant::Nobody | Occupant::Unreachable => false,
+        let is_other = |response: &AddressOccupant| match response {
+            AddressOccupant::Node(there) => there.node != me,
+            AddressOccupant::Silent => true,
+            AddressOccupant::Nobody | AddressOccupant::Unreachable => false,
         };
         if responses.iter().any(is_other) {
-            return Seniority::Newcomer;
+            return ServiceHistory::Newcomer;
         }
-        if polls < UNREACHABLE_POLLS_MIN && responses.iter().any(|response| matches!(response, Occupant::Unreachable)) {
-            return Seniority::Unknown(polls);
+        if polls < UNREACHABLE_POLLS_MIN && responses.iter().any(|response| matches!(response, AddressOccupant::Unreachable)) {
+            return ServiceHistory::Unknown(polls);
         }
         if let Err(error) = self.local.identity().set_served() {
             tracing::warn!("{}", error.why());
         }
-        Seniority::Served
+        ServiceHistory::Served
     }
 }
 
 /// Implements the table above for a node that is alone.
-fn resolve_conflict(cluster: &str, refusals: &[String], served: bool, predecessors: &[ClusterId]) -> ForeignCluster {
+fn resolve_cluster_conflict(cluster: &str, refusals: &[String], served: bool, predecessors: &[ClusterId]) -> ForeignCluster {
     let lives_on =
-        |why: &&String| why.contains(MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before));
+        |why: &&String| why.contains(HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before));
     let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
     match (counts, refusals.first()) {
         (Some(why), _) => ForeignCluster { gives_way: split_brain_message(cluster, why), ..ForeignCluster::default() },
@@ -143,7 +143,7 @@ fn newcomer_warning(cluster: &str, why: &str) -> String {
 
 /// Reason why the node at that address refuses this one; `None` if it does not, or does not respond.
 async fn probe_refusal(peers: &Peers, addr: &str) -> Option<String> {
-    match peers.call_addr(addr, &CallRequest::Probe, REQUEST_TIMEOUT).await {
+    match peers.call_addr(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
         Err(Error::Refused(why)) => Some(why),
         _ => None,
     }
@@ -156,15 +156,15 @@ mod tests {
     #[test]
     fn a_serving_node_stays_ready_unless_its_predecessor_has_a_majority() {
         let (newcomer, old) = ("b is in clusterb".to_owned(), "b is in clusterx".to_owned());
-        let alive = format!("{old}{MAJORITY_SUFFIX}");
+        let alive = format!("{old}{HAS_MAJORITY_SUFFIX}");
         let ready = |why: &String, served| {
-            let found = resolve_conflict("clustera", std::slice::from_ref(why), served, &["clusterx".to_owned()]);
+            let found = resolve_cluster_conflict("clustera", std::slice::from_ref(why), served, &["clusterx".to_owned()]);
             assert_ne!(found.gives_way.is_empty(), found.warning.is_empty(), "{found:?}");
             found.gives_way.is_empty()
         };
         assert_eq!([&newcomer, &old, &alive].map(|why| ready(why, true)), [true, true, false]);
         assert_eq!([&newcomer, &old, &alive].map(|why| ready(why, false)), [false; 3]);
-        assert!(ready(&format!("{newcomer}{MAJORITY_SUFFIX}"), true));
-        assert_eq!(resolve_conflict("clustera", &[], false, &[]), ForeignCluster::default());
+        assert!(ready(&format!("{newcomer}{HAS_MAJORITY_SUFFIX}"), true));
+        assert_eq!(resolve_cluster_conflict("clustera", &[], false, &[]), ForeignCluster::default());
     }
 }

@@ -26,10 +26,10 @@ pub(super) enum FormationStep {
 }
 
 /// Value of `expect` for a node that was started without one: it only joins.
-const JOIN_ONLY: u64 = usize::MAX as u64;
+const EXPECT_JOIN_ONLY: u64 = usize::MAX as u64;
 
 /// Chooses the next step.
-pub(super) fn next_step(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
+pub(super) fn next_formation_step(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
     let clusters: BTreeSet<&ClusterId> =
         seen.nodes.values().filter(|node| node.formed).filter_map(|node| node.cluster.as_ref()).collect();
     let mut clusters = clusters.into_iter();
@@ -51,18 +51,18 @@ pub(super) fn next_step(me: &ProbeResponse, seen: &ProbeResults) -> FormationSte
     if let Some(why) = &me.barred {
         return FormationStep::Wait(why.clone());
     }
-    propose_or_wait(me, seen)
+    propose_cluster_or_wait(me, seen)
 }
 
-fn propose_or_wait(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
+fn propose_cluster_or_wait(me: &ProbeResponse, seen: &ProbeResults) -> FormationStep {
     let expect = me.expect as usize;
-    if me.expect == JOIN_ONLY {
+    if me.expect == EXPECT_JOIN_ONLY {
         let waiting = waiting_message("a cluster to join", seen);
         return FormationStep::Wait(format!(
             "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes"
         ));
     }
-    if let Some(other) = seen.nodes.values().find(|node| node.expect == JOIN_ONLY) {
+    if let Some(other) = seen.nodes.values().find(|node| node.expect == EXPECT_JOIN_ONLY) {
         return FormationStep::Wait(format!(
             "{} was started without --expect, this node with --expect {expect}: use the same number on all nodes",
             other.peer
@@ -111,7 +111,7 @@ fn waiting_message(what: &str, seen: &ProbeResults) -> String {
     }
 }
 
-pub(super) fn bound_message(cluster: &str, founder: NodeId, seen: &ProbeResults) -> String {
+pub(super) fn waiting_for_founder_message(cluster: &str, founder: NodeId, seen: &ProbeResults) -> String {
     match seen.nodes.get(&founder) {
         Some(node) => format!("waiting for {} to form cluster {cluster}", node.peer),
         None => format!(
@@ -127,18 +127,18 @@ mod tests {
     use super::*;
     use crate::raft::Peer;
 
-    fn node(id: NodeId, expect: u64) -> ProbeResponse {
+    fn unformed_node(id: NodeId, expect: u64) -> ProbeResponse {
         let peer = Peer { name: format!("n{id}"), addr: format!("127.0.0.1:{id}") };
         ProbeResponse { node: id, peer, cluster: None, formed: false, expect, barred: None, clock_ms: 0 }
     }
 
     fn formed_node(id: NodeId, cluster: &str) -> ProbeResponse {
-        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..node(id, 3) }
+        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed_node(id, 3) }
     }
 
-    fn step_of(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>, missing: usize) -> FormationStep {
+    fn step_for_probes(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>, missing: usize) -> FormationStep {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
-        next_step(&me, &ProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] })
+        next_formation_step(&me, &ProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] })
     }
 
     fn proposed_members(step: FormationStep) -> Vec<NodeId> {
@@ -153,56 +153,56 @@ mod tests {
 
     #[test]
     fn the_node_with_the_lowest_id_proposes_the_lowest_ids() {
-        assert_eq!(proposed_members(step_of(node(1, 3), [node(4, 3), node(2, 3), node(3, 3)], 0)), [1, 2, 3]);
-        assert!(wait_reason(step_of(node(2, 3), [node(1, 3), node(3, 3)], 0)).contains("n1"));
-        assert_eq!(proposed_members(step_of(node(1, 1), [], 0)), [1]);
+        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 3), [unformed_node(4, 3), unformed_node(2, 3), unformed_node(3, 3)], 0)), [1, 2, 3]);
+        assert!(wait_reason(step_for_probes(unformed_node(2, 3), [unformed_node(1, 3), unformed_node(3, 3)], 0)).contains("n1"));
+        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 1), [], 0)), [1]);
     }
 
     /// The nodes that are not seen could form a cluster at the same moment.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
-        assert_eq!(proposed_members(step_of(node(1, 3), [node(2, 3), node(3, 3)], 2)), [1, 2, 3]);
-        assert!(wait_reason(step_of(node(1, 3), [node(2, 3), node(3, 3)], 3)).contains("all 6 nodes"));
-        assert!(wait_reason(step_of(node(1, 1), [], 1)).contains("all 2 nodes"));
-        assert_eq!(proposed_members(step_of(node(1, 1), [node(2, 1)], 0)), [1]);
+        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 2)), [1, 2, 3]);
+        assert!(wait_reason(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 3)).contains("all 6 nodes"));
+        assert!(wait_reason(step_for_probes(unformed_node(1, 1), [], 1)).contains("all 2 nodes"));
+        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 1), [unformed_node(2, 1)], 0)), [1]);
     }
 
     #[test]
     fn a_missing_expect_flag_is_reported() {
-        let why = wait_reason(step_of(node(1, JOIN_ONLY), [node(2, JOIN_ONLY)], 1));
+        let why = wait_reason(step_for_probes(unformed_node(1, EXPECT_JOIN_ONLY), [unformed_node(2, EXPECT_JOIN_ONLY)], 1));
         assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
-        let why = wait_reason(step_of(node(1, 3), [node(2, JOIN_ONLY), node(3, 3)], 0));
+        let why = wait_reason(step_for_probes(unformed_node(1, 3), [unformed_node(2, EXPECT_JOIN_ONLY), unformed_node(3, 3)], 0));
         assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
     }
 
     #[test]
     fn duplicate_names_prevent_forming() {
         let named =
-            |id, name: &str| ProbeResponse { peer: Peer { name: name.to_owned(), ..node(id, 3).peer }, ..node(id, 3) };
-        let why = wait_reason(step_of(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
+            |id, name: &str| ProbeResponse { peer: Peer { name: name.to_owned(), ..unformed_node(id, 3).peer }, ..unformed_node(id, 3) };
+        let why = wait_reason(step_for_probes(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
         assert_eq!(why, "a@127.0.0.1:1 and a@127.0.0.1:3 have the same name: give each node its own --name");
     }
 
     #[test]
     fn joining_a_cluster_is_preferred_to_forming_one() {
         let join = FormationStep::Join { cluster: "one".to_owned() };
-        assert_eq!(step_of(node(1, 3), [node(2, 3), node(3, 3), formed_node(4, "one")], 0), join);
-        assert_eq!(step_of(formed_node(1, "one"), [formed_node(4, "one")], 0), join);
+        assert_eq!(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3), formed_node(4, "one")], 0), join);
+        assert_eq!(step_for_probes(formed_node(1, "one"), [formed_node(4, "one")], 0), join);
         assert!(
-            wait_reason(step_of(node(1, 3), [formed_node(4, "one"), formed_node(5, "two")], 0))
+            wait_reason(step_for_probes(unformed_node(1, 3), [formed_node(4, "one"), formed_node(5, "two")], 0))
                 .contains("two clusters")
         );
-        assert!(wait_reason(step_of(formed_node(1, "one"), [formed_node(4, "two")], 0)).contains("another cluster"));
+        assert!(wait_reason(step_for_probes(formed_node(1, "one"), [formed_node(4, "two")], 0)).contains("another cluster"));
         assert!(
-            wait_reason(step_of(formed_node(1, "one"), [node(2, 3), node(3, 3)], 0)).contains("a node of its cluster")
+            wait_reason(step_for_probes(formed_node(1, "one"), [unformed_node(2, 3), unformed_node(3, 3)], 0)).contains("a node of its cluster")
         );
     }
 
     #[test]
     fn a_barred_node_joins_but_forms_nothing() {
-        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..node(id, 3) };
-        assert_eq!(wait_reason(step_of(barred(1), [node(2, 3), node(3, 3)], 0)), "lost");
-        assert!(wait_reason(step_of(node(1, 3), [barred(2), node(3, 3)], 0)).contains("n2@127.0.0.1:2: lost"));
-        assert_eq!(step_of(barred(1), [formed_node(2, "one")], 0), FormationStep::Join { cluster: "one".to_owned() });
+        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed_node(id, 3) };
+        assert_eq!(wait_reason(step_for_probes(barred(1), [unformed_node(2, 3), unformed_node(3, 3)], 0)), "lost");
+        assert!(wait_reason(step_for_probes(unformed_node(1, 3), [barred(2), unformed_node(3, 3)], 0)).contains("n2@127.0.0.1:2: lost"));
+        assert_eq!(step_for_probes(barred(1), [formed_node(2, "one")], 0), FormationStep::Join { cluster: "one".to_owned() });
     }
 }

@@ -15,10 +15,10 @@ use std::{
 
 use crate::{
     cluster::{
-        limits::{DEAD_NODE_TIMEOUT, LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
+        limits::{DEAD_NODE_TIMEOUT, CAUGHT_UP_LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
         majority,
     },
-    net::Change,
+    net::MembershipChange,
     raft::{NodeId, Peer},
 };
 
@@ -75,7 +75,7 @@ pub(super) enum MembershipStep {
 }
 
 /// The next automatic step.
-pub(super) fn next_step(view: &MembershipView) -> Option<MembershipStep> {
+pub(super) fn next_membership_step(view: &MembershipView) -> Option<MembershipStep> {
     if view.is_joint() {
         return Some(MembershipStep::LeaveJoint);
     }
@@ -89,14 +89,14 @@ pub(super) fn next_step(view: &MembershipView) -> Option<MembershipStep> {
 ///
 /// # Errors
 /// The reason why the change would not be safe, or is not possible now.
-pub(super) fn plan_change(view: &MembershipView, change: &Change) -> Result<Option<MembershipStep>, String> {
+pub(super) fn plan_membership_change(view: &MembershipView, change: &MembershipChange) -> Result<Option<MembershipStep>, String> {
     if view.is_joint() {
         return Err("another change is half done, and is being finished; try again when it is".to_owned());
     }
     match change {
-        Change::Promote { node } => view.plan_promote(*node),
-        Change::Remove { node } => view.plan_remove(*node),
-        Change::Replace { old, new } => view.plan_replace(*old, *new),
+        MembershipChange::Promote { node } => view.plan_promote(*node),
+        MembershipChange::Remove { node } => view.plan_remove(*node),
+        MembershipChange::Replace { old, new } => view.plan_replace(*old, *new),
     }
 }
 
@@ -143,7 +143,7 @@ pub(super) fn member_note(view: &MembershipView, id: NodeId) -> Option<String> {
 ///
 /// # Errors
 /// Names the other node, and says what to do.
-pub(super) fn check_name_free(view: &MembershipView, id: NodeId, name: &str) -> Result<(), String> {
+pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str) -> Result<(), String> {
     // A node that has not had time to respond to a new leader counts as up.
     let has_it = |(other, seen): &(&NodeId, &MemberStatus)| {
         **other != id && seen.name == name && seen.silent_for < NODE_UP_TIMEOUT
@@ -157,7 +157,7 @@ pub(super) fn check_name_free(view: &MembershipView, id: NodeId, name: &str) -> 
 }
 
 /// Remark on a node that has lost an entry which it had acknowledged.
-pub(super) fn log_reverted_note(index: u64) -> String {
+pub(super) fn lost_entry_note(index: u64) -> String {
     format!(
         "its log went back: it does not have entry {index} any more, which it had acknowledged. Was an old copy of its data \
          folder put back? Stop it, and put the newer one back; or move this one aside, start with an empty one, and let the \
@@ -182,14 +182,14 @@ impl MembershipView {
         self.members.get(&id).is_some_and(|seen| seen.up)
     }
 
-    fn name(&self, id: NodeId) -> &str {
+    fn member_name(&self, id: NodeId) -> &str {
         self.members.get(&id).map_or("it", |seen| &seen.name)
     }
 
     /// Another voter with the same name. Usually it is what the node was before it lost its disk.
     fn voter_with_same_name(&self, id: NodeId) -> Option<NodeId> {
-        let name = self.name(id);
-        self.voters().into_iter().find(|voter| *voter != id && self.name(*voter) == name)
+        let name = self.member_name(id);
+        self.voters().into_iter().find(|voter| *voter != id && self.member_name(*voter) == name)
     }
 
     /// Checks whether a learner can become a voter.
@@ -207,7 +207,7 @@ impl MembershipView {
         }
         match seen.lag {
             _ if seen.caught_up => Ok(()),
-            Some(lag) if lag < LAG_MAX => Err(format!(
+            Some(lag) if lag < CAUGHT_UP_LAG_MAX => Err(format!(
                 "{name} has caught up; it can have a vote when it has kept up for {} s",
                 PROMOTION_DELAY.as_secs()
             )),
@@ -222,21 +222,21 @@ impl MembershipView {
         let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
         let (up, need) = (voters.iter().filter(stays).count(), majority(voters.len()));
         if voters.is_empty() {
-            return Err(format!("{} is the only voter: the cluster would end with it", self.name(without)));
+            return Err(format!("{} is the only voter: the cluster would end with it", self.member_name(without)));
         }
         if let Some(draining) = draining.filter(|id| up + 1 == need && self.is_up(*id)) {
             return Err(format!(
                 "without {}, {} would be needed, and it is being drained: restart it, or take it back into service with \
                  \"moim undrain {1}\", first",
-                self.name(without),
-                self.name(draining)
+                self.member_name(without),
+                self.member_name(draining)
             ));
         }
         if up < need {
             return Err(format!(
                 "without {}, {up} of {} voters would be up, and {need} are needed: bring the others back, or remove those \
                  that are dead, first",
-                self.name(without),
+                self.member_name(without),
                 voters.len()
             ));
         }
@@ -275,7 +275,7 @@ impl MembershipView {
         });
         // A learner that lost its disk has no vote to transfer, so it is only removed.
         let has_replacement = |old: &NodeId| {
-            self.members.keys().any(|id| id != old && self.name(*id) == self.name(*old) && self.is_up(*id))
+            self.members.keys().any(|id| id != old && self.member_name(*id) == self.member_name(*old) && self.is_up(*id))
         };
         let is_over = |old: &NodeId| dead(old) && has_replacement(old) || self.is_orphaned_learner(*old);
         voters.or_else(|| self.learners().find(is_over).map(MembershipStep::Remove))
@@ -301,7 +301,7 @@ impl MembershipView {
         }
         self.check_promotable(id)?;
         if let Some(voter) = self.voter_with_same_name(id) {
-            let name = self.name(id);
+            let name = self.member_name(id);
             return Err(format!(
                 "a voter has the name {name} too (id {voter}): \"moim node replace {name}\" replaces it by this node"
             ));
@@ -329,17 +329,17 @@ impl MembershipView {
             return Err("there is no such node to be replaced".to_owned());
         }
         if self.is_voter(new) {
-            return Err(format!("{} is a voter already: remove {} instead", self.name(new), self.name(old)));
+            return Err(format!("{} is a voter already: remove {} instead", self.member_name(new), self.member_name(old)));
         }
         self.check_promotable(new)?;
         if !self.is_voter(old) {
-            return Err(format!("{} is no voter: remove it instead", self.name(old)));
+            return Err(format!("{} is no voter: remove it instead", self.member_name(old)));
         }
-        let same_name = self.name(old) == self.name(new);
+        let same_name = self.member_name(old) == self.member_name(new);
         if same_name && self.is_up(old) && !self.removed.contains(&old) {
             return Err(format!(
                 "{} (id {old}) is up: stop one of the two processes of this name first",
-                self.name(old)
+                self.member_name(old)
             ));
         }
         let mut voters = self.voters();

@@ -14,13 +14,13 @@ use crate::{
     error::Error,
     raft::{NodeId, Peer},
     store::Store,
-    test_cluster::{Cluster, wait_until},
+    test_cluster::{StoreCluster, wait_until},
 };
 
 /// Four nodes with three voters. Returns the indexes of the leader, the learner, and the voter that the learner is to
 /// replace.
-async fn cluster_with_learner() -> (Cluster, usize, usize, usize) {
-    let c = Cluster::with_lease(4, 3).await;
+async fn cluster_with_learner() -> (StoreCluster, usize, usize, usize) {
+    let c = StoreCluster::with_lease(4, 3).await;
     let leader = c.leader().await;
     let votes = |i: usize| c.store(leader).status().voters.contains(&c.store(i).node());
     let learner = (0..4).find(|i| !votes(*i)).unwrap();
@@ -64,7 +64,7 @@ fn joint_and_final_configs(store: &Store, new: NodeId, old: NodeId) -> [Membersh
 }
 
 /// Appends a configuration as the leader. A quorum confirms the leader first, so that its whole lease is left.
-async fn append_config(store: &Store, membership: Membership<NodeId, Peer>) {
+async fn append_membership_config(store: &Store, membership: Membership<NodeId, Peer>) {
     store.linearizable().await.unwrap();
     store.membership_manager().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
 }
@@ -77,9 +77,9 @@ async fn interrupt_joint_change() {
         // Keeps the leader's own task from finishing the change first.
         let _held = store.membership_manager().state.lock.lock().await;
         let [joint, _] = joint_and_final_configs(&store, new_id, old_id);
-        append_config(&store, joint).await;
+        append_membership_config(&store, joint).await;
         assert_eq!(store.membership_manager().consensus.voter_sets().0.len(), 2);
-        wait_until(|| c.running().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2))
+        wait_until(|| c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2))
             .await;
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert_eq!(
@@ -94,13 +94,13 @@ async fn interrupt_joint_change() {
         leader_id,
         c.store((0..4).find(|i| ![leader, learner, old].contains(i)).unwrap()).node(),
     ]);
-    for node in c.running() {
+    for node in c.running_nodes() {
         let store = &node.store;
         if store.node() != old_id {
             wait_until(|| store.membership_manager().consensus.voter_sets().0 == [wanted.clone()]).await;
         }
     }
-    c.node(learner).call(Command::EndDrain { node: 0 }).await;
+    c.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
 }
 
 /// The removal was decided, and the leader stopped before it changed the configuration.
@@ -111,8 +111,8 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
     {
         let store = c.store(leader);
         let _held = store.membership_manager().state.lock.lock().await;
-        c.node(leader).call(Command::Removed { node: old_id }).await;
-        wait_until(|| c.running().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
+        c.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
+        wait_until(|| c.running_nodes().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert!(store.status().voters.contains(&old_id));
         c.stop(leader).await;
@@ -122,7 +122,7 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
     wait_until(|| c.store(learner).status().voters.contains(&new_id)).await;
     wait_until(|| !c.store(learner).status().voters.contains(&old_id)).await;
     wait_until(|| c.store(old).is_removed()).await;
-    c.node(learner).call(Command::EndDrain { node: 0 }).await;
+    c.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
 }
 
 /// A leader uses a new configuration before it is committed, and the next leader may still need the vote that it takes
@@ -134,10 +134,10 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     let other = (0..4).find(|i| ![leader, learner, old].contains(i)).unwrap();
     let store = c.store(leader);
     let held = store.membership_manager().state.lock.lock().await;
-    c.node(leader).call(Command::Removed { node: old_id }).await;
+    c.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
     let [joint, alone] = joint_and_final_configs(&store, new_id, old_id);
-    append_config(&store, joint).await;
-    wait_until(|| c.running().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2)).await;
+    append_membership_config(&store, joint).await;
+    wait_until(|| c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2)).await;
     wait_until(|| c.store(old).read(|state| state.is_removed(old_id))).await;
     let other = halt_raft(&c.store(other)).await;
     store.linearizable().await.unwrap();

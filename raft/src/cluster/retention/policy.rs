@@ -3,11 +3,11 @@
 /// A snapshot is due after this many bytes of log, or after half the size of the last snapshot if that is more.
 pub const SNAPSHOT_AFTER_BYTES: u64 = 64 << 20;
 /// Log that is kept behind a snapshot, in bytes and in entries. The smaller one counts.
-pub const TRAILING_BYTES: u64 = 64 << 20;
-pub const TRAILING_ENTRIES: u64 = 200_000;
+pub const TRAILING_LOG_BYTES: u64 = 64 << 20;
+pub const TRAILING_LOG_ENTRIES: u64 = 200_000;
 /// Largest part of the log that is kept for other nodes, and for the older snapshot. A node that is further behind gets
 /// a snapshot.
-pub const HELD_BYTES_MAX: u64 = 1 << 30;
+pub const HELD_LOG_BYTES_MAX: u64 = 1 << 30;
 
 /// State of the log. Indexes name the last entry that is included.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct LogStats {
     /// Last index that was purged.
     pub purged: Option<u64>,
     pub bytes_since_snapshot: u64,
-    /// Lowest index from which the log up to the snapshot has no more than [`TRAILING_BYTES`].
+    /// Lowest index from which the log up to the snapshot has no more than [`TRAILING_LOG_BYTES`].
     pub keep_from: u64,
     /// First entry that must be kept, for another node or to continue from the older snapshot.
     pub held_from: Option<u64>,
@@ -44,14 +44,14 @@ impl RetentionPolicy {
         let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
         let bytes = SNAPSHOT_AFTER_BYTES.max(stats.snapshot_bytes / 2);
         let long = stats.bytes_since_snapshot >= staggered(bytes) || entries >= staggered(self.snapshot_every);
-        let may = !stats.is_sending || stats.bytes_since_snapshot >= HELD_BYTES_MAX;
+        let may = !stats.is_sending || stats.bytes_since_snapshot >= HELD_LOG_BYTES_MAX;
         entries > 0 && long && may
     }
 
     /// Last entry to purge; `None` if there is nothing to purge.
     pub fn purge_upto(self, stats: &LogStats) -> Option<u64> {
         let snapshot = stats.snapshot?;
-        let entries = TRAILING_ENTRIES.min(self.snapshot_every);
+        let entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);
         let first = stats.keep_from.max((snapshot + 1).saturating_sub(entries)).min(snapshot + 1);
         let upto = first.min(stats.held_from.unwrap_or(first)).checked_sub(1)?;
         stats.purged.is_none_or(|purged| upto > purged).then_some(upto)
@@ -62,7 +62,7 @@ impl RetentionPolicy {
 mod tests {
     use super::*;
 
-    const BYTES_ONLY: RetentionPolicy = RetentionPolicy { snapshot_every: 1 << 30 };
+    const BYTES_ONLY_POLICY: RetentionPolicy = RetentionPolicy { snapshot_every: 1 << 30 };
 
     #[test]
     fn a_snapshot_is_due_by_bytes_of_log_and_large_ones_are_rarer() {
@@ -74,20 +74,20 @@ mod tests {
             node_rank: (0, 3),
             ..LogStats::default()
         };
-        assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_BYTES - 1, 0)));
-        assert!(BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_BYTES, 0)));
-        assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_BYTES, 1 << 30)));
-        assert!(BYTES_ONLY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
+        assert!(!BYTES_ONLY_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_BYTES - 1, 0)));
+        assert!(BYTES_ONLY_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_BYTES, 0)));
+        assert!(!BYTES_ONLY_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_BYTES, 1 << 30)));
+        assert!(BYTES_ONLY_POLICY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
         assert!(RetentionPolicy { snapshot_every: 800 }.is_snapshot_due(&stats(1, 0)));
         assert!(!RetentionPolicy { snapshot_every: 801 }.is_snapshot_due(&stats(1, 0)));
         let nothing_new = LogStats { applied: 100, ..stats(SNAPSHOT_AFTER_BYTES, 0) };
-        assert!(!BYTES_ONLY.is_snapshot_due(&nothing_new));
+        assert!(!BYTES_ONLY_POLICY.is_snapshot_due(&nothing_new));
     }
 
     #[test]
     fn snapshots_of_nodes_are_staggered() {
         let due = |rank, bytes| {
-            BYTES_ONLY.is_snapshot_due(&LogStats {
+            BYTES_ONLY_POLICY.is_snapshot_due(&LogStats {
                 applied: 9,
                 bytes_since_snapshot: bytes,
                 node_rank: (rank, 3),
@@ -106,27 +106,27 @@ mod tests {
     fn a_transfer_defers_the_next_snapshot_up_to_a_limit() {
         let stats =
             |since| LogStats { applied: 9, bytes_since_snapshot: since, is_sending: true, ..LogStats::default() };
-        assert!(!BYTES_ONLY.is_snapshot_due(&stats(HELD_BYTES_MAX - 1)));
-        assert!(BYTES_ONLY.is_snapshot_due(&stats(HELD_BYTES_MAX)));
+        assert!(!BYTES_ONLY_POLICY.is_snapshot_due(&stats(HELD_LOG_BYTES_MAX - 1)));
+        assert!(BYTES_ONLY_POLICY.is_snapshot_due(&stats(HELD_LOG_BYTES_MAX)));
     }
 
     #[test]
     fn a_purge_keeps_trailing_and_held_entries() {
         let stats =
             LogStats { applied: 5000, snapshot: Some(4000), keep_from: 3000, purged: Some(10), ..LogStats::default() };
-        assert_eq!(BYTES_ONLY.purge_upto(&stats), Some(2999));
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&stats), Some(2999));
         assert_eq!(RetentionPolicy { snapshot_every: 300 }.purge_upto(&stats), Some(3700));
-        assert_eq!(BYTES_ONLY.purge_upto(&LogStats { held_from: Some(51), ..stats }), Some(50));
-        assert_eq!(BYTES_ONLY.purge_upto(&LogStats { held_from: Some(11), ..stats }), None);
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&LogStats { held_from: Some(51), ..stats }), Some(50));
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&LogStats { held_from: Some(11), ..stats }), None);
         assert_eq!(
-            BYTES_ONLY.purge_upto(&LogStats { held_from: Some(0), purged: None, ..stats }),
+            BYTES_ONLY_POLICY.purge_upto(&LogStats { held_from: Some(0), purged: None, ..stats }),
             None,
             "nor its first entry"
         );
-        assert_eq!(BYTES_ONLY.purge_upto(&LogStats { held_from: Some(4500), ..stats }), Some(2999));
-        assert_eq!(BYTES_ONLY.purge_upto(&LogStats { purged: Some(2999), ..stats }), None);
-        assert_eq!(BYTES_ONLY.purge_upto(&LogStats { snapshot: None, ..stats }), None);
-        assert_eq!(BYTES_ONLY.purge_upto(&LogStats { keep_from: 0, ..stats }), None, "the whole log is small");
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&LogStats { held_from: Some(4500), ..stats }), Some(2999));
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&LogStats { purged: Some(2999), ..stats }), None);
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&LogStats { snapshot: None, ..stats }), None);
+        assert_eq!(BYTES_ONLY_POLICY.purge_upto(&LogStats { keep_from: 0, ..stats }), None, "the whole log is small");
         // Even if nothing had to be kept, the log is purged no further than the snapshot reaches.
         assert_eq!(
             RetentionPolicy { snapshot_every: 0 }.purge_upto(&LogStats { keep_from: 9999, ..stats }),

@@ -10,15 +10,15 @@ use crate::{
 };
 
 /// Number of sessions in one `Expire`.
-pub const EXPIRY_BATCH: usize = 1000;
+pub const SESSION_EXPIRY_BATCH: usize = 1000;
 
 #[derive(Default)]
-pub struct ExpiryQueue {
+pub struct SessionExpiryQueue {
     due: Vec<SessionEpoch>,
     pending: PendingTickets,
 }
 
-impl ExpiryQueue {
+impl SessionExpiryQueue {
     /// True if all sessions that were due are done.
     pub fn is_done(&self) -> bool {
         self.due.is_empty() && self.pending.is_empty()
@@ -33,8 +33,8 @@ impl ExpiryQueue {
         if self.due.is_empty() || !self.pending.is_empty() {
             return None;
         }
-        let batch = self.due.split_off(self.due.len().saturating_sub(EXPIRY_BATCH));
-        Some((Command::Expire(batch), self.pending.ticket()))
+        let batch = self.due.split_off(self.due.len().saturating_sub(SESSION_EXPIRY_BATCH));
+        Some((Command::Expire(batch), self.pending.new_ticket()))
     }
 
     /// Waits until a batch was applied or has failed.
@@ -53,8 +53,8 @@ mod tests {
     #[test]
     fn the_next_batch_follows_when_the_previous_one_was_applied_or_failed() {
         let epoch = |n: u8| SessionEpoch { sid: Sid::from_random([n; 16]), generation: 1 };
-        let mut expiry = ExpiryQueue::default();
-        expiry.set_due((0..2 * EXPIRY_BATCH + 1).map(|n| epoch(n as u8)).collect());
+        let mut expiry = SessionExpiryQueue::default();
+        expiry.set_due((0..2 * SESSION_EXPIRY_BATCH + 1).map(|n| epoch(n as u8)).collect());
         let mut sizes = Vec::new();
         while let Some((command, ticket)) = expiry.next_batch() {
             let Command::Expire(batch) = command else { panic!("{command:?}") };
@@ -67,7 +67,7 @@ mod tests {
             }
             assert!(expiry.wait_for_batch().now_or_never().is_some(), "nobody waits for a tick");
         }
-        assert_eq!(sizes, [EXPIRY_BATCH, EXPIRY_BATCH, 1]);
+        assert_eq!(sizes, [SESSION_EXPIRY_BATCH, SESSION_EXPIRY_BATCH, 1]);
         assert!(expiry.is_done());
     }
 }

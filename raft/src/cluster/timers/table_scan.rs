@@ -8,9 +8,9 @@
 use crate::propose::{PendingTickets, Ticket};
 
 /// Number of rows that are read under the state's lock at a time, and named by one command.
-pub const SCAN_BATCH: usize = 100;
+pub const SCAN_BATCH_ROWS: usize = 100;
 /// Number of batches in one step. There are ten steps per second.
-const BATCHES_PER_STEP: usize = 2;
+const SCAN_BATCHES_PER_STEP: usize = 2;
 
 /// Progress of one scan. `T` is the key of a row.
 pub struct TableScan<T> {
@@ -25,17 +25,17 @@ impl<T> Default for TableScan<T> {
 }
 
 impl<T> TableScan<T> {
-    /// Makes one step. `find_old` returns which of the next [`SCAN_BATCH`] rows after a given one are old, and the row
+    /// Makes one step. `find_old` returns which of the next [`SCAN_BATCH_ROWS`] rows after a given one are old, and the row
     /// after which to continue.
     pub fn advance(&mut self, find_old: impl Fn(Option<&T>) -> (Vec<T>, Option<T>), propose: impl Fn(Vec<T>, Ticket)) {
         if !self.pending.is_empty() {
             return;
         }
-        for _ in 0..BATCHES_PER_STEP {
+        for _ in 0..SCAN_BATCHES_PER_STEP {
             let (old, next) = find_old(self.cursor.as_ref());
             self.cursor = next;
             if !old.is_empty() {
-                propose(old, self.pending.ticket());
+                propose(old, self.pending.new_ticket());
             }
             if self.cursor.is_none() {
                 return;
@@ -53,8 +53,8 @@ mod tests {
     /// Rows 0 to 549, of which every second one is old.
     fn find_old_rows(after: Option<&usize>) -> (Vec<usize>, Option<usize>) {
         let rows = after.map_or(0, |after| after + 1)..550;
-        let next = rows.start + SCAN_BATCH - 1;
-        (rows.take(SCAN_BATCH).filter(|row| row % 2 == 0).collect(), Some(next).filter(|next| *next < 550))
+        let next = rows.start + SCAN_BATCH_ROWS - 1;
+        (rows.take(SCAN_BATCH_ROWS).filter(|row| row % 2 == 0).collect(), Some(next).filter(|next| *next < 550))
     }
 
     #[test]

@@ -9,41 +9,41 @@ use std::{
 };
 
 use super::{
-    CallHeartbeat, SledDirectory,
-    directory::{self, BATCH_PAIRS, Db, POINT_KEY, open_db},
+    SledCallHeartbeat, SledDirectory,
+    sled_directory::{self, SLED_BATCH_PAIRS, SledDb, APPLIED_POINT_KEY, open_db},
 };
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     disk::snapshot::SnapshotReader,
     error::{Error, Result},
 };
 
 /// Bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
-const FLUSH_BYTES: usize = 16 << 20;
+const FLUSH_AFTER_BYTES: usize = 16 << 20;
 /// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
-const REOPEN_BYTES: usize = 128 << 20;
+const REOPEN_SLED_AFTER_BYTES: usize = 128 << 20;
 
 /// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
 /// them may be there. Progress is reported to `heartbeat`.
-pub fn load_snapshot(path: &Path, reader: SnapshotReader, heartbeat: &CallHeartbeat) -> Result<SledDirectory> {
+pub fn load_snapshot(path: &Path, reader: SnapshotReader, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     let point = reader.point().clone();
     let mut loader = BulkLoader::new(path, heartbeat)?;
     reader.for_each(|key, value| {
-        if key.first().is_none_or(|table| *table == POINT_KEY[0]) {
+        if key.first().is_none_or(|table| *table == APPLIED_POINT_KEY[0]) {
             return Err(Error::refused("a snapshot with a key of no table"));
         }
         loader.push(key, value)
     })?;
-    loader.batch.insert(POINT_KEY, codec::encode(Kind::Meta, &point)?);
+    loader.batch.insert(APPLIED_POINT_KEY, codec::encode(EnvelopeKind::Meta, &point)?);
     let db = loader.finish()?;
     Ok(SledDirectory { db, path: path.to_path_buf(), point: Some(point) })
 }
 
 struct BulkLoader {
     /// `None` only while the files are being opened again.
-    db: Option<Db>,
+    db: Option<SledDb>,
     path: PathBuf,
-    heartbeat: CallHeartbeat,
+    heartbeat: SledCallHeartbeat,
     batch: sled::Batch,
     batch_pairs: usize,
     /// Bytes since the last flush, and since the files were opened.
@@ -54,8 +54,8 @@ struct BulkLoader {
 }
 
 impl BulkLoader {
-    fn new(path: &Path, heartbeat: &CallHeartbeat) -> Result<Self> {
-        let db = Some(open_unwatched(path, heartbeat)?);
+    fn new(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<Self> {
+        let db = Some(open_without_watchdog(path, heartbeat)?);
         Ok(Self {
             db,
             path: path.to_path_buf(),
@@ -73,35 +73,35 @@ impl BulkLoader {
         let bytes = key.len() + value.len();
         (self.batch_pairs, self.unflushed_bytes, self.bytes_since_open) =
             (self.batch_pairs + 1, self.unflushed_bytes + bytes, self.bytes_since_open + bytes);
-        if self.batch_pairs == BATCH_PAIRS || self.unflushed_bytes >= FLUSH_BYTES {
+        if self.batch_pairs == SLED_BATCH_PAIRS || self.unflushed_bytes >= FLUSH_AFTER_BYTES {
             self.apply_batch()?;
             self.heartbeat.report_progress();
         }
-        if self.unflushed_bytes >= FLUSH_BYTES {
+        if self.unflushed_bytes >= FLUSH_AFTER_BYTES {
             self.flush()?;
         }
-        if self.bytes_since_open >= REOPEN_BYTES {
+        if self.bytes_since_open >= REOPEN_SLED_AFTER_BYTES {
             self.reopen()?;
         }
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Db> {
+    fn finish(mut self) -> Result<SledDb> {
         self.apply_batch()?;
         self.flush()?;
-        self.db.take().ok_or_else(not_reopened_error)
+        self.db.take().ok_or_else(sled_not_reopened_error)
     }
 
     fn apply_batch(&mut self) -> Result<()> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_pairs = 0;
-        let db = self.db.as_ref().ok_or_else(not_reopened_error)?;
+        let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
         db.apply_batch(batch).map_err(|e| self.record_failure(&e))
     }
 
     fn flush(&mut self) -> Result<()> {
         self.unflushed_bytes = 0;
-        let db = self.db.as_ref().ok_or_else(not_reopened_error)?;
+        let db = self.db.as_ref().ok_or_else(sled_not_reopened_error)?;
         db.flush().map(|_| ()).map_err(|e| self.record_failure(&e))
     }
 
@@ -111,13 +111,13 @@ impl BulkLoader {
         self.bytes_since_open = 0;
         // The old handle must be dropped first, because it locks the files.
         self.db = None;
-        self.db = Some(open_unwatched(&self.path, &self.heartbeat)?);
+        self.db = Some(open_without_watchdog(&self.path, &self.heartbeat)?);
         Ok(())
     }
 
     fn record_failure(&self, error: &std::io::Error) -> Error {
         self.has_failed.set(true);
-        directory::sled_error("write", &self.path, error)
+        sled_directory::sled_error("write", &self.path, error)
     }
 }
 
@@ -132,10 +132,10 @@ impl Drop for BulkLoader {
 }
 
 /// Opens sled's files without a timeout, because [`open_db`] waits for every disk of the machine.
-fn open_unwatched(path: &Path, heartbeat: &CallHeartbeat) -> Result<Db> {
+fn open_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDb> {
     heartbeat.run_unwatched(|| open_db(path))
 }
 
-fn not_reopened_error() -> Error {
+fn sled_not_reopened_error() -> Error {
     Error::fatal("the files of a checkpoint were not opened again")
 }

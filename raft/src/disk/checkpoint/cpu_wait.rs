@@ -23,13 +23,13 @@ impl CpuWait {
     pub fn total(&self) -> Duration {
         let mut line = [0; 64];
         let length = self.0.get().and_then(|file| file.read_at(&mut line, 0).ok()).unwrap_or(0);
-        parse_wait_time(&line[..length]).unwrap_or_default()
+        parse_schedstat_wait(&line[..length]).unwrap_or_default()
     }
 }
 
 /// Parses a line of `schedstat`: nanoseconds on a processor, nanoseconds of waiting for one, and the number of time
 /// slices.
-fn parse_wait_time(line: &[u8]) -> Option<Duration> {
+fn parse_schedstat_wait(line: &[u8]) -> Option<Duration> {
     str::from_utf8(line).ok()?.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
@@ -39,8 +39,8 @@ mod tests {
 
     #[test]
     fn wait_time_is_the_second_field_of_schedstat() {
-        assert_eq!(parse_wait_time(b"7000000 1500000000 12\n"), Some(Duration::from_millis(1500)));
-        assert_eq!(parse_wait_time(b""), None);
+        assert_eq!(parse_schedstat_wait(b"7000000 1500000000 12\n"), Some(Duration::from_millis(1500)));
+        assert_eq!(parse_schedstat_wait(b""), None);
         assert_eq!(CpuWait::default().total(), Duration::ZERO);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     SledHealth,
-    directory::{self, Db, POINT_KEY, SledRows},
+    sled_directory::{self, SledDb, APPLIED_POINT_KEY, SledRows},
 };
 use crate::disk::kv::KeyRange;
 
@@ -19,13 +19,13 @@ pub type SledBytes = sled::InlineArray;
 
 /// The pairs of the newest checkpoint.
 pub struct CheckpointReader {
-    db: Db,
+    db: SledDb,
     path: Arc<Path>,
     health: SledHealth,
 }
 
 impl CheckpointReader {
-    pub(super) fn new(db: Db, path: &Path, health: &SledHealth) -> Self {
+    pub(super) fn new(db: SledDb, path: &Path, health: &SledHealth) -> Self {
         Self { db, path: path.into(), health: health.clone() }
     }
 
@@ -36,8 +36,8 @@ impl CheckpointReader {
     /// Pairs in ascending key order, or in descending order if `back` is true.
     pub fn rows(&self, range: KeyRange<'_>, back: bool) -> impl Iterator<Item = (SledBytes, SledBytes)> + use<'_> {
         let from = match range.0 {
-            Bound::Included(from) | Bound::Excluded(from) if from > POINT_KEY => range.0,
-            _ => Bound::Excluded(POINT_KEY),
+            Bound::Included(from) | Bound::Excluded(from) if from > APPLIED_POINT_KEY => range.0,
+            _ => Bound::Excluded(APPLIED_POINT_KEY),
         };
         // A forward scan passes no end to sled, which would search the rest of the tree for keys below that end.
         let end = |to: &[u8]| SledBytes::from(to);
@@ -59,7 +59,7 @@ impl CheckpointReader {
     fn read_or_panic<T>(&self, read: impl FnOnce() -> io::Result<T>) -> T {
         let what = match self.health.read_heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(read))) {
             Ok(Ok(found)) => return found,
-            Ok(Err(e)) => directory::error_text(&e),
+            Ok(Err(e)) => sled_directory::sled_error_text(&e),
             Err(_) => "sled panicked".to_owned(),
         };
         self.health.report_damage(&self.path, &what);

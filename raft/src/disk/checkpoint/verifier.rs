@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::directory::{self, SledDirectory};
+use super::sled_directory::{self, SledDirectory};
 use crate::{
     disk::kv::KvChecksum,
     error::{Error, Result},
@@ -15,16 +15,16 @@ use crate::{
 /// Number of pairs in one batch.
 const VERIFY_BATCH_PAIRS: usize = 4096;
 /// Throttle: verification takes one part in this many of the thread's time.
-const DUTY_CYCLE_DIVISOR: u32 = 4;
+const VERIFY_DUTY_CYCLE_DIVISOR: u32 = 4;
 
-pub struct Verifier {
+pub struct CheckpointVerifier {
     sum: KvChecksum,
     /// The sum contains all keys before this one.
     cursor: Vec<u8>,
     pub delay: Duration,
 }
 
-impl Verifier {
+impl CheckpointVerifier {
     pub fn new() -> Self {
         Self { sum: KvChecksum::default(), cursor: Vec::new(), delay: Duration::ZERO }
     }
@@ -34,7 +34,7 @@ impl Verifier {
         if *key >= *self.cursor {
             return Ok(());
         }
-        if let Some(old) = current.db.get(key).map_err(|e| directory::sled_error("read", &current.path, &e))? {
+        if let Some(old) = current.db.get(key).map_err(|e| sled_directory::sled_error("read", &current.path, &e))? {
             self.sum.remove(key, &old);
         }
         if let Some(value) = value {
@@ -51,7 +51,7 @@ impl Verifier {
         let began = Instant::now();
         let mut rows = if self.cursor.is_empty() { current.rows() } else { current.rows_from(&self.cursor) };
         for _ in 0..VERIFY_BATCH_PAIRS {
-            let Some((key, value)) = rows.next().transpose().map_err(|e| Error::refused(directory::error_text(&e)))?
+            let Some((key, value)) = rows.next().transpose().map_err(|e| Error::refused(sled_directory::sled_error_text(&e)))?
             else {
                 return self.check_sum(current);
             };
@@ -61,7 +61,7 @@ impl Verifier {
             // The lowest key after the one that was just read.
             self.cursor.push(0);
         }
-        self.delay = began.elapsed() * (DUTY_CYCLE_DIVISOR - 1);
+        self.delay = began.elapsed() * (VERIFY_DUTY_CYCLE_DIVISOR - 1);
         Ok(false)
     }
 

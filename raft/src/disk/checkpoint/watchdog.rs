@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{SledHealth, directory};
+use super::{SledHealth, sled_directory};
 
 /// Timeouts for calls into sled.
 #[derive(Clone, Copy, Debug)]
@@ -42,16 +42,16 @@ impl Default for SledTimeouts {
 /// A disk that takes longer than this for one small write has stalled.
 const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// File that is written to probe the disk.
-const PROBE_FILE: &str = "scratch";
+const DISK_PROBE_FILE: &str = "scratch";
 
 /// Exit code of a process that is ended because of sled.
-const EXIT_CODE: i32 = 1;
+const SLED_FAILURE_EXIT_CODE: i32 = 1;
 
 /// Heartbeat of one user of sled: a counter that is odd during a call.
 #[derive(Clone, Debug, Default)]
-pub struct CallHeartbeat(Arc<AtomicU64>);
+pub struct SledCallHeartbeat(Arc<AtomicU64>);
 
-impl CallHeartbeat {
+impl SledCallHeartbeat {
     pub fn watch_call<T>(&self, call: impl FnOnce() -> T) -> T {
         self.0.fetch_add(1, Ordering::Relaxed);
         let done = call();
@@ -75,11 +75,11 @@ impl CallHeartbeat {
 }
 
 /// Polls the heartbeats of sled's users until the other end of `closed` is dropped.
-pub fn run(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
+pub fn run_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
     let poll_interval = timeout.read / 8;
     let mut calls = [
-        WatchedCall::new(&health.read_heartbeat, timeout.read),
-        WatchedCall::new(&health.write_heartbeat, timeout.write),
+        WatchedSledCall::new(&health.read_heartbeat, timeout.read),
+        WatchedSledCall::new(&health.write_heartbeat, timeout.write),
     ];
     let mut waited = health.cpu_wait.total();
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
@@ -88,9 +88,9 @@ pub fn run(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Rece
         let before = mem::replace(&mut waited, health.cpu_wait.total());
         let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
         if let Some(stuck) = find_stuck_call(&mut calls, elapsed, || is_disk_responsive(dir)) {
-            let path = directory::current_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
+            let path = sled_directory::current_directory_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.report_damage(&path, &format!("sled has not responded for {stuck:?}"));
-            std::process::exit(EXIT_CODE);
+            std::process::exit(SLED_FAILURE_EXIT_CODE);
         }
     }
 }
@@ -99,7 +99,7 @@ pub fn run(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Rece
 /// timeout on. If it has stalled, the durations of all calls are reset: so a call that waited for a disk which has just
 /// recovered does not count as stuck.
 fn find_stuck_call(
-    calls: &mut [WatchedCall],
+    calls: &mut [WatchedSledCall],
     elapsed: Duration,
     probe_disk: impl FnOnce() -> bool,
 ) -> Option<Duration> {
@@ -114,22 +114,22 @@ fn find_stuck_call(
 
 /// True if the disk completes a small write in time. An error counts as a response.
 fn is_disk_responsive(dir: &Path) -> bool {
-    let (scratch, began) = (dir.join(PROBE_FILE), Instant::now());
+    let (scratch, began) = (dir.join(DISK_PROBE_FILE), Instant::now());
     _ = File::create(&scratch).and_then(|mut file| file.write_all(b"?").and_then(|()| file.sync_all()));
     _ = fs::remove_file(&scratch);
     began.elapsed() < DISK_STALL_THRESHOLD
 }
 
-struct WatchedCall {
-    heartbeat: CallHeartbeat,
+struct WatchedSledCall {
+    heartbeat: SledCallHeartbeat,
     timeout: Duration,
     last_count: u64,
     /// Duration of the current call since its last progress.
     stuck_for: Duration,
 }
 
-impl WatchedCall {
-    fn new(heartbeat: &CallHeartbeat, timeout: Duration) -> Self {
+impl WatchedSledCall {
+    fn new(heartbeat: &SledCallHeartbeat, timeout: Duration) -> Self {
         Self { heartbeat: heartbeat.clone(), timeout, last_count: heartbeat.count(), stuck_for: Duration::ZERO }
     }
 
@@ -146,53 +146,53 @@ mod tests {
     use super::*;
     use crate::{
         disk::{
-            checkpoint::{AppliedPoint, Checkpoints, LoadedState, directory::BATCH_PAIRS},
+            checkpoint::{AppliedPoint, Checkpoints, LoadedState, sled_directory::SLED_BATCH_PAIRS},
             snapshot::Snapshots,
         },
         wire::{WireMembership, WireStoredMembership},
     };
 
-    const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+    const SLED_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_call_is_stuck_when_it_makes_no_progress_within_the_limit() {
-        let heartbeat = CallHeartbeat::default();
-        let mut calls = [WatchedCall::new(&heartbeat, CALL_TIMEOUT)];
+        let heartbeat = SledCallHeartbeat::default();
+        let mut calls = [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
         let mut after = |elapsed| find_stuck_call(&mut calls, elapsed, || true);
-        assert_eq!([after(CALL_TIMEOUT), after(CALL_TIMEOUT)], [None; 2], "there is no call");
+        assert_eq!([after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)], [None; 2], "there is no call");
         heartbeat.watch_call(|| {
-            assert_eq!(after(CALL_TIMEOUT), None, "the call has just begun");
-            assert_eq!(after(CALL_TIMEOUT / 2), None);
+            assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call has just begun");
+            assert_eq!(after(SLED_CALL_TIMEOUT / 2), None);
             heartbeat.report_progress();
-            assert_eq!(after(CALL_TIMEOUT), None, "the call made progress");
+            assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call made progress");
             heartbeat.run_unwatched(|| {
-                assert_eq!([after(CALL_TIMEOUT), after(CALL_TIMEOUT)], [None; 2], "this part may take any time")
+                assert_eq!([after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)], [None; 2], "this part may take any time")
             });
             assert_eq!(
-                [after(CALL_TIMEOUT), after(CALL_TIMEOUT / 2), after(CALL_TIMEOUT / 2)],
-                [None, None, Some(CALL_TIMEOUT)]
+                [after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT / 2), after(SLED_CALL_TIMEOUT / 2)],
+                [None, None, Some(SLED_CALL_TIMEOUT)]
             );
         });
-        assert_eq!(after(CALL_TIMEOUT), None, "the call has ended");
+        assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call has ended");
     }
 
     #[test]
     fn a_call_that_waits_for_a_stalled_disk_is_not_stuck() {
-        let heartbeat = CallHeartbeat::default();
-        let mut calls = [WatchedCall::new(&heartbeat, CALL_TIMEOUT), WatchedCall::new(&heartbeat, CALL_TIMEOUT)];
+        let heartbeat = SledCallHeartbeat::default();
+        let mut calls = [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT), WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
         heartbeat.watch_call(|| {
-            assert_eq!(find_stuck_call(&mut calls, CALL_TIMEOUT, || true), None, "the calls have just begun");
-            assert_eq!(find_stuck_call(&mut calls, CALL_TIMEOUT, || false), None, "the disk has stalled");
+            assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || true), None, "the calls have just begun");
+            assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || false), None, "the disk has stalled");
             let comes_back = || {
                 heartbeat.report_progress();
                 true
             };
             assert_eq!(
-                find_stuck_call(&mut calls, CALL_TIMEOUT, comes_back),
+                find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, comes_back),
                 None,
                 "the calls made progress during the test"
             );
-            assert_eq!(find_stuck_call(&mut calls, CALL_TIMEOUT, || true), Some(CALL_TIMEOUT));
+            assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || true), Some(SLED_CALL_TIMEOUT));
         });
     }
 
@@ -205,7 +205,7 @@ mod tests {
 
     #[tokio::test]
     async fn checkpoint_reports_progress_with_each_batch() {
-        const BATCHES: u64 = 4;
+        const BATCH_COUNT: u64 = 4;
         let dir = tempfile::tempdir().unwrap();
         let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
         let (mut checkpoints, LoadedState { mut kv, .. }) =
@@ -213,7 +213,7 @@ mod tests {
         let health = checkpoints.health();
         health.progress.subscribe().wait_for(|progress| progress.verified).await.unwrap();
         let before = health.write_heartbeat.count();
-        for n in 0..BATCHES * BATCH_PAIRS as u64 {
+        for n in 0..BATCH_COUNT * SLED_BATCH_PAIRS as u64 {
             kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), [].into());
         }
         let membership =
@@ -221,6 +221,6 @@ mod tests {
         let point = AppliedPoint { applied: None, membership, hash: kv.sum().hash, pairs: kv.sum().pairs };
         checkpoints.checkpoint(kv.freeze(), point);
         checkpoints.wait_idle().await.unwrap();
-        assert!(health.write_heartbeat.count() - before >= 2 * BATCHES);
+        assert!(health.write_heartbeat.count() - before >= 2 * BATCH_COUNT);
     }
 }

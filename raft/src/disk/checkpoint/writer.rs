@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 
 use super::{
     AppliedPoint, LoadedState, SledBytes, SledDirectory, SledHealth,
-    directory::{self, BATCH_PAIRS, POINT_KEY},
-    verifier::Verifier,
+    sled_directory::{self, SLED_BATCH_PAIRS, APPLIED_POINT_KEY},
+    verifier::CheckpointVerifier,
 };
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     disk::{
         kv::{Kv, Overlay},
         snapshot::Snapshots,
@@ -35,7 +35,7 @@ const DISK_FAILURE_ADVICE: &str =
 
 /// Nice value of this thread: the higher, the lower its priority.
 #[cfg(target_os = "linux")]
-const NICENESS: i32 = 5;
+const WRITER_THREAD_NICENESS: i32 = 5;
 
 /// A request to the thread. Requests are executed in order.
 pub enum CheckpointJob {
@@ -52,16 +52,16 @@ pub struct CheckpointWriter {
     health: SledHealth,
     stopping: Arc<AtomicBool>,
     /// `None` once all pairs were read and match the checksum.
-    verifier: Option<Verifier>,
+    verifier: Option<CheckpointVerifier>,
 }
 
 impl CheckpointWriter {
     pub fn new(current: SledDirectory, snapshots: Snapshots, health: SledHealth, stopping: Arc<AtomicBool>) -> Self {
-        Self { current, snapshots, health, stopping, verifier: Some(Verifier::new()) }
+        Self { current, snapshots, health, stopping, verifier: Some(CheckpointVerifier::new()) }
     }
 
     pub fn run(mut self, jobs: &Receiver<CheckpointJob>) {
-        lower_priority();
+        lower_thread_priority();
         self.health.cpu_wait.measure_this_thread();
         loop {
             let job = match &self.verifier {
@@ -98,18 +98,18 @@ impl CheckpointWriter {
             }
             CheckpointJob::Discard(changes) => drop(changes),
             CheckpointJob::Snapshot(respond) => {
-                send_response(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
+                send_job_result(respond, self.write_snapshot(), |e| matches!(e, Error::Unavailable(_)))?
             }
             CheckpointJob::Install { file, expected, respond } => {
                 let done = self.install_snapshot(&file, expected);
                 // `Refused` means that the file was at fault and nothing has changed.
-                send_response(respond, done, |e| matches!(e, Error::Refused(_)))?;
+                send_job_result(respond, done, |e| matches!(e, Error::Refused(_)))?;
             }
             CheckpointJob::Retire(before) => {
                 // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
                 // are gone.
                 drop(before);
-                directory::remove_all_except(&self.dir(), Some(&self.current.path))?;
+                sled_directory::remove_other_directories(&self.dir(), Some(&self.current.path))?;
             }
         }
         Ok(())
@@ -122,7 +122,7 @@ impl CheckpointWriter {
     fn write_checkpoint(&mut self, changes: &Overlay, point: AppliedPoint) -> Result<()> {
         fail::point("checkpoint-before-batch")?;
         let mut batch = sled::Batch::default();
-        batch.remove(POINT_KEY);
+        batch.remove(APPLIED_POINT_KEY);
         for (nth, (key, value)) in changes.iter().enumerate() {
             if let Some(verifier) = &mut self.verifier {
                 verifier.record_change(&self.current, key, value)?;
@@ -131,12 +131,12 @@ impl CheckpointWriter {
                 Some(value) => batch.insert(key, value),
                 None => self.current.remove(key)?,
             }
-            if nth % BATCH_PAIRS == BATCH_PAIRS - 1 {
+            if nth % SLED_BATCH_PAIRS == SLED_BATCH_PAIRS - 1 {
                 self.current.apply_batch(std::mem::take(&mut batch))?;
                 self.health.write_heartbeat.report_progress();
             }
         }
-        batch.insert(POINT_KEY, codec::encode(Kind::Meta, &point)?);
+        batch.insert(APPLIED_POINT_KEY, codec::encode(EnvelopeKind::Meta, &point)?);
         self.current.apply_batch(batch)?;
         self.current.flush()?;
         fail::point("checkpoint-after-flush")?;
@@ -153,12 +153,12 @@ impl CheckpointWriter {
     }
 
     /// Converts rows into results. There may be very many rows, so this is cancelled when the node is stopping.
-    fn cancellable_rows(&self, rows: directory::SledRows) -> impl Iterator<Item = Result<(SledBytes, SledBytes)>> {
+    fn cancellable_rows(&self, rows: sled_directory::SledRows) -> impl Iterator<Item = Result<(SledBytes, SledBytes)>> {
         rows.map(|row| {
             self.health.write_heartbeat.report_progress();
             match self.stopping.load(Ordering::Relaxed) {
                 true => Err(Error::unavailable("the node is stopping")),
-                false => row.map_err(|e| Error::refused(directory::error_text(&e))),
+                false => row.map_err(|e| Error::refused(sled_directory::sled_error_text(&e))),
             }
         })
     }
@@ -186,17 +186,17 @@ impl CheckpointWriter {
     /// until it is retired.
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedState> {
         let dir = self.dir();
-        let built = directory::build_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
+        let built = sled_directory::build_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
             drop(built);
-            directory::remove_if_exists(&path)?;
+            sled_directory::remove_if_exists(&path)?;
             return Err(Error::refused("the snapshot is of another point than its offer said"));
         }
         let kept = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;
-        directory::set_current(&dir, &built)?;
+        sled_directory::set_current_directory(&dir, &built)?;
         fail::point("install-after-current")?;
         self.current = built;
         self.set_verified();
@@ -208,17 +208,17 @@ impl CheckpointWriter {
 /// Lowers the priority of this thread. A checkpoint may take seconds, but a commit should take milliseconds. The p99
 /// latency of three nodes on two cores, with 256 proposers on a follower, fell by a quarter, and 10 % more joins were
 /// applied. The priority is not lower still, because apply waits for checkpoints that are far behind.
-fn lower_priority() {
+fn lower_thread_priority() {
     // Other systems would change the priority of the whole process.
     #[cfg(target_os = "linux")]
-    if let Err(e) = rustix::process::nice(NICENESS) {
+    if let Err(e) = rustix::process::nice(WRITER_THREAD_NICENESS) {
         tracing::warn!("checkpoints are written with normal priority, because it could not be lowered: {e}");
     }
 }
 
 /// Responds to a request, and returns the error if it is one that ends the thread. The requester gets the error too,
 /// and may end the node first.
-fn send_response<T>(
+fn send_job_result<T>(
     respond: oneshot::Sender<Result<T>>,
     done: Result<T>,
     harmless: impl Fn(&Error) -> bool,

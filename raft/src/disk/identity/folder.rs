@@ -11,26 +11,26 @@ use std::{
 
 use tokio::task::spawn_blocking;
 
-use super::{IDENTITY_FILE, folder_error};
+use super::{IDENTITY_FILE, data_folder_error};
 use crate::{
     disk::{
         self,
-        marker::{self, FolderMarker},
-        successor_node::{self, READY_DIR, STAGING_DIR},
+        folder_marker::{self, FolderMarker},
+        successor_node::{self, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR},
     },
     error::{Error, Result},
 };
 
 pub(super) const LOCK_FILE: &str = "lock";
 /// Timeout for acquiring the lock of a folder.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const FOLDER_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the previous process to exit, when a node starts.
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// `lost+found`: some file systems create it in their root. Ignored.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
-const KNOWN_NAMES: [&str; 8] =
-    [LOCK_FILE, "reserve", "log", "state", "snapshots", LOST_AND_FOUND, READY_DIR, STAGING_DIR];
+const KNOWN_FILE_NAMES: [&str; 8] =
+    [LOCK_FILE, "reserve", "log", "state", "snapshots", LOST_AND_FOUND, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR];
 /// Subfolders that a node creates after its identity file.
 pub(super) const DATA_SUBFOLDERS: [&str; 3] = ["log", "state", "snapshots"];
 
@@ -49,13 +49,13 @@ impl DataFolder {
     /// # Errors
     /// `Refused` when another process uses the folder, it belongs to something else, or no marker can be created beside it.
     pub fn acquire(path: impl Into<PathBuf>) -> Result<Self> {
-        let path = with_file_name(path.into())?;
+        let path = path_ending_in_name(path.into())?;
         refuse_foreign_folder(&path)?;
-        marker::check_writable(&path)?;
-        make_folder(&path).map_err(|e| folder_error(&path, "make", &e))?;
-        let lock = acquire_lock(&path)?;
+        folder_marker::check_marker_writable(&path)?;
+        create_private_folder(&path).map_err(|e| data_folder_error(&path, "make", &e))?;
+        let lock = acquire_folder_lock(&path)?;
         let marker = Arc::new(FolderMarker::open(&path)?);
-        successor_node::finish_install(&path, &marker)?;
+        successor_node::finish_successor_install(&path, &marker)?;
         Ok(Self { path, marker, lock })
     }
 
@@ -85,12 +85,12 @@ pub(crate) async fn wait_until_unlocked(dir: &Path) -> Result<()> {
             .and_then(|()| lock.unlock())
     };
     match spawn_blocking(free).await {
-        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(in_use_message(dir))),
+        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(folder_in_use_message(dir))),
         _ => Ok(()),
     }
 }
 
-fn in_use_message(dir: &Path) -> String {
+fn folder_in_use_message(dir: &Path) -> String {
     format!("another process is using the data folder {}; each node needs its own folder", dir.display())
 }
 
@@ -98,11 +98,11 @@ fn in_use_message(dir: &Path) -> String {
 ///
 /// # Errors
 /// `Refused` when it is not empty.
-pub(crate) fn check_empty(path: &Path) -> Result<()> {
-    const IGNORED_NAMES: [&str; 3] = [LOCK_FILE, LOST_AND_FOUND, STAGING_DIR];
-    let names = list_names(path)?;
-    let Some(found) = names.iter().find(|name| !IGNORED_NAMES.contains(&name.as_str())) else {
-        return marker::check_writable(path);
+pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
+    const IGNORED_FILE_NAMES: [&str; 3] = [LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
+    let names = list_file_names(path)?;
+    let Some(found) = names.iter().find(|name| !IGNORED_FILE_NAMES.contains(&name.as_str())) else {
+        return folder_marker::check_marker_writable(path);
     };
     let what = match names.iter().any(|name| name == IDENTITY_FILE) {
         true => "the data of a node".to_owned(),
@@ -119,10 +119,10 @@ pub(crate) fn check_empty(path: &Path) -> Result<()> {
 /// # Errors
 /// `Refused` when it has none: a backup was being restored into an empty folder.
 pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
-    let unfinished = path.join(STAGING_DIR);
+    let unfinished = path.join(SUCCESSOR_STAGING_DIR);
     match unfinished.exists() {
         false => Ok(()),
-        true if has_node => successor_node::discard_staging(path),
+        true if has_node => successor_node::discard_staged_successor(path),
         true => Err(Error::refused(format!(
             "a backup was being restored into {} and that was not finished: restore it again, or delete {}",
             path.display(),
@@ -132,8 +132,8 @@ pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Resul
 }
 
 /// Lists the file names in a folder; none if the folder is missing.
-fn list_names(path: &Path) -> Result<Vec<String>> {
-    let failed = |e: io::Error| folder_error(path, "list", &e);
+fn list_file_names(path: &Path) -> Result<Vec<String>> {
+    let failed = |e: io::Error| data_folder_error(path, "list", &e);
     let files = match fs::read_dir(path) {
         Ok(files) => files.collect::<io::Result<Vec<_>>>().map_err(failed)?,
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -145,11 +145,11 @@ fn list_names(path: &Path) -> Result<Vec<String>> {
 /// Refuses a folder that holds other people's files, before anything is written or locked there; and one that has lost
 /// its identity file, because its log needs the old id.
 fn refuse_foreign_folder(dir: &Path) -> Result<()> {
-    let names = list_names(dir)?;
+    let names = list_file_names(dir)?;
     let is_ours = |name: &&String| {
-        name.starts_with(IDENTITY_FILE) || name.starts_with('.') || KNOWN_NAMES.contains(&name.as_str())
+        name.starts_with(IDENTITY_FILE) || name.starts_with('.') || KNOWN_FILE_NAMES.contains(&name.as_str())
     };
-    if names.iter().any(|name| name == IDENTITY_FILE || name == READY_DIR) {
+    if names.iter().any(|name| name == IDENTITY_FILE || name == SUCCESSOR_READY_DIR) {
         return Ok(());
     }
     if let Some(other) = names.iter().find(|name| !is_ours(name)) {
@@ -180,7 +180,7 @@ fn missing_identity_error(dir: &Path, left: &Path) -> Error {
 
 /// Creates the folder. Only its owner may read it, because it holds users' messages. A mounted volume may belong to
 /// another user who lets this one write; its mode cannot be changed then, and is the operator's choice.
-fn make_folder(dir: &Path) -> io::Result<()> {
+fn create_private_folder(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     match fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
@@ -193,19 +193,19 @@ fn make_folder(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns a path to the folder that ends in a name, because the marker is named after it. `.` and `..` are no names.
-fn with_file_name(dir: PathBuf) -> Result<PathBuf> {
+fn path_ending_in_name(dir: PathBuf) -> Result<PathBuf> {
     match dir.file_name() {
         Some(_) => Ok(dir),
-        None => dir.canonicalize().map_err(|e| folder_error(&dir, "find", &e)),
+        None => dir.canonicalize().map_err(|e| data_folder_error(&dir, "find", &e)),
     }
 }
 
-fn acquire_lock(dir: &Path) -> Result<File> {
+fn acquire_folder_lock(dir: &Path) -> Result<File> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join(LOCK_FILE));
-    let file = file.map_err(|e| folder_error(dir, "open the lock in", &e))?;
-    match disk::retry_while_locked(LOCK_TIMEOUT, || file.try_lock().map_err(io::Error::from)) {
+    let file = file.map_err(|e| data_folder_error(dir, "open the lock in", &e))?;
+    match disk::retry_while_locked(FOLDER_LOCK_TIMEOUT, || file.try_lock().map_err(io::Error::from)) {
         Ok(()) => Ok(file),
-        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(in_use_message(dir))),
-        Err(e) => Err(folder_error(dir, "lock", &e)),
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(folder_in_use_message(dir))),
+        Err(e) => Err(data_folder_error(dir, "lock", &e)),
     }
 }

@@ -12,9 +12,9 @@ use crate::disk::checkpoint::SledBytes;
 
 /// Largest number of entries. All are removed when there are more. That is rare, and rows that are still needed are
 /// soon cached again.
-const ENTRIES_MAX: usize = 65_536;
+const CACHED_ROWS_MAX: usize = 65_536;
 /// Longest cached value. It also bounds the cache in bytes: 16 MiB and the keys.
-const VALUE_BYTES_MAX: usize = 256;
+const CACHED_VALUE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct RowCache {
@@ -30,8 +30,8 @@ impl RowCache {
             return Some(known.clone());
         }
         let value = read()?;
-        if value.len() <= VALUE_BYTES_MAX && !self.is_read_only {
-            if self.rows.len() >= ENTRIES_MAX {
+        if value.len() <= CACHED_VALUE_BYTES_MAX && !self.is_read_only {
+            if self.rows.len() >= CACHED_ROWS_MAX {
                 self.rows.clear();
             }
             self.rows.insert(key.into(), value.clone());

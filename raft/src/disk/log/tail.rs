@@ -10,12 +10,12 @@
 use std::collections::VecDeque;
 
 use crate::{
-    disk::wal::{Extent, record::WalPosition},
-    raft::{Entry, LogId, Vote},
+    disk::wal::{RecordExtent, record::WalPosition},
+    raft::{LogEntry, LogId, Vote},
 };
 
 /// Memory overhead of an entry, in addition to its bytes.
-const ENTRY_OVERHEAD_BYTES: u64 = size_of::<Entry>() as u64;
+const ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
 
 /// Position of an entry in the files. Its length is the difference to the end of the entry before it.
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +42,10 @@ pub struct QueuedAppend {
 
 /// Sources for a read: first extents in the files, then entries in memory.
 #[derive(Debug, Default)]
-pub struct ReadPlan {
+pub struct LogReadPlan {
     pub first: u64,
-    pub stored: Vec<Extent>,
-    pub cached: Vec<Entry>,
+    pub stored: Vec<RecordExtent>,
+    pub cached: Vec<LogEntry>,
 }
 
 /// The log in memory. See the module.
@@ -59,7 +59,7 @@ pub struct LogTail {
     /// Total size of all entries before it, as in [`EntryLocation::end`].
     bytes_before_first: u64,
     locations: VecDeque<EntryLocation>,
-    cached: VecDeque<Entry>,
+    cached: VecDeque<LogEntry>,
     cache_bytes: u64,
     last_append_id: u32,
 }
@@ -91,7 +91,7 @@ impl LogTail {
     }
 
     /// Appends entries, each with the size of its record. They must follow the last entry.
-    pub fn append(&mut self, entries: Vec<Entry>, bytes: impl Iterator<Item = usize>) -> QueuedAppend {
+    pub fn append(&mut self, entries: Vec<LogEntry>, bytes: impl Iterator<Item = usize>) -> QueuedAppend {
         if self.locations.is_empty()
             && let Some(entry) = entries.first()
         {
@@ -155,7 +155,7 @@ impl LogTail {
     }
 
     /// Extent of the last entry, once the whole file was read.
-    pub fn last_extent(&self) -> Option<Extent> {
+    pub fn last_extent(&self) -> Option<RecordExtent> {
         self.locations.len().checked_sub(1).map(|at| self.extent(at))
     }
 
@@ -174,7 +174,7 @@ impl LogTail {
     }
 
     /// Removes the entries up to this id. Returns those that were in memory, because freeing many takes a while.
-    pub fn purge(&mut self, upto: LogId) -> VecDeque<Entry> {
+    pub fn purge(&mut self, upto: LogId) -> VecDeque<LogEntry> {
         let gone = ((upto.index + 1).saturating_sub(self.first) as usize).min(self.locations.len());
         let cached = gone.saturating_sub(self.locations.len() - self.cached.len());
         let kept = self.cached.split_off(cached);
@@ -193,11 +193,11 @@ impl LogTail {
     }
 
     /// Plans a read of the entries in `start..end` that exist: up to `limit` bytes, but at least one entry.
-    pub fn plan_read(&self, start: u64, end: u64, limit: u64) -> ReadPlan {
+    pub fn plan_read(&self, start: u64, end: u64, limit: u64) -> LogReadPlan {
         let first = start.max(self.first);
         let end = end.min(self.end_index());
         if first >= end {
-            return ReadPlan { first, ..ReadPlan::default() };
+            return LogReadPlan { first, ..LogReadPlan::default() };
         }
         let at = |index: u64| (index - self.first) as usize;
         let from = self.start_bytes(at(first));
@@ -206,7 +206,7 @@ impl LogTail {
         let cached_at = self.first_cached().unwrap_or(usize::MAX);
         let stored = (at(first)..end.min(cached_at)).map(|at| self.extent(at)).collect();
         let cached = (at(first).max(cached_at)..end).map(|at| self.cached[at - cached_at].clone()).collect();
-        ReadPlan { first, stored, cached }
+        LogReadPlan { first, stored, cached }
     }
 
     /// True if the log begins after this index.
@@ -255,7 +255,7 @@ impl LogTail {
     }
 
     /// Number of entries in memory, and number of all entries.
-    pub fn counts(&self) -> (usize, usize) {
+    pub fn entry_counts(&self) -> (usize, usize) {
         (self.cached.len(), self.locations.len())
     }
 
@@ -279,9 +279,9 @@ impl LogTail {
         (!self.cached.is_empty()).then(|| self.locations.len() - self.cached.len())
     }
 
-    fn extent(&self, at: usize) -> Extent {
+    fn extent(&self, at: usize) -> RecordExtent {
         let EntryLocation { segment, offset, end } = self.locations[at];
-        Extent {
+        RecordExtent {
             place: WalPosition { segment: segment.into(), offset: offset.into() },
             bytes: end - self.start_bytes(at),
         }
@@ -293,37 +293,37 @@ mod tests {
     use super::*;
     use crate::wire::{WireEntry, WireLogId, WirePayload};
 
-    fn entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<Entry> {
+    fn blank_entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<LogEntry> {
         let id = |index| WireLogId { term, node: 1, index };
         indexes.map(|index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap()).collect()
     }
 
     /// Entries of ten bytes each.
-    fn append(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
+    fn append_blank_entries(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
         let count = indexes.clone().count();
-        tail.append(entries(term, indexes), std::iter::repeat_n(10, count))
+        tail.append(blank_entries(term, indexes), std::iter::repeat_n(10, count))
     }
 
     fn wal_position(segment: u64, offset: u64) -> WalPosition {
         WalPosition { segment, offset }
     }
 
-    fn stored_positions(plan: &ReadPlan) -> Vec<(u64, u64)> {
+    fn stored_positions(plan: &LogReadPlan) -> Vec<(u64, u64)> {
         plan.stored.iter().map(|extent| (extent.place.segment, extent.place.offset)).collect()
     }
 
     #[test]
     fn written_entries_are_evicted_and_queued_entries_stay() {
         let mut tail = LogTail::new(0);
-        let first = append(&mut tail, 1, 5..8);
-        append(&mut tail, 1, 8..9);
+        let first = append_blank_entries(&mut tail, 1, 5..8);
+        append_blank_entries(&mut tail, 1, 8..9);
         assert!(tail.is_stored(4) && !tail.is_stored(5));
         tail.mark_written(first, wal_position(3, 100));
         assert_eq!([7, 8, 9].map(|index| tail.is_stored(index)), [true, false, false]);
-        assert_eq!(tail.counts(), (1, 4));
+        assert_eq!(tail.entry_counts(), (1, 4));
         let plan = tail.plan_read(0, 99, u64::MAX);
         assert_eq!((plan.first, stored_positions(&plan)), (5, vec![(3, 100), (3, 110), (3, 120)]));
-        assert_eq!(plan.cached, entries(1, 8..9));
+        assert_eq!(plan.cached, blank_entries(1, 8..9));
         assert_eq!(stored_positions(&tail.plan_read(6, 99, 15)), [(3, 110)]);
         assert_eq!(stored_positions(&tail.plan_read(6, 99, 1)), [(3, 110)], "one is always given");
         assert_eq!(tail.plan_read(9, 99, 1).stored, []);
@@ -332,15 +332,15 @@ mod tests {
     #[test]
     fn late_write_completion_skips_truncated_entries() {
         let mut tail = LogTail::new(0);
-        let old = append(&mut tail, 3, 0..6);
-        tail.truncate(2, Some(entries(3, 1..2)[0].log_id));
-        let new = append(&mut tail, 2, 2..4);
+        let old = append_blank_entries(&mut tail, 3, 0..6);
+        tail.truncate(2, Some(blank_entries(3, 1..2)[0].log_id));
+        let new = append_blank_entries(&mut tail, 2, 2..4);
         tail.mark_written(old, wal_position(1, 100));
         assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110)]);
-        assert_eq!(tail.plan_read(0, 9, u64::MAX).cached, entries(2, 2..4));
+        assert_eq!(tail.plan_read(0, 9, u64::MAX).cached, blank_entries(2, 2..4));
         tail.mark_written(new, wal_position(2, 500));
         assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(1, 100), (1, 110), (2, 500), (2, 510)]);
-        tail.purge(entries(3, 1..2)[0].log_id);
+        tail.purge(blank_entries(3, 1..2)[0].log_id);
         assert_eq!(stored_positions(&tail.plan_read(0, 9, u64::MAX)), [(2, 500), (2, 510)]);
         assert_eq!(tail.last().unwrap().index, 3);
     }
@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn bytes_are_counted_back_from_the_end() {
         let mut tail = LogTail::new(usize::MAX);
-        append(&mut tail, 1, 0..10);
+        append_blank_entries(&mut tail, 1, 0..10);
         assert_eq!(tail.bytes_after(9), 0);
         assert_eq!(tail.bytes_after(6), 30);
         assert_eq!(tail.bytes_after(99), 0);
@@ -357,9 +357,9 @@ mod tests {
         assert_eq!(tail.first_index_within(7, 30), 5);
         assert_eq!(tail.first_index_within(9, 0), 10);
         assert_eq!(tail.first_index_within(9, 1000), 0);
-        tail.purge(entries(1, 3..4)[0].log_id);
+        tail.purge(blank_entries(1, 3..4)[0].log_id);
         assert_eq!((tail.first_index_within(9, 1000), tail.first_index_within(9, 35), tail.bytes_after(0)), (4, 7, 60));
-        tail.purge(entries(1, 20..21)[0].log_id);
+        tail.purge(blank_entries(1, 20..21)[0].log_id);
         assert_eq!((tail.first_index_within(9, 1000), tail.bytes_after(20), tail.next_index()), (21, 0, Some(21)));
     }
 }

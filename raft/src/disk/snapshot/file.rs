@@ -9,9 +9,9 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{PART_BYTES, RowEncoder, read_rows};
+use super::rows::{SNAPSHOT_PART_BYTES, RowEncoder, decode_rows};
 use crate::{
-    codec::{self, BODY_BYTES_MAX, HEADER_BYTES, Kind},
+    codec::{self, ENVELOPE_BODY_BYTES_MAX, ENVELOPE_HEADER_BYTES, EnvelopeKind},
     disk::{self, checkpoint::AppliedPoint, kv::KvChecksum},
     error::{Error, Result},
     wire::WireLogId,
@@ -19,11 +19,11 @@ use crate::{
 
 /// Number of parts between two syncs. Syncing a large file only at its end would delay the log, which is on the same
 /// disk.
-const PARTS_PER_SYNC: usize = 16;
+const SNAPSHOT_PARTS_PER_SYNC: usize = 16;
 
 /// One part of a file. It is stored, so variants may only be added at the end.
 #[derive(Serialize, Deserialize)]
-enum FilePart {
+enum SnapshotPart {
     Header(AppliedPoint),
     Rows(Bytes),
     End { pairs: u64, hash: u128 },
@@ -34,12 +34,12 @@ enum FilePart {
 /// # Errors
 /// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full. Errors of `fill`
 /// are returned as they are.
-pub fn write_file(
+pub fn write_snapshot_file(
     temp_path: &Path,
     point: &AppliedPoint,
     fill: impl FnOnce(&mut dyn PairSink) -> Result<()>,
 ) -> Result<()> {
-    let io = |e| write_error("write", temp_path, &e);
+    let io = |e| snapshot_write_error("write", temp_path, &e);
     let mut synced = SyncingWriter {
         writer: SnapshotWriter::begin(File::create(temp_path).map_err(io)?, point, temp_path)?,
         parts: 0,
@@ -63,8 +63,8 @@ impl PairSink for SyncingWriter<'_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.writer.add(key, value)? {
             self.parts += 1;
-            if self.parts.is_multiple_of(PARTS_PER_SYNC) {
-                self.writer.out.sync_data().map_err(|e| write_error("write", self.writer.path, &e))?;
+            if self.parts.is_multiple_of(SNAPSHOT_PARTS_PER_SYNC) {
+                self.writer.out.sync_data().map_err(|e| snapshot_write_error("write", self.writer.path, &e))?;
             }
         }
         Ok(())
@@ -83,7 +83,7 @@ pub struct SnapshotWriter<'a, W> {
 
 impl<'a, W: Write> SnapshotWriter<'a, W> {
     pub fn begin(mut out: W, point: &AppliedPoint, path: &'a Path) -> Result<Self> {
-        write_part(&mut out, &FilePart::Header(point.clone()), path)?;
+        write_snapshot_part(&mut out, &SnapshotPart::Header(point.clone()), path)?;
         Ok(Self { out, path, expected: point.sum(), sum: KvChecksum::default(), rows: RowEncoder::default() })
     }
 
@@ -91,9 +91,9 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
         self.sum.add(key, value);
         self.rows.push(key, value);
-        let full = self.rows.bytes() >= PART_BYTES;
+        let full = self.rows.bytes() >= SNAPSHOT_PART_BYTES;
         if full {
-            write_part(&mut self.out, &FilePart::Rows(self.rows.finish_part()), self.path)?;
+            write_snapshot_part(&mut self.out, &SnapshotPart::Rows(self.rows.finish_part()), self.path)?;
         }
         Ok(full)
     }
@@ -107,8 +107,8 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
         if self.sum != self.expected {
             return Err(Error::refused(format!("{pairs} pairs do not add up to its hash")));
         }
-        write_part(&mut self.out, &FilePart::Rows(self.rows.finish_part()), self.path)?;
-        write_part(&mut self.out, &FilePart::End { pairs, hash }, self.path)?;
+        write_snapshot_part(&mut self.out, &SnapshotPart::Rows(self.rows.finish_part()), self.path)?;
+        write_snapshot_part(&mut self.out, &SnapshotPart::End { pairs, hash }, self.path)?;
         Ok(self.out)
     }
 }
@@ -121,7 +121,7 @@ impl<W: Write> PairSink for SnapshotWriter<'_, W> {
 
 /// Error for a file that nothing relies on yet. A full disk only means that there is no snapshot for now; any other
 /// error is fatal.
-pub fn write_error(what: &str, temp_path: &Path, error: &io::Error) -> Error {
+pub fn snapshot_write_error(what: &str, temp_path: &Path, error: &io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             Error::unavailable(format!("there is no free space for the snapshot {}: {error}", temp_path.display()))
@@ -145,8 +145,8 @@ impl SnapshotReader {
 
     /// Reads a snapshot that begins at the current offset of `input`. The file must end with the snapshot.
     pub fn of(mut input: BufReader<File>, path: &Path) -> Result<Self> {
-        match read_part(&mut input, path)? {
-            FilePart::Header(point) => Ok(Self { input, path: path.to_path_buf(), point }),
+        match read_snapshot_part(&mut input, path)? {
+            SnapshotPart::Header(point) => Ok(Self { input, path: path.to_path_buf(), point }),
             _ => Err(Error::refused(format!("{} is damaged: no header", path.display()))),
         }
     }
@@ -165,8 +165,8 @@ impl SnapshotReader {
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
         let (mut sum, mut before) = (KvChecksum::default(), None::<Vec<u8>>);
         let end = loop {
-            match read_part(&mut self.input, &self.path)? {
-                FilePart::Rows(rows) => read_rows(&rows, |key, value| {
+            match read_snapshot_part(&mut self.input, &self.path)? {
+                SnapshotPart::Rows(rows) => decode_rows(&rows, |key, value| {
                     if before.as_deref().is_some_and(|before| before >= key) {
                         return Err(damaged("keys are out of order"));
                     }
@@ -177,8 +177,8 @@ impl SnapshotReader {
                     each(key, value)
                 })
                 .map_err(|e| e.unwrap_or_else(|| damaged("a row is cut")))?,
-                FilePart::End { pairs, hash } => break KvChecksum { pairs, hash },
-                FilePart::Header(_) => return Err(damaged("two headers")),
+                SnapshotPart::End { pairs, hash } => break KvChecksum { pairs, hash },
+                SnapshotPart::Header(_) => return Err(damaged("two headers")),
             }
         };
         if sum != end || self.input.bytes().next().is_some() {
@@ -203,13 +203,13 @@ pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
     reader.for_each(|_, _| Ok(()))
 }
 
-fn write_part(out: &mut impl Write, part: &FilePart, path: &Path) -> Result<()> {
-    let bytes = codec::encode(Kind::Snapshot, part)?;
+fn write_snapshot_part(out: &mut impl Write, part: &SnapshotPart, path: &Path) -> Result<()> {
+    let bytes = codec::encode(EnvelopeKind::Snapshot, part)?;
     let length = (bytes.len() as u32).to_be_bytes();
-    out.write_all(&length).and_then(|()| out.write_all(&bytes)).map_err(|e| write_error("write", path, &e))
+    out.write_all(&length).and_then(|()| out.write_all(&bytes)).map_err(|e| snapshot_write_error("write", path, &e))
 }
 
-fn read_part(input: &mut impl Read, path: &Path) -> Result<FilePart> {
+fn read_snapshot_part(input: &mut impl Read, path: &Path) -> Result<SnapshotPart> {
     let io = |e: io::Error| match e.kind() {
         io::ErrorKind::UnexpectedEof => Error::refused(format!("{} is cut short", path.display())),
         _ => Error::refused(format!("{} is damaged: {e}", path.display())),
@@ -217,11 +217,11 @@ fn read_part(input: &mut impl Read, path: &Path) -> Result<FilePart> {
     let mut length = [0; 4];
     input.read_exact(&mut length).map_err(io)?;
     let length = u32::from_be_bytes(length) as usize;
-    if length > BODY_BYTES_MAX + HEADER_BYTES {
+    if length > ENVELOPE_BODY_BYTES_MAX + ENVELOPE_HEADER_BYTES {
         return Err(Error::refused(format!("{} is damaged: a part of {length} bytes", path.display())));
     }
     let mut bytes = vec![0; length];
     input.read_exact(&mut bytes).map_err(io)?;
-    codec::decode(Kind::Snapshot, &bytes)
+    codec::decode(EnvelopeKind::Snapshot, &bytes)
         .map_err(|e| Error::refused(format!("{} is damaged: {}", path.display(), e.why())))
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::error::{Error, Result};
 
 /// A part is closed after this many bytes of rows.
-pub const PART_BYTES: usize = 1 << 20;
+pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 
 /// The rows of a part that is being written.
 #[derive(Default)]
@@ -34,12 +34,12 @@ impl RowEncoder {
     /// Returns the encoded rows. The next key is written in full, because it begins a new part.
     pub fn finish_part(&mut self) -> Bytes {
         self.last_key.clear();
-        std::mem::replace(&mut self.bytes, Vec::with_capacity(PART_BYTES + (PART_BYTES >> 2))).into()
+        std::mem::replace(&mut self.bytes, Vec::with_capacity(SNAPSHOT_PART_BYTES + (SNAPSHOT_PART_BYTES >> 2))).into()
     }
 }
 
 /// Passes the rows of one part to `each`. The error `None` means that the bytes are malformed.
-pub fn read_rows(
+pub fn decode_rows(
     mut rows: &[u8],
     mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
 ) -> std::result::Result<(), Option<Error>> {
@@ -96,8 +96,8 @@ mod tests {
         for bit in 0..whole.len().min(400) * 8 {
             let mut damaged = whole.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            _ = read_rows(&damaged, |_, _| Ok(()));
+            _ = decode_rows(&damaged, |_, _| Ok(()));
         }
-        assert!((1..whole.len()).filter(|n| read_rows(&whole[..*n], |_, _| Ok(())).is_ok()).count() < 20);
+        assert!((1..whole.len()).filter(|n| decode_rows(&whole[..*n], |_, _| Ok(())).is_ok()).count() < 20);
     }
 }

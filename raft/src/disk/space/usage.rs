@@ -56,9 +56,9 @@ impl DiskUsage {
         let used = found.f_blocks.saturating_sub(found.f_bfree) + more / found.f_frsize.max(1);
         let files = found.f_files.saturating_sub(found.f_ffree);
         Ok(Self {
-            bytes_percent: percent(used, found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
+            bytes_percent: percent_rounded_up(used, found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
             has_ample_bytes: found.f_bavail.saturating_mul(found.f_frsize) >= more.saturating_add(AMPLE_FREE_BYTES),
-            files_percent: percent(files, files + found.f_favail),
+            files_percent: percent_rounded_up(files, files + found.f_favail),
             has_ample_files: found.f_files == 0 || found.f_favail >= AMPLE_FREE_FILES,
         })
     }
@@ -71,7 +71,7 @@ impl DiskUsage {
     }
 }
 
-fn percent(used: u64, all: u64) -> u64 {
+fn percent_rounded_up(used: u64, all: u64) -> u64 {
     (100 * used).div_ceil(all.max(1))
 }
 

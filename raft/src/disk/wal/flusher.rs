@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    CommitHint, GROUP_BYTES_MAX, LogFailure, LogJob, Options, WriteProgress,
-    record::{self, Record, WalPosition},
+    CommitHint, GROUP_BYTES_MAX, LogFailure, WalJob, WalOptions, WriteProgress,
+    record::{self, WalRecord, WalPosition},
     recovery::RecoveredLog,
     segment::{self, SegmentHeader},
     state::WalState,
@@ -34,9 +34,9 @@ use super::{
 };
 use crate::fail;
 
-pub struct Flusher {
+pub struct WalFlusher {
     dir: PathBuf,
-    options: Options,
+    options: WalOptions,
     mark: SyncMark,
     marked_at: Instant,
     state: WalState,
@@ -54,11 +54,11 @@ pub struct Flusher {
     failure: Arc<watch::Sender<Option<LogFailure>>>,
 }
 
-impl Flusher {
+impl WalFlusher {
     /// Continues after the end of the recovered log. Begins a new segment if the last one cannot be used.
     pub fn new(
         dir: PathBuf,
-        options: Options,
+        options: WalOptions,
         recovered: RecoveredLog,
         hint: Arc<Mutex<CommitHint>>,
         bytes: Arc<AtomicU64>,
@@ -91,7 +91,7 @@ impl Flusher {
     }
 
     /// Works until the queue is closed and empty.
-    pub fn run(mut self, queue: &Receiver<LogJob>) {
+    pub fn run(mut self, queue: &Receiver<WalJob>) {
         while let Some((mut group, mark_is_due)) = self.next_group(queue) {
             let failed = self.write_group(&mut group).err().map(|e| self.fail("written", &e));
             group.into_iter().for_each(|job| job.complete(failed.as_ref()));
@@ -117,10 +117,10 @@ impl Flusher {
         failure
     }
 
-    /// Takes the next group from the queue: up to [`GROUP_BYTES_MAX`]. If nothing comes for [`Options::mark_every`], or
+    /// Takes the next group from the queue: up to [`GROUP_BYTES_MAX`]. If nothing comes for [`WalOptions::mark_every`], or
     /// the queue is closed, the group is empty and only the mark is moved. `None` when the queue is closed and the mark
     /// is at the end.
-    fn next_group(&mut self, queue: &Receiver<LogJob>) -> Option<(Vec<LogJob>, bool)> {
+    fn next_group(&mut self, queue: &Receiver<WalJob>) -> Option<(Vec<WalJob>, bool)> {
         let first = if self.try_go_idle() {
             queue.recv().ok()?
         } else {
@@ -156,7 +156,7 @@ impl Flusher {
 
     /// Writes and syncs the group, with the newest commit point. A commit point alone is written only when the mark is
     /// moved.
-    fn write_group(&mut self, group: &mut [LogJob]) -> io::Result<()> {
+    fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         let alone = group.iter().all(|job| job.records.is_empty());
         if alone && (!group.is_empty() || self.hint.lock().writable(self.progress()).is_none()) {
             return Ok(());
@@ -184,7 +184,7 @@ impl Flusher {
         Ok(())
     }
 
-    fn buffer_record(&mut self, record: &Record<'_>) -> io::Result<()> {
+    fn buffer_record(&mut self, record: &WalRecord<'_>) -> io::Result<()> {
         self.state.apply(record)?;
         record.frame(&mut self.buffer, self.header.salted_offset(self.end.offset));
         Ok(())
@@ -216,7 +216,7 @@ impl Flusher {
     fn run_housekeeping(&mut self, mark_is_due: bool) -> io::Result<()> {
         let mut removed = false;
         while let Some(segment) = self.state.pop_obsolete_segment() {
-            fs::remove_file(segment::path(&self.dir, segment.number))?;
+            fs::remove_file(segment::segment_path(&self.dir, segment.number))?;
             removed = true;
         }
         if removed {
@@ -236,7 +236,7 @@ impl Flusher {
 }
 
 /// Reports a panic as a fatal failure. Pending jobs fail when they are dropped.
-impl Drop for Flusher {
+impl Drop for WalFlusher {
     fn drop(&mut self) {
         if thread::panicking() {
             self.failure.send_replace(Some(Arc::from("the thread that writes the log has panicked")));
@@ -257,7 +257,7 @@ fn begin_segment(
         old.bytes = end.offset;
     }
     let header = SegmentHeader::after(end, state.span);
-    let (file, offset) = segment::create(dir, &header, &state.latest)?;
+    let (file, offset) = segment::create_segment(dir, &header, &state.latest)?;
     state.begin_segment(header.number);
     let end = WalPosition { segment: header.number, offset };
     mark.set(end)?;

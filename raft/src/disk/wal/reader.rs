@@ -6,7 +6,7 @@
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
 use super::{
-    record::{self, Record, WalPosition},
+    record::{self, WalRecord, WalPosition},
     segment,
 };
 use crate::error::{Error, Result};
@@ -16,12 +16,12 @@ const READ_WINDOW_BYTES: u64 = 1 << 20;
 
 /// Position of a record, and its size with the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub struct RecordExtent {
     pub place: WalPosition,
     pub bytes: u64,
 }
 
-impl Extent {
+impl RecordExtent {
     fn end(&self) -> u64 {
         self.place.offset + self.bytes
     }
@@ -32,20 +32,20 @@ impl Extent {
 /// # Errors
 /// `Fatal` if the file cannot be read or a record is not what was written there. An error of `decode` is returned as it
 /// is.
-pub fn read<T>(dir: &Path, extents: &[Extent], mut decode: impl FnMut(Record<'_>) -> Result<T>) -> Result<Vec<T>> {
+pub fn read_records<T>(dir: &Path, extents: &[RecordExtent], mut decode: impl FnMut(WalRecord<'_>) -> Result<T>) -> Result<Vec<T>> {
     let mut out = Vec::with_capacity(extents.len());
     let mut bytes = Vec::new();
     for in_segment in extents.chunk_by(|a, b| a.place.segment == b.place.segment) {
         let number = in_segment[0].place.segment;
         let lost = |what: String| Error::fatal(format!("the log in {} cannot be read back: {what}", dir.display()));
-        let Some(header) = segment::read_header(dir, number)? else {
+        let Some(header) = segment::read_segment_header(dir, number)? else {
             return Err(lost(format!("the header of segment {number} is damaged")));
         };
-        let file = File::open(segment::path(dir, number)).map_err(|e| lost(format!("segment {number}: {e}")))?;
+        let file = File::open(segment::segment_path(dir, number)).map_err(|e| lost(format!("segment {number}: {e}")))?;
         let mut rest = in_segment;
         while !rest.is_empty() {
             let window;
-            (window, rest) = rest.split_at(window_len(rest));
+            (window, rest) = rest.split_at(extents_in_read_window(rest));
             let (start, end) = (window[0].place.offset, window[window.len() - 1].end());
             bytes.resize((end - start) as usize, 0);
             file.read_exact_at(&mut bytes, start).map_err(|e| lost(format!("{}: {e}", window[0].place)))?;
@@ -56,7 +56,7 @@ pub fn read<T>(dir: &Path, extents: &[Extent], mut decode: impl FnMut(Record<'_>
                 let Some((kind, body)) = found else {
                     return Err(lost(format!("{} is damaged", extent.place)));
                 };
-                let record = Record::read(kind, body)?.ok_or_else(|| lost(format!("{} is no entry", extent.place)))?;
+                let record = WalRecord::read(kind, body)?.ok_or_else(|| lost(format!("{} is no entry", extent.place)))?;
                 out.push(decode(record)?);
             }
         }
@@ -65,8 +65,8 @@ pub fn read<T>(dir: &Path, extents: &[Extent], mut decode: impl FnMut(Record<'_>
 }
 
 /// Number of `extents` that are read at once: at least one. All of them are in the same segment.
-fn window_len(extents: &[Extent]) -> usize {
+fn extents_in_read_window(extents: &[RecordExtent]) -> usize {
     let start = extents[0].place.offset;
-    let near = |extent: &&Extent| extent.place.offset >= start && extent.end() - start <= READ_WINDOW_BYTES;
+    let near = |extent: &&RecordExtent| extent.place.offset >= start && extent.end() - start <= READ_WINDOW_BYTES;
     extents.iter().take_while(near).count().max(1)
 }

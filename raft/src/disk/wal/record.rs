@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 /// Length of the header in front of each body.
 pub const HEADER_BYTES: usize = 13;
 /// Longest body that is written or accepted: enough for a body of [`crate::codec`] and an index.
-pub const BODY_BYTES_MAX: usize = crate::codec::BODY_BYTES_MAX + 1024;
+pub const BODY_BYTES_MAX: usize = crate::codec::ENVELOPE_BODY_BYTES_MAX + 1024;
 /// Kind of the empty record in front of each group. See [`super`].
 pub const KIND_GROUP: u8 = 1;
 
@@ -29,7 +29,7 @@ const KIND_COMMITTED: u8 = 6;
 /// One change of the log. The bodies are opaque here. The indexes are not, because they determine which segments are
 /// still needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record<'a> {
+pub enum WalRecord<'a> {
     /// The entry at `index`, which must follow the last one.
     Entry { index: u64, body: Cow<'a, [u8]> },
     /// The vote. The last record of this kind counts.
@@ -44,7 +44,7 @@ pub enum Record<'a> {
     Committed(Cow<'a, [u8]>),
 }
 
-impl<'a> Record<'a> {
+impl<'a> WalRecord<'a> {
     /// Size in a file, with the header.
     pub fn bytes(&self) -> usize {
         HEADER_BYTES
@@ -67,14 +67,14 @@ impl<'a> Record<'a> {
     }
 
     /// A copy that owns its bytes.
-    pub fn to_owned(&self) -> Record<'static> {
+    pub fn to_owned(&self) -> WalRecord<'static> {
         let body = |body: &Cow<'a, [u8]>| Cow::Owned(body.to_vec());
         match self {
-            Self::Entry { index, body: entry } => Record::Entry { index: *index, body: body(entry) },
-            Self::Vote(vote) => Record::Vote(body(vote)),
-            Self::Truncate { next } => Record::Truncate { next: *next },
-            Self::Purge { first, body: last } => Record::Purge { first: *first, body: body(last) },
-            Self::Committed(committed) => Record::Committed(body(committed)),
+            Self::Entry { index, body: entry } => WalRecord::Entry { index: *index, body: body(entry) },
+            Self::Vote(vote) => WalRecord::Vote(body(vote)),
+            Self::Truncate { next } => WalRecord::Truncate { next: *next },
+            Self::Purge { first, body: last } => WalRecord::Purge { first: *first, body: body(last) },
+            Self::Committed(committed) => WalRecord::Committed(body(committed)),
         }
     }
 
@@ -175,29 +175,29 @@ pub fn has_group_start(bytes: &[u8], position: SaltedOffset) -> bool {
 mod tests {
     use super::*;
 
-    const FRAME_OFFSET: SaltedOffset = SaltedOffset { salt: 3, offset: 4711 };
+    const SAMPLE_OFFSET: SaltedOffset = SaltedOffset { salt: 3, offset: 4711 };
 
     #[test]
     fn a_record_is_read_only_where_it_was_written() {
         let records = [
-            Record::Entry { index: 7, body: b"body".into() },
-            Record::Vote(b"vote".into()),
-            Record::Truncate { next: 5 },
-            Record::Purge { first: 4, body: b"id".into() },
-            Record::Committed(b"".into()),
+            WalRecord::Entry { index: 7, body: b"body".into() },
+            WalRecord::Vote(b"vote".into()),
+            WalRecord::Truncate { next: 5 },
+            WalRecord::Purge { first: 4, body: b"id".into() },
+            WalRecord::Committed(b"".into()),
         ];
         for record in records {
             let mut out = Vec::new();
-            record.frame(&mut out, FRAME_OFFSET);
+            record.frame(&mut out, SAMPLE_OFFSET);
             assert_eq!(out.len(), record.bytes());
-            let (kind, body) = parse(&out, FRAME_OFFSET).unwrap();
-            assert_eq!(Record::read(kind, body).unwrap(), Some(record));
-            assert_eq!(parse(&out, SaltedOffset { salt: 4, ..FRAME_OFFSET }), None);
-            assert_eq!(parse(&out, FRAME_OFFSET.plus(1)), None);
+            let (kind, body) = parse(&out, SAMPLE_OFFSET).unwrap();
+            assert_eq!(WalRecord::read(kind, body).unwrap(), Some(record));
+            assert_eq!(parse(&out, SaltedOffset { salt: 4, ..SAMPLE_OFFSET }), None);
+            assert_eq!(parse(&out, SAMPLE_OFFSET.plus(1)), None);
             for bit in 0..out.len() * 8 {
                 let mut damaged = out.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(parse(&damaged, FRAME_OFFSET), None, "bit {bit}");
+                assert_eq!(parse(&damaged, SAMPLE_OFFSET), None, "bit {bit}");
             }
         }
     }
@@ -205,10 +205,10 @@ mod tests {
     #[test]
     fn a_group_is_found_wherever_it_starts() {
         let mut out = Vec::new();
-        append_frame(&mut out, FRAME_OFFSET, KIND_VOTE, b"some vote", &[]);
-        assert!(!has_group_start(&out, FRAME_OFFSET));
-        frame_group(&mut out, FRAME_OFFSET);
-        assert!(has_group_start(&out, FRAME_OFFSET));
-        assert!(!has_group_start(&out[1..], FRAME_OFFSET), "written elsewhere");
+        append_frame(&mut out, SAMPLE_OFFSET, KIND_VOTE, b"some vote", &[]);
+        assert!(!has_group_start(&out, SAMPLE_OFFSET));
+        frame_group(&mut out, SAMPLE_OFFSET);
+        assert!(has_group_start(&out, SAMPLE_OFFSET));
+        assert!(!has_group_start(&out[1..], SAMPLE_OFFSET), "written elsewhere");
     }
 }

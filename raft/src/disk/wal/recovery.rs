@@ -11,8 +11,8 @@ use std::{
 };
 
 use super::{
-    record::{self, Record, WalPosition},
-    refuse_damaged,
+    record::{self, WalRecord, WalPosition},
+    refuse_damaged_log,
     segment::{self, SegmentHeader},
     state::WalState,
     sync_mark::SyncMark,
@@ -34,23 +34,23 @@ pub struct RecoveredLog {
 /// Removes segments that were not finished or not fully removed, and truncates the torn end of the last one. Then
 /// writes the end of the log again and syncs it, because the bytes that were just read may only be in the page cache: a
 /// killed process or a failed sync can leave them there.
-pub fn recover(dir: &Path, mut visit: impl FnMut(Record<'_>, WalPosition) -> Result<()>) -> Result<RecoveredLog> {
+pub fn recover_log(dir: &Path, mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>) -> Result<RecoveredLog> {
     let mut numbers = list_segments(dir)?;
     let mark = SyncMark::open(dir, numbers.is_empty())?;
     if remove_unfinished_segment(dir, &numbers, mark.position())? {
         numbers.pop();
     }
-    let run = numbers.split_off(contiguous_start(&numbers));
+    let run = numbers.split_off(first_contiguous_segment(&numbers));
     let Some(&last) = run.last() else {
         return match mark.position() {
             WalPosition { segment: 0, .. } => {
                 Ok(RecoveredLog { mark, state: WalState::default(), open_segment: None, end: WalPosition::default() })
             }
-            at => refuse_damaged(dir, format!("it was synced to {at}, but there is no segment")),
+            at => refuse_damaged_log(dir, format!("it was synced to {at}, but there is no segment")),
         };
     };
     if !run.contains(&mark.position().segment) && mark.position().segment != 0 {
-        return refuse_damaged(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
+        return refuse_damaged_log(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
     }
 
     let mut state = None;
@@ -61,10 +61,10 @@ pub fn recover(dir: &Path, mut visit: impl FnMut(Record<'_>, WalPosition) -> Res
     for number in run {
         read_segment(dir, number, &mut bytes)?;
         let Some(header) = SegmentHeader::decode(&bytes, number)? else {
-            return refuse_damaged(dir, format!("the header of segment {number} is damaged"));
+            return refuse_damaged_log(dir, format!("the header of segment {number} is damaged"));
         };
         let state = state.get_or_insert_with(|| WalState::from_span(header.span));
-        check_continuity(dir, end, &header, state)?;
+        check_segment_continuity(dir, end, &header, state)?;
         state.begin_segment(number);
         let offset = segment::scan_records(&bytes, &header, dir, |record, offset| {
             state.apply(&record)?;
@@ -75,32 +75,32 @@ pub fn recover(dir: &Path, mut visit: impl FnMut(Record<'_>, WalPosition) -> Res
         let torn = bytes[offset..].iter().any(|byte| *byte != 0);
         open = (!torn).then_some(header);
         if number == last {
-            check_tail(dir, &bytes[offset..], torn, &header, end, mark.position())?;
+            check_log_tail(dir, &bytes[offset..], torn, &header, end, mark.position())?;
         } else if torn {
-            return refuse_damaged(dir, format!("{end} is damaged"));
+            return refuse_damaged_log(dir, format!("{end} is damaged"));
         }
         state.segments.back_mut().expect("begun above").bytes = end.offset;
     }
     let state = state.expect("a run has a last segment");
     if !state.is_complete() {
-        return refuse_damaged(
+        return refuse_damaged_log(
             dir,
             format!("its oldest file is segment {}, earlier ones are missing", state.segments[0].number),
         );
     }
-    let file = rewrite_tail(dir, &bytes, mark.position(), end)
+    let file = rewrite_log_tail(dir, &bytes, mark.position(), end)
         .map_err(|e| Error::fatal(format!("cannot rewrite the end of the log at {end}: {e}")))?;
     remove_segments(dir, &numbers)?;
     Ok(RecoveredLog { mark, state, open_segment: open.map(|header| (header, file)), end })
 }
 
 fn list_segments(dir: &Path) -> Result<Vec<u64>> {
-    segment::list(dir).map_err(|e| Error::fatal(format!("cannot list {}: {e}", dir.display())))
+    segment::list_segment_numbers(dir).map_err(|e| Error::fatal(format!("cannot list {}: {e}", dir.display())))
 }
 
 fn read_segment(dir: &Path, number: u64, bytes: &mut Vec<u8>) -> Result<()> {
     bytes.clear();
-    let read = File::open(segment::path(dir, number)).and_then(|mut file| file.read_to_end(bytes));
+    let read = File::open(segment::segment_path(dir, number)).and_then(|mut file| file.read_to_end(bytes));
     read.map(|_| ()).map_err(|e| Error::fatal(format!("cannot read segment {number}: {e}")))
 }
 
@@ -108,7 +108,7 @@ fn read_segment(dir: &Path, number: u64, bytes: &mut Vec<u8>) -> Result<()> {
 /// nothing that matters: the mark moves into a segment before its first group is written.
 fn remove_unfinished_segment(dir: &Path, numbers: &[u64], mark: WalPosition) -> Result<bool> {
     let Some(&last) = numbers.last() else { return Ok(false) };
-    if mark.segment >= last || segment::read_header(dir, last)?.is_some() {
+    if mark.segment >= last || segment::read_segment_header(dir, last)?.is_some() {
         return Ok(false);
     }
     remove_segments(dir, &[last])?;
@@ -118,24 +118,24 @@ fn remove_unfinished_segment(dir: &Path, numbers: &[u64], mark: WalPosition) -> 
 /// Position of the first segment after the last gap in the numbers. Files are removed oldest first, but a power cut may
 /// undo the removal of some of them. So segments before a gap are not needed; if they are, the remaining ones turn out
 /// to be incomplete.
-fn contiguous_start(numbers: &[u64]) -> usize {
+fn first_contiguous_segment(numbers: &[u64]) -> usize {
     let gap = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]);
     gap.map_or(0, |at| at + 1)
 }
 
 /// Checks that a segment follows the one that ends at `end`. If that one was not read, its segment is 0.
-fn check_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
+fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
     if end.segment != 0 && end.offset != header.previous_len {
-        return refuse_damaged(dir, format!("it ends at {end}, but {} bytes were synced there", header.previous_len));
+        return refuse_damaged_log(dir, format!("it ends at {end}, but {} bytes were synced there", header.previous_len));
     }
     if end.segment != 0 && state.span != header.span {
-        return refuse_damaged(dir, format!("segment {} does not continue segment {}", header.number, end.segment));
+        return refuse_damaged_log(dir, format!("segment {} does not continue segment {}", header.number, end.segment));
     }
     Ok(())
 }
 
 /// Checks the bytes after the last complete record, which ends at `end`. `torn` is true if they are not all zeros.
-fn check_tail(
+fn check_log_tail(
     dir: &Path,
     tail: &[u8],
     torn: bool,
@@ -144,10 +144,10 @@ fn check_tail(
     mark: WalPosition,
 ) -> Result<()> {
     if end < mark {
-        return refuse_damaged(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
+        return refuse_damaged_log(dir, format!("it is intact only up to {end}, but it was synced to {mark}"));
     }
     if record::has_group_start(tail, header.salted_offset(end.offset)) {
-        return refuse_damaged(dir, format!("{end} is damaged, and later records show that it was synced"));
+        return refuse_damaged_log(dir, format!("{end} is damaged, and later records show that it was synced"));
     }
     if torn {
         tracing::warn!("log: dropping {} bytes that a crash has left unfinished at {end}", tail.len());
@@ -160,8 +160,8 @@ fn check_tail(
 ///
 /// Everything after the mark is written once more. The system may treat its cached pages as written after a failed
 /// sync, so that the next sync succeeds without writing them.
-fn rewrite_tail(dir: &Path, bytes: &[u8], mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
-    let file = OpenOptions::new().read(true).write(true).open(segment::path(dir, end.segment))?;
+fn rewrite_log_tail(dir: &Path, bytes: &[u8], mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
+    let file = OpenOptions::new().read(true).write(true).open(segment::segment_path(dir, end.segment))?;
     let synced = if mark.segment == end.segment { mark.offset } else { 0 };
     file.write_all_at(&bytes[synced as usize..end.offset as usize], synced)?;
     file.set_len(end.offset)?;
@@ -173,7 +173,7 @@ fn rewrite_tail(dir: &Path, bytes: &[u8], mark: WalPosition, end: WalPosition) -
 fn remove_segments(dir: &Path, numbers: &[u64]) -> Result<()> {
     for number in numbers {
         tracing::warn!("log: removing segment {number}, which is not part of the log");
-        fs::remove_file(segment::path(dir, *number))
+        fs::remove_file(segment::segment_path(dir, *number))
             .map_err(|e| Error::fatal(format!("cannot remove segment {number}: {e}")))?;
     }
     if numbers.is_empty() {

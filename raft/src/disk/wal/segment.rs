@@ -17,15 +17,15 @@ use std::{
 };
 
 use super::{
-    record::{self, Record, SaltedOffset, WalPosition},
+    record::{self, WalRecord, SaltedOffset, WalPosition},
     state::{IndexSpan, LatestRecords},
 };
 use crate::error::{Error, Result};
 
-const MAGIC: &[u8; 8] = b"moim-wal";
-const FORMAT_VERSION: u32 = 1;
+const SEGMENT_MAGIC: &[u8; 8] = b"moim-wal";
+const SEGMENT_FORMAT_VERSION: u32 = 1;
 /// Length of a segment's header.
-pub const HEADER_BYTES: usize = 56;
+pub const SEGMENT_HEADER_BYTES: usize = 56;
 
 /// Header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +51,8 @@ impl SegmentHeader {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::from(MAGIC);
-        out.extend(FORMAT_VERSION.to_be_bytes());
+        let mut out = Vec::from(SEGMENT_MAGIC);
+        out.extend(SEGMENT_FORMAT_VERSION.to_be_bytes());
         let numbers = [self.number, self.previous_len, self.span.first, self.span.next, self.salt];
         numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
         out.extend(crc32fast::hash(&out).to_be_bytes());
@@ -61,14 +61,14 @@ impl SegmentHeader {
 
     /// Decodes a header. `None` if it is damaged or belongs to another segment; an error if another version wrote it.
     pub fn decode(bytes: &[u8], number: u64) -> Result<Option<Self>> {
-        let Some((header, _)) = bytes.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+        let Some((header, _)) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>() else { return Ok(None) };
         let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
-        if !header.starts_with(MAGIC) || u32_at(52) != crc32fast::hash(&header[..52]) || u64_at(12) != number {
+        if !header.starts_with(SEGMENT_MAGIC) || u32_at(52) != crc32fast::hash(&header[..52]) || u64_at(12) != number {
             return Ok(None);
         }
         match u32_at(8) {
-            FORMAT_VERSION => {
+            SEGMENT_FORMAT_VERSION => {
                 let span = IndexSpan { first: u64_at(28), next: u64_at(36) };
                 Ok(Some(Self { number, previous_len: u64_at(20), span, salt: u64_at(44) }))
             }
@@ -79,14 +79,14 @@ impl SegmentHeader {
     }
 }
 
-pub fn path(dir: &Path, number: u64) -> PathBuf {
+pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016}.wal"))
 }
 
 /// Reads the header of a segment's file. `None` if the file does not start with a complete header of that number.
-pub fn read_header(dir: &Path, number: u64) -> Result<Option<SegmentHeader>> {
-    let mut start = [0; HEADER_BYTES];
-    match File::open(path(dir, number)).and_then(|file| file.read_exact_at(&mut start, 0)) {
+pub fn read_segment_header(dir: &Path, number: u64) -> Result<Option<SegmentHeader>> {
+    let mut start = [0; SEGMENT_HEADER_BYTES];
+    match File::open(segment_path(dir, number)).and_then(|file| file.read_exact_at(&mut start, 0)) {
         Ok(()) => SegmentHeader::decode(&start, number),
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(e) => Err(Error::fatal(format!("cannot read segment {number}: {e}"))),
@@ -94,12 +94,12 @@ pub fn read_header(dir: &Path, number: u64) -> Result<Option<SegmentHeader>> {
 }
 
 /// Numbers of all segments in `dir`, in order. Files with other names are ignored.
-pub fn list(dir: &Path) -> io::Result<Vec<u64>> {
+pub fn list_segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for file in fs::read_dir(dir)? {
         let name = file?.file_name();
         let number = name.to_str().and_then(|name| name.strip_suffix(".wal")).and_then(|stem| stem.parse().ok());
-        numbers.extend(number.filter(|number| path(dir, *number).file_name() == Some(&name)));
+        numbers.extend(number.filter(|number| segment_path(dir, *number).file_name() == Some(&name)));
     }
     numbers.sort_unstable();
     Ok(numbers)
@@ -107,10 +107,10 @@ pub fn list(dir: &Path) -> io::Result<Vec<u64>> {
 
 /// Creates a segment with its header and the records that must outlive the earlier segments. File and folder are synced
 /// when this returns. Returns the file and its length.
-pub fn create(dir: &Path, header: &SegmentHeader, carry: &LatestRecords) -> io::Result<(File, u64)> {
+pub fn create_segment(dir: &Path, header: &SegmentHeader, carry: &LatestRecords) -> io::Result<(File, u64)> {
     let mut bytes = header.encode();
     carry.records().for_each(|record| record.frame(&mut bytes, header.salted_offset(0)));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).open(path(dir, header.number))?;
+    let file = OpenOptions::new().read(true).write(true).create_new(true).open(segment_path(dir, header.number))?;
     file.write_all_at(&bytes, 0)?;
     file.sync_all()?;
     sync_dir(dir)?;
@@ -128,12 +128,12 @@ pub fn scan_records(
     bytes: &[u8],
     header: &SegmentHeader,
     dir: &Path,
-    mut visit: impl FnMut(Record<'_>, u64) -> Result<()>,
+    mut visit: impl FnMut(WalRecord<'_>, u64) -> Result<()>,
 ) -> Result<usize> {
-    let mut offset = HEADER_BYTES;
+    let mut offset = SEGMENT_HEADER_BYTES;
     while let Some((kind, body)) = record::parse(&bytes[offset..], header.salted_offset(offset as u64)) {
         let read =
-            Record::read(kind, body).and_then(|record| record.map_or(Ok(()), |record| visit(record, offset as u64)));
+            WalRecord::read(kind, body).and_then(|record| record.map_or(Ok(()), |record| visit(record, offset as u64)));
         if let Err(Error::Refused(why)) = read {
             let position = WalPosition { segment: header.number, offset: offset as u64 };
             return Err(Error::refused(format!(
@@ -155,7 +155,7 @@ mod tests {
     fn a_header_is_read_only_under_its_own_number_and_format() {
         let header = SegmentHeader::after(WalPosition { segment: 6, offset: 812 }, IndexSpan { first: 3, next: 9 });
         let mut bytes = header.encode();
-        assert_eq!(bytes.len(), HEADER_BYTES);
+        assert_eq!(bytes.len(), SEGMENT_HEADER_BYTES);
         assert_eq!(SegmentHeader::decode(&bytes, 7).unwrap(), Some(header));
         assert_eq!(SegmentHeader::decode(&bytes, 8).unwrap(), None);
         assert_eq!(SegmentHeader::decode(&bytes[1..], 7).unwrap(), None);
@@ -174,6 +174,6 @@ mod tests {
         {
             fs::write(dir.path().join(name), b"").unwrap();
         }
-        assert_eq!(list(dir.path()).unwrap(), [2, 12]);
+        assert_eq!(list_segment_numbers(dir.path()).unwrap(), [2, 12]);
     }
 }

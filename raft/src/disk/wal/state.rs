@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::record::Record;
+use super::record::WalRecord;
 use crate::error::{Error, Result};
 
 /// The range `first..next` of indexes in the log. Everything below `first` was purged.
@@ -21,9 +21,9 @@ impl IndexSpan {
     }
 
     /// Applies a record. Refused if it would leave a gap. Only a log that never had an entry may start at any index.
-    fn apply(&mut self, record: &Record<'_>) -> Result<()> {
+    fn apply(&mut self, record: &WalRecord<'_>) -> Result<()> {
         match record {
-            Record::Entry { index, .. } => {
+            WalRecord::Entry { index, .. } => {
                 if *self == Self::default() {
                     *self = Self { first: *index, next: *index };
                 }
@@ -32,15 +32,15 @@ impl IndexSpan {
                 }
                 self.next += 1;
             }
-            Record::Truncate { next } => {
+            WalRecord::Truncate { next } => {
                 self.next = self.next.min(*next);
                 self.first = self.first.min(self.next);
             }
-            Record::Purge { first, .. } => {
+            WalRecord::Purge { first, .. } => {
                 self.first = self.first.max(*first);
                 self.next = self.next.max(self.first);
             }
-            Record::Vote(_) | Record::Committed(_) => {}
+            WalRecord::Vote(_) | WalRecord::Committed(_) => {}
         }
         Ok(())
     }
@@ -50,29 +50,29 @@ impl IndexSpan {
 /// them, so earlier segments can be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatestRecords {
-    vote: Option<Record<'static>>,
-    purge: Option<Record<'static>>,
-    committed: Option<Record<'static>>,
+    vote: Option<WalRecord<'static>>,
+    purge: Option<WalRecord<'static>>,
+    committed: Option<WalRecord<'static>>,
 }
 
 impl LatestRecords {
-    pub fn records(&self) -> impl Iterator<Item = &Record<'static>> {
+    pub fn records(&self) -> impl Iterator<Item = &WalRecord<'static>> {
         [&self.vote, &self.purge, &self.committed].into_iter().flatten()
     }
 
-    fn apply(&mut self, record: &Record<'_>) {
+    fn apply(&mut self, record: &WalRecord<'_>) {
         match record {
-            Record::Vote(_) => self.vote = Some(record.to_owned()),
-            Record::Purge { .. } => self.purge = Some(record.to_owned()),
-            Record::Committed(_) => self.committed = Some(record.to_owned()),
-            Record::Entry { .. } | Record::Truncate { .. } => {}
+            WalRecord::Vote(_) => self.vote = Some(record.to_owned()),
+            WalRecord::Purge { .. } => self.purge = Some(record.to_owned()),
+            WalRecord::Committed(_) => self.committed = Some(record.to_owned()),
+            WalRecord::Entry { .. } | WalRecord::Truncate { .. } => {}
         }
     }
 }
 
 /// One segment.
 #[derive(Clone, Copy, Debug)]
-pub struct Segment {
+pub struct WalSegment {
     pub number: u64,
     pub bytes: u64,
     /// Index after the highest entry in the segment that was not truncated; 0 if there is none.
@@ -85,7 +85,7 @@ pub struct WalState {
     pub span: IndexSpan,
     pub latest: LatestRecords,
     /// All segments, oldest first. The last one is being written.
-    pub segments: VecDeque<Segment>,
+    pub segments: VecDeque<WalSegment>,
     /// Lowest index from which all entries were seen. If it is above `span.first`, entries are missing.
     first_seen: u64,
 }
@@ -98,25 +98,25 @@ impl WalState {
 
     /// Begins segment `number`: later records are part of it.
     pub fn begin_segment(&mut self, number: u64) {
-        self.segments.push_back(Segment { number, bytes: 0, end_index: 0 });
+        self.segments.push_back(WalSegment { number, bytes: 0, end_index: 0 });
     }
 
-    pub fn apply(&mut self, record: &Record<'_>) -> Result<()> {
+    pub fn apply(&mut self, record: &WalRecord<'_>) -> Result<()> {
         let was_empty = self.span.is_empty();
         self.span.apply(record)?;
         self.latest.apply(record);
         match record {
-            Record::Entry { index, .. } => {
+            WalRecord::Entry { index, .. } => {
                 self.first_seen = if was_empty { *index } else { self.first_seen.min(*index) };
                 if let Some(segment) = self.segments.back_mut() {
                     segment.end_index = index + 1;
                 }
             }
-            Record::Truncate { next } => {
+            WalRecord::Truncate { next } => {
                 self.first_seen = self.first_seen.min(*next);
                 self.segments.iter_mut().for_each(|segment| segment.end_index = segment.end_index.min(*next));
             }
-            Record::Purge { .. } | Record::Vote(_) | Record::Committed(_) => {}
+            WalRecord::Purge { .. } | WalRecord::Vote(_) | WalRecord::Committed(_) => {}
         }
         Ok(())
     }
@@ -127,7 +127,7 @@ impl WalState {
     }
 
     /// Removes the oldest segment from the list if nothing in it is needed any more, and returns it.
-    pub fn pop_obsolete_segment(&mut self) -> Option<Segment> {
+    pub fn pop_obsolete_segment(&mut self) -> Option<WalSegment> {
         let unneeded = self.segments.len() > 1 && self.segments[0].end_index <= self.span.first;
         unneeded.then(|| self.segments.pop_front())?
     }
@@ -142,23 +142,23 @@ impl WalState {
 mod tests {
     use super::*;
 
-    fn entry(index: u64) -> Record<'static> {
-        Record::Entry { index, body: b"".into() }
+    fn entry_record(index: u64) -> WalRecord<'static> {
+        WalRecord::Entry { index, body: b"".into() }
     }
 
-    fn purge(first: u64) -> Record<'static> {
-        Record::Purge { first, body: b"".into() }
+    fn purge_record(first: u64) -> WalRecord<'static> {
+        WalRecord::Purge { first, body: b"".into() }
     }
 
     #[test]
     fn gap_in_indexes_is_refused() {
         let mut state = WalState::default();
-        state.apply(&entry(3)).unwrap();
-        assert!(state.apply(&entry(5)).is_err());
-        assert!(state.apply(&entry(3)).is_err());
-        state.apply(&purge(9)).unwrap();
-        assert!(state.apply(&entry(10)).is_err());
-        state.apply(&entry(9)).unwrap();
+        state.apply(&entry_record(3)).unwrap();
+        assert!(state.apply(&entry_record(5)).is_err());
+        assert!(state.apply(&entry_record(3)).is_err());
+        state.apply(&purge_record(9)).unwrap();
+        assert!(state.apply(&entry_record(10)).is_err());
+        state.apply(&entry_record(9)).unwrap();
         assert_eq!(state.span, IndexSpan { first: 9, next: 10 });
     }
 
@@ -166,27 +166,27 @@ mod tests {
     fn segment_is_obsolete_once_its_live_entries_are_purged() {
         let mut state = WalState::default();
         state.begin_segment(1);
-        (0..20).for_each(|index| state.apply(&entry(index)).unwrap());
+        (0..20).for_each(|index| state.apply(&entry_record(index)).unwrap());
         state.begin_segment(2);
-        state.apply(&Record::Truncate { next: 14 }).unwrap();
-        state.apply(&entry(14)).unwrap();
-        state.apply(&purge(13)).unwrap();
+        state.apply(&WalRecord::Truncate { next: 14 }).unwrap();
+        state.apply(&entry_record(14)).unwrap();
+        state.apply(&purge_record(13)).unwrap();
         assert!(state.pop_obsolete_segment().is_none(), "13 lies in segment 1");
-        state.apply(&purge(14)).unwrap();
+        state.apply(&purge_record(14)).unwrap();
         assert_eq!(state.pop_obsolete_segment().unwrap().number, 1);
-        state.apply(&purge(99)).unwrap();
+        state.apply(&purge_record(99)).unwrap();
         assert!(state.pop_obsolete_segment().is_none(), "the last segment stays");
     }
 
     #[test]
     fn state_is_incomplete_while_unread_segments_hold_entries() {
         let mut state = WalState::from_span(IndexSpan { first: 5, next: 10 });
-        state.apply(&entry(10)).unwrap();
+        state.apply(&entry_record(10)).unwrap();
         assert!(!state.is_complete());
-        state.apply(&Record::Truncate { next: 7 }).unwrap();
-        state.apply(&entry(7)).unwrap();
+        state.apply(&WalRecord::Truncate { next: 7 }).unwrap();
+        state.apply(&entry_record(7)).unwrap();
         assert!(!state.is_complete());
-        state.apply(&purge(7)).unwrap();
+        state.apply(&purge_record(7)).unwrap();
         assert!(state.is_complete());
     }
 }

@@ -15,13 +15,13 @@ use std::{
     path::Path,
 };
 
-use super::{record::WalPosition, refuse_damaged};
+use super::{record::WalPosition, refuse_damaged_log};
 use crate::error::{Error, Result};
 
-const FILE_NAME: &str = "mark";
-const SLOT_BYTES: usize = 28;
+const SYNC_MARK_FILE: &str = "mark";
+const MARK_SLOT_BYTES: usize = 28;
 /// Slots never share a block of the disk.
-const SLOT_STRIDE: u64 = 4096;
+const MARK_SLOT_STRIDE: u64 = 4096;
 
 pub struct SyncMark {
     file: File,
@@ -33,19 +33,19 @@ impl SyncMark {
     /// Opens the mark in `dir` and locks it. If there is no log yet (`fresh`), the mark may be created. Otherwise it
     /// must exist and be readable, because without it the log cannot be checked for completeness.
     pub fn open(dir: &Path, fresh: bool) -> Result<Self> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(SYNC_MARK_FILE);
         let opened = OpenOptions::new().read(true).write(true).create(fresh).truncate(false).open(&path);
         let file = match opened {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return refuse_damaged(dir, "the mark is missing"),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return refuse_damaged_log(dir, "the mark is missing"),
             other => other.map_err(|e| Error::fatal(format!("cannot open {}: {e}", path.display())))?,
         };
         if file.try_lock().is_err() {
             return Err(Error::refused(format!("{} is in use by another process", dir.display())));
         }
-        match newest_slot(&file) {
+        match newest_mark_slot(&file) {
             Some((sequence, at)) => Ok(Self { file, sequence, position: at }),
             None if fresh => Ok(Self { file, sequence: 0, position: WalPosition::default() }),
-            None => refuse_damaged(dir, "the mark is damaged"),
+            None => refuse_damaged_log(dir, "the mark is damaged"),
         }
     }
 
@@ -61,10 +61,10 @@ impl SyncMark {
         }
         self.sequence += 1;
         self.position = at;
-        let mut slot = Vec::with_capacity(SLOT_BYTES);
+        let mut slot = Vec::with_capacity(MARK_SLOT_BYTES);
         [self.sequence, at.segment, at.offset].iter().for_each(|number| slot.extend(number.to_be_bytes()));
         slot.extend(crc32fast::hash(&slot).to_be_bytes());
-        self.file.write_all_at(&slot, self.sequence % 2 * SLOT_STRIDE)?;
+        self.file.write_all_at(&slot, self.sequence % 2 * MARK_SLOT_STRIDE)?;
         self.file.sync_data()
     }
 }
@@ -79,12 +79,12 @@ impl Drop for SyncMark {
 }
 
 /// The intact slot with the highest sequence number.
-fn newest_slot(file: &File) -> Option<(u64, WalPosition)> {
-    (0..2).filter_map(|slot| read_slot(file, slot * SLOT_STRIDE)).max()
+fn newest_mark_slot(file: &File) -> Option<(u64, WalPosition)> {
+    (0..2).filter_map(|slot| read_mark_slot(file, slot * MARK_SLOT_STRIDE)).max()
 }
 
-fn read_slot(file: &File, offset: u64) -> Option<(u64, WalPosition)> {
-    let mut slot = [0; SLOT_BYTES];
+fn read_mark_slot(file: &File, offset: u64) -> Option<(u64, WalPosition)> {
+    let mut slot = [0; MARK_SLOT_BYTES];
     file.read_exact_at(&mut slot, offset).ok()?;
     let (numbers, crc) = slot.split_last_chunk::<4>()?;
     let number = |at: usize| numbers[at * 8..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
@@ -105,7 +105,7 @@ mod tests {
         mark.set(position(20)).unwrap();
         assert!(SyncMark::open(dir.path(), false).is_err(), "locked");
         let in_a_started_process = mark.file.try_clone().unwrap();
-        let torn = mark.sequence % 2 * SLOT_STRIDE;
+        let torn = mark.sequence % 2 * MARK_SLOT_STRIDE;
         mark.file.write_all_at(b"torn", torn).unwrap();
         drop(mark);
         let mark = SyncMark::open(dir.path(), false).unwrap();

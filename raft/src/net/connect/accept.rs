@@ -5,25 +5,25 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{
     duplicate_id::verify_process,
     handshake::{
-        HANDSHAKE_TIMEOUT, ProofContext, Remote, check_encryption, check_hellos, is_same_cluster, make_hello,
-        receive_hello, receive_step, remote_from_hello, send_step, unexpected_step,
+        HANDSHAKE_TIMEOUT, ProofContext, RemoteNode, check_encryption, check_hellos, is_same_cluster, make_hello,
+        receive_hello, receive_handshake_step, remote_from_hello, send_handshake_step, unexpected_step_error,
     },
     successor_cluster,
 };
 use crate::{
     error::{Error, Result},
     net::{
-        local::Local,
+        local::LocalNode,
         protocol::{
             hello::{HandshakeStep, Lane},
             preamble::Preamble,
         },
-        transport::{stream::Stream, tls},
+        transport::{stream::PeerStream, tls},
     },
 };
 
 /// Makes the handshake on a connection that was just accepted.
-pub async fn accept(local: &Local, stream: TcpStream) -> Result<(Stream, Remote)> {
+pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream, RemoteNode)> {
     stream.set_nodelay(true).map_err(Error::unavailable)?;
     let handshake = timeout(HANDSHAKE_TIMEOUT, async {
         let mut stream = accept_tls_if_offered(local, stream).await?;
@@ -34,16 +34,16 @@ pub async fn accept(local: &Local, stream: TcpStream) -> Result<(Stream, Remote)
 }
 
 /// Begins TLS if the other side does.
-async fn accept_tls_if_offered(local: &Local, stream: TcpStream) -> Result<Stream> {
+async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<PeerStream> {
     let mut first = [0];
     stream.peek(&mut first).await.map_err(Error::unavailable)?;
-    match first == [tls::FIRST_BYTE] && tls::is_supported_by(local.levels) {
+    match first == [tls::TLS_FIRST_BYTE] && tls::levels_support_tls(local.levels) {
         true => local.tls_config()?.accept(stream).await,
-        false => Ok(Stream::Plain(stream)),
+        false => Ok(PeerStream::Plain(stream)),
     }
 }
 
-async fn handshake_as_listener(local: &Local, stream: &mut Stream) -> Result<Remote> {
+async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
     let theirs = Preamble::read(stream).await?;
     if theirs != Preamble::Foreign {
         // Sent even when no version is shared, so that the other side can report the mismatch.
@@ -52,13 +52,13 @@ async fn handshake_as_listener(local: &Local, stream: &mut Stream) -> Result<Rem
     theirs.check()?;
     let theirs = receive_hello(stream).await?;
     let mine = make_hello(local, theirs.lane, None)?;
-    send_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
-    let HandshakeStep::Proof(proof) = receive_step(stream).await? else { return Err(unexpected_step()) };
+    send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
+    let HandshakeStep::Proof(proof) = receive_handshake_step(stream).await? else { return Err(unexpected_step_error()) };
     let proofs = ProofContext::new(local, stream, &theirs)?;
     let proved = proofs.verify(b"dialer", Some(&mine).filter(|_| !stream.is_encrypted()), &proof);
     if let (Ok(()), Some(is_alone)) = (&proved, successor_cluster::as_successor_of(local, &theirs)) {
-        let proof = proofs.prove(successor_cluster::proof_role(is_alone), Some(&mine))?;
-        send_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
+        let proof = proofs.prove(successor_cluster::successor_proof_role(is_alone), Some(&mine))?;
+        send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
         return Err(Error::refused(format!("{} belongs to a cluster that was given up for this one", theirs.name)));
     }
     let is_proved = proved.is_ok();
@@ -68,12 +68,12 @@ async fn handshake_as_listener(local: &Local, stream: &mut Stream) -> Result<Rem
         .and_then(|()| local.check_certificate(stream, &theirs.name));
     if let Err(Error::Refused(why)) = &agreed {
         let are_settled = is_proved && mine.settled && theirs.settled;
-        let why = if are_settled { successor_cluster::explain_refusal(local, &theirs, why) } else { why.clone() };
-        send_step(stream, &HandshakeStep::Refuse(why)).await?;
+        let why = if are_settled { successor_cluster::explain_cluster_mismatch(local, &theirs, why) } else { why.clone() };
+        send_handshake_step(stream, &HandshakeStep::Refuse(why)).await?;
     }
     agreed?;
     if is_same_cluster(&mine, &theirs) && local.is_removed(theirs.node) {
-        send_step(stream, &HandshakeStep::Removed(proofs.prove(b"removed", Some(&mine))?)).await?;
+        send_handshake_step(stream, &HandshakeStep::Removed(proofs.prove(b"removed", Some(&mine))?)).await?;
         return Err(Error::refused(format!("{} (id {}) was removed from this cluster", theirs.name, theirs.node)));
     }
     let (proof, lane) = (proofs.prove(b"listener", Some(&mine))?, theirs.lane);
@@ -83,9 +83,9 @@ async fn handshake_as_listener(local: &Local, stream: &mut Stream) -> Result<Rem
     if lane != Lane::Call
         && let Err(e) = verify_process(local, &remote).await
     {
-        send_step(stream, &HandshakeStep::Refuse(e.why().to_owned())).await?;
+        send_handshake_step(stream, &HandshakeStep::Refuse(e.why().to_owned())).await?;
         return Err(e);
     }
-    send_step(stream, &HandshakeStep::Proof(proof)).await?;
+    send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
     Ok(remote)
 }

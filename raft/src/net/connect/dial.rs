@@ -20,10 +20,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::handshake::{HANDSHAKE_TIMEOUT, HelloExchange, Remote};
+use super::handshake::{HANDSHAKE_TIMEOUT, HelloExchange, RemoteNode};
 use crate::{
     error::{Error, Result},
-    net::{local::Local, protocol::hello::Lane, transport::stream::Stream},
+    net::{local::LocalNode, protocol::hello::Lane, transport::stream::PeerStream},
     raft::NodeId,
 };
 
@@ -33,7 +33,7 @@ use crate::{
 /// # Errors
 /// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other;
 /// during the backoff after that, the address is refused without dialing.
-pub async fn dial(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
+pub async fn dial(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(PeerStream, RemoteNode)> {
     if let Some(node) = wanted
         && let Some(at) = local.address_hints.newer_address(node, addr)
     {
@@ -45,7 +45,7 @@ pub async fn dial(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>)
     dial_with_backoff(local, addr, lane, wanted).await
 }
 
-async fn dial_with_backoff(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
+async fn dial_with_backoff(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(PeerStream, RemoteNode)> {
     let target = (addr.to_owned(), wanted, lane);
     if let Some(why) = local.refusals.backoff_reason(&target) {
         return Err(Error::refused(why));
@@ -60,7 +60,7 @@ async fn dial_with_backoff(local: &Local, addr: &str, lane: Lane, wanted: Option
 }
 
 /// Connects to exactly this address, and ignores any backoff.
-pub(super) async fn dial_at(local: &Local, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(Stream, Remote)> {
+pub(super) async fn dial_at(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(PeerStream, RemoteNode)> {
     let timed_out = |_| Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"));
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
@@ -73,17 +73,17 @@ pub(super) async fn dial_at(local: &Local, addr: &str, lane: Lane, wanted: Optio
 
 /// Makes the handshake on a connection to `addr`. Reconnects if the choice between TLS and plain was wrong.
 async fn handshake_as_dialer(
-    local: &Local,
+    local: &LocalNode,
     addr: &str,
     connected: TcpStream,
     lane: Lane,
     wanted: Option<NodeId>,
-) -> Result<(Stream, Remote)> {
+) -> Result<(PeerStream, RemoteNode)> {
     let encrypt = local.uses_tls() && !wanted.is_some_and(|node| local.seems_to_lack_tls(node));
     let mut stream = match encrypt {
-        false => Stream::Plain(connected),
+        false => PeerStream::Plain(connected),
         true => match local.tls_config()?.connect(connected).await {
-            Err(_) if !local.requires_tls() => Stream::Plain(connect_tcp(addr).await?),
+            Err(_) if !local.requires_tls() => PeerStream::Plain(connect_tcp(addr).await?),
             encrypted => encrypted?,
         },
     };

@@ -17,20 +17,20 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{dial::dial_at, handshake::Remote};
+use super::{dial::dial_at, handshake::RemoteNode};
 use crate::{
     error::{Error, Result},
-    net::{local::Local, protocol::hello::Lane},
+    net::{local::LocalNode, protocol::hello::Lane},
 };
 
 /// Timeout for dialing the known address. It is shorter than the time that the new process waits for this node.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(1);
+const VERIFY_PROCESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Admits a process if it is the node that it claims to be.
 ///
 /// # Errors
 /// `Refused` when another process is that node.
-pub(in crate::net) async fn verify_process(local: &Local, remote: &Remote) -> Result<()> {
+pub(in crate::net) async fn verify_process(local: &LocalNode, remote: &RemoteNode) -> Result<()> {
     // Versions that do not send their process id cannot be checked.
     let Some(process) = remote.process else { return Ok(()) };
     if local.known_processes.is_verified(remote.node, process) {
@@ -43,7 +43,7 @@ pub(in crate::net) async fn verify_process(local: &Local, remote: &Remote) -> Re
     // A node that is no member yet has no original.
     let Some(addr) = local.addr_of(remote.node) else { return Ok(()) };
     // The connection is closed after the handshake, so the other side never has to verify this node in return.
-    let dialed = timeout(VERIFY_TIMEOUT, dial_at(local, &addr, Lane::Call, Some(remote.node))).await;
+    let dialed = timeout(VERIFY_PROCESS_TIMEOUT, dial_at(local, &addr, Lane::Call, Some(remote.node))).await;
     if let Ok(Ok((_, there))) = dialed
         && there.process != remote.process
     {

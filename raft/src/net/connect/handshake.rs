@@ -38,14 +38,14 @@ use crate::{
     error::{Error, Result},
     level,
     net::{
-        local::Local,
+        local::LocalNode,
         protocol::{
             frame,
             hello::{HandshakeStep, Hello, Lane},
-            membership::REMOVED_MESSAGE,
+            membership::NODE_REMOVED_MESSAGE,
             preamble::Preamble,
         },
-        transport::{secret, stream::Stream, tls},
+        transport::{secret, stream::PeerStream, tls},
     },
     raft::NodeId,
 };
@@ -57,7 +57,7 @@ const HELLO_BYTES_MAX: usize = 4096;
 
 /// The node at the other end. Its claims are proved as far as knowing the secret proves them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemoteNode {
     pub node: NodeId,
     pub name: String,
     pub cluster: Option<ClusterId>,
@@ -74,13 +74,13 @@ pub(super) struct HelloExchange {
 
 impl HelloExchange {
     /// The dialer's first step: exchanges preambles and hellos.
-    pub async fn start(local: &Local, stream: &mut Stream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
+    pub async fn start(local: &LocalNode, stream: &mut PeerStream, lane: Lane, wanted: Option<NodeId>) -> Result<Self> {
         let mine = make_hello(local, lane, wanted)?;
         Preamble::send(stream).await?;
-        send_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
+        send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
         if stream.is_encrypted() {
             let proof = ProofContext::new(local, stream, &mine)?.prove(b"dialer", None)?;
-            send_step(stream, &HandshakeStep::Proof(proof)).await?;
+            send_handshake_step(stream, &HandshakeStep::Proof(proof)).await?;
         }
         Preamble::read(stream).await?.check()?;
         let theirs = receive_hello(stream).await?;
@@ -88,30 +88,30 @@ impl HelloExchange {
     }
 
     /// True if this connection is plain although the other side supports TLS.
-    pub fn needs_tls(&self, local: &Local, stream: &Stream) -> bool {
+    pub fn needs_tls(&self, local: &LocalNode, stream: &PeerStream) -> bool {
         check_encryption(local, stream, &self.mine, &self.theirs).is_err()
     }
 
     /// The dialer's second step: completes the exchange of proofs. Returns the node at the other end.
-    pub async fn authenticate(self, local: &Local, stream: &mut Stream) -> Result<Remote> {
+    pub async fn authenticate(self, local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
         let Self { mine, theirs } = self;
         let proofs = ProofContext::new(local, stream, &mine)?;
         check_encryption(local, stream, &mine, &theirs)?;
         if !stream.is_encrypted() {
-            send_step(stream, &HandshakeStep::Proof(proofs.prove(b"dialer", Some(&theirs))?)).await?;
+            send_handshake_step(stream, &HandshakeStep::Proof(proofs.prove(b"dialer", Some(&theirs))?)).await?;
         }
-        let proof = match receive_step(stream).await? {
+        let proof = match receive_handshake_step(stream).await? {
             HandshakeStep::Proof(proof) => proof,
             HandshakeStep::Removed(proof) if is_same_cluster(&mine, &theirs) => {
                 proofs.verify(b"removed", Some(&theirs), &proof)?;
                 local.expel();
-                return Err(Error::refused(REMOVED_MESSAGE));
+                return Err(Error::refused(NODE_REMOVED_MESSAGE));
             }
             HandshakeStep::Heir { proof, is_alone } => {
-                proofs.verify(successor_cluster::proof_role(is_alone), Some(&theirs), &proof)?;
+                proofs.verify(successor_cluster::successor_proof_role(is_alone), Some(&theirs), &proof)?;
                 return Err(successor_cluster::yield_to_successor(local, &theirs, is_alone));
             }
-            _ => return Err(unexpected_step()),
+            _ => return Err(unexpected_step_error()),
         };
         proofs.verify(b"listener", Some(&theirs), &proof)?;
         check_hellos(&mine, &theirs, &mine.wanted, theirs.node)?;
@@ -122,8 +122,8 @@ impl HelloExchange {
 
 /// The kind of listener that [`identify_occupant`] found at an address.
 #[derive(Debug)]
-pub(crate) enum Occupant {
-    Node(Remote),
+pub(crate) enum AddressOccupant {
+    Node(RemoteNode),
     /// Something accepts connections and sends nothing, such as a node on a disk that hangs. It may resume later.
     Silent,
     /// No moim node is there.
@@ -134,35 +134,35 @@ pub(crate) enum Occupant {
 
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
 /// is not needed.
-pub(crate) async fn identify_occupant(addr: &str) -> Occupant {
+pub(crate) async fn identify_occupant(addr: &str) -> AddressOccupant {
     let stream = match timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Occupant::Nobody,
-        Ok(Err(_)) | Err(_) => return Occupant::Unreachable,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return AddressOccupant::Nobody,
+        Ok(Err(_)) | Err(_) => return AddressOccupant::Unreachable,
     };
     let exchange = timeout(HANDSHAKE_TIMEOUT, async {
-        let mut stream = Stream::Plain(stream);
+        let mut stream = PeerStream::Plain(stream);
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(Error::fatal)?;
         let (lane, name, levels) = (Lane::Call, "a command".to_owned(), level::KNOWN);
         let (cluster, wanted, level) = (None, None, None);
         let mine = Hello { lane, cluster, settled: false, node: 0, name, wanted, levels, level, nonce };
         Preamble::send(&mut stream).await?;
-        send_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
+        send_handshake_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
         Preamble::read(&mut stream).await?.check()?;
         receive_hello(&mut stream).await.map(|theirs| remote_from_hello(theirs, lane))
     });
     match exchange.await {
-        Ok(Ok(node)) => Occupant::Node(node),
-        Ok(Err(_)) => Occupant::Nobody,
-        Err(_) => Occupant::Silent,
+        Ok(Ok(node)) => AddressOccupant::Node(node),
+        Ok(Err(_)) => AddressOccupant::Nobody,
+        Err(_) => AddressOccupant::Silent,
     }
 }
 
 /// Refuses a plain connection between two nodes that support TLS, and every plain one once the whole cluster supports
 /// it. The result counts only when the hellos are proved: a man in the middle could have changed them.
-pub(super) fn check_encryption(local: &Local, stream: &Stream, mine: &Hello, theirs: &Hello) -> Result<()> {
-    let both = tls::is_supported_by(mine.levels) && tls::is_supported_by(theirs.levels);
+pub(super) fn check_encryption(local: &LocalNode, stream: &PeerStream, mine: &Hello, theirs: &Hello) -> Result<()> {
+    let both = tls::levels_support_tls(mine.levels) && tls::levels_support_tls(theirs.levels);
     if stream.is_encrypted() || !local.uses_tls() || !(both || local.requires_tls()) {
         return Ok(());
     }
@@ -182,8 +182,8 @@ pub(super) fn check_hellos(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>
         return Err(Error::refused(format!("node {wanted:016x} is wanted, but node {reached:016x} is here")));
     }
     if mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none() {
-        check_level(theirs, mine)?;
-        check_level(mine, theirs)?;
+        check_level_known(theirs, mine)?;
+        check_level_known(mine, theirs)?;
     }
     let name = |cluster: &Option<ClusterId>| cluster.clone().unwrap_or_else(|| "none".to_owned());
     let foreign = || {
@@ -213,7 +213,7 @@ pub(super) fn check_hellos(mine: &Hello, theirs: &Hello, wanted: &Option<NodeId>
 
 /// Checks that `who` knows the level at which `other` sees the cluster. A node that lags behind may see an old level,
 /// so the lower end of the range counts only for a node that has not applied any level yet.
-fn check_level(who: &Hello, other: &Hello) -> Result<()> {
+fn check_level_known(who: &Hello, other: &Hello) -> Result<()> {
     match other.level {
         Some(level) if level > who.levels.max || who.level.is_none() => who.levels.check(level, &who.name),
         _ => Ok(()),
@@ -225,7 +225,7 @@ pub(super) fn is_same_cluster(mine: &Hello, theirs: &Hello) -> bool {
     mine.settled && theirs.settled && mine.cluster == theirs.cluster
 }
 
-pub(super) fn make_hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
+pub(super) fn make_hello(local: &LocalNode, lane: Lane, wanted: Option<NodeId>) -> Result<Hello> {
     let identity = local.identity();
     let mut nonce = [0; 32];
     let (process, fresh) = nonce.split_at_mut(size_of::<ProcessToken>());
@@ -244,23 +244,23 @@ pub(super) fn make_hello(local: &Local, lane: Lane, wanted: Option<NodeId>) -> R
     })
 }
 
-pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> Remote {
+pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
     let named = theirs.levels.supports(level::PROCESS_IDS).then_some(theirs.nonce);
     let process = named.and_then(|nonce| nonce.first_chunk().copied());
-    Remote { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
+    RemoteNode { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
 }
 
 /// Inputs of the proofs of one handshake.
 pub(super) struct ProofContext<'a> {
     /// All accepted secrets. The first one is proved.
     secrets: Vec<Vec<u8>>,
-    /// See [`Stream::channel_binding`].
+    /// See [`PeerStream::channel_binding`].
     binding: Vec<u8>,
     dialer: &'a Hello,
 }
 
 impl<'a> ProofContext<'a> {
-    pub fn new(local: &Local, stream: &Stream, dialer: &'a Hello) -> Result<Self> {
+    pub fn new(local: &LocalNode, stream: &PeerStream, dialer: &'a Hello) -> Result<Self> {
         Ok(Self { secrets: local.secret.accepted(), binding: stream.channel_binding()?, dialer })
     }
 
@@ -281,7 +281,7 @@ impl<'a> ProofContext<'a> {
 
     /// Checks a proof of the other side, in constant time.
     pub fn verify(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
-        for known in self.secrets.iter().flat_map(|secret| secret::accepted_encodings(secret)) {
+        for known in self.secrets.iter().flat_map(|secret| secret::secret_encodings(secret)) {
             if self.mac(&known, role, listener)?.verify_slice(proof).is_ok() {
                 return Ok(());
             }
@@ -290,12 +290,12 @@ impl<'a> ProofContext<'a> {
     }
 }
 
-pub(super) async fn send_step(stream: &mut Stream, step: &HandshakeStep) -> Result<()> {
+pub(super) async fn send_handshake_step(stream: &mut PeerStream, step: &HandshakeStep) -> Result<()> {
     stream.write_all(&frame::encode(step)?).await.map_err(Error::unavailable)?;
     stream.flush().await.map_err(Error::unavailable)
 }
 
-pub(super) async fn receive_step(stream: &mut Stream) -> Result<HandshakeStep> {
+pub(super) async fn receive_handshake_step(stream: &mut PeerStream) -> Result<HandshakeStep> {
     match frame::read(stream, HELLO_BYTES_MAX).await? {
         Some(HandshakeStep::Refuse(why)) => Err(Error::refused(why)),
         Some(step) => Ok(step),
@@ -303,13 +303,13 @@ pub(super) async fn receive_step(stream: &mut Stream) -> Result<HandshakeStep> {
     }
 }
 
-pub(super) async fn receive_hello(stream: &mut Stream) -> Result<Hello> {
-    match receive_step(stream).await? {
+pub(super) async fn receive_hello(stream: &mut PeerStream) -> Result<Hello> {
+    match receive_handshake_step(stream).await? {
         HandshakeStep::Hello(hello) => Ok(hello),
-        _ => Err(unexpected_step()),
+        _ => Err(unexpected_step_error()),
     }
 }
 
-pub(super) fn unexpected_step() -> Error {
+pub(super) fn unexpected_step_error() -> Error {
     Error::refused("an unexpected step of the handshake")
 }

@@ -12,16 +12,16 @@
 use crate::{
     error::{Error, Result},
     level,
-    net::{local::Local, protocol::hello::Hello},
+    net::{local::LocalNode, protocol::hello::Hello},
 };
 
 /// Role in the proof with which a node claims that its cluster is the successor of the dialer's.
-pub(super) fn proof_role(is_alone: bool) -> &'static [u8] {
+pub(super) fn successor_proof_role(is_alone: bool) -> &'static [u8] {
     if is_alone { b"heir, alone" } else { b"heir" }
 }
 
 /// `Some` if this node's cluster is the successor of a dialer's: true if this node is alone in it.
-pub(super) fn as_successor_of(local: &Local, theirs: &Hello) -> Option<bool> {
+pub(super) fn as_successor_of(local: &LocalNode, theirs: &Hello) -> Option<bool> {
     let cluster =
         theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
     let view = local.view()?;
@@ -29,10 +29,10 @@ pub(super) fn as_successor_of(local: &Local, theirs: &Hello) -> Option<bool> {
 }
 
 /// Suffix of a refusal by a node whose cluster has several nodes and a majority.
-pub(crate) const MAJORITY_SUFFIX: &str = "; that one has its majority";
+pub(crate) const HAS_MAJORITY_SUFFIX: &str = "; that one has its majority";
 
 /// Extends the reason `why` for which this node refuses a node of another cluster.
-pub(super) fn explain_refusal(local: &Local, theirs: &Hello, why: &str) -> String {
+pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &str) -> String {
     let (here, there) = (local.cluster().unwrap_or_default(), theirs.cluster.clone().unwrap_or_default());
     let Some(view) = local.view().filter(|_| here != there) else { return why.to_owned() };
     if view.succeeds(&there).is_some() {
@@ -43,11 +43,11 @@ pub(super) fn explain_refusal(local: &Local, theirs: &Hello, why: &str) -> Strin
         );
     }
     let has_majority = view.members() > 1 && view.has_quorum();
-    format!("{why}{}", if has_majority { MAJORITY_SUFFIX } else { "" })
+    format!("{why}{}", if has_majority { HAS_MAJORITY_SUFFIX } else { "" })
 }
 
 /// Applies the table above on a node of the old cluster. Returns the reason for which the connection ends.
-pub(super) fn yield_to_successor(local: &Local, successor: &Hello, is_alone: bool) -> Error {
+pub(super) fn yield_to_successor(local: &LocalNode, successor: &Hello, is_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
     let new = successor.cluster.clone().unwrap_or_default();
     let recovered = format!("an operator has recovered cluster {old} as cluster {new} ({})", successor.name);
@@ -70,7 +70,7 @@ pub(super) fn yield_to_successor(local: &Local, successor: &Hello, is_alone: boo
 }
 
 /// Leaves a cluster that this node had agreed to join, and of which it holds no data.
-fn forget_cluster(local: &Local) -> Result<()> {
+fn forget_cluster(local: &LocalNode) -> Result<()> {
     let mut identity = local.identity();
     if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }
 }

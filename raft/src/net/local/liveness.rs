@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::raft::NodeId;
 
 /// Connections that end within this time of each other ended for the same reason.
-const DISCONNECT_WINDOW: Duration = Duration::from_secs(1);
+const DISCONNECT_MERGE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Liveness of another node. A time is `None` if the event has not occurred since this node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Liveness {
 impl Liveness {
     /// True if a connection ended and nothing arrived since.
     pub fn is_gone(&self) -> bool {
-        self.gone.is_some_and(|gone| self.heard.is_none_or(|heard| gone <= heard))
+        self.gone.is_some_and(|gone| self.heard.is_none_or(|last_frame| gone <= last_frame))
     }
 }
 
@@ -53,7 +53,7 @@ impl LivenessTracker {
         let mut all = self.last.lock();
         let seen = all.entry(node).or_default();
         // The first of several disconnects is nearest to the end of the process.
-        let same = |gone: Instant| now - gone < DISCONNECT_WINDOW && seen.last_frame.is_none_or(|heard| heard < gone);
+        let same = |gone: Instant| now - gone < DISCONNECT_MERGE_WINDOW && seen.last_frame.is_none_or(|last_frame| last_frame < gone);
         if !seen.last_disconnect.is_some_and(same) {
             seen.last_disconnect = Some(now);
         }

@@ -1,4 +1,4 @@
-//! This node as its peers see it ([`Local`]), and the state that all of its connections share.
+//! This node as its peers see it ([`LocalNode`]), and the state that all of its connections share.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -29,14 +29,14 @@ use self::{
     address_hints::AddressHints,
     known_processes::KnownProcesses,
     liveness::{Liveness, LivenessTracker},
-    refusals::Refusals,
+    refusals::DialRefusals,
     runtimes::Runtimes,
     snapshot_progress::SnapshotProgress,
 };
 use super::transport::{
     certificates::Certificates,
     secret::Secret,
-    stream::Stream,
+    stream::PeerStream,
     tls::{self, PeerTlsConfig},
     tunnel::parking::Tunnels,
 };
@@ -70,7 +70,7 @@ pub trait ClusterView: Send + Sync + 'static {
 ///
 /// A removed node is refused, and learns of its removal in the handshake. The node can trust that, because the other
 /// side proves the cluster's secret. One member's report is enough, because ids are never reused.
-pub struct Local {
+pub struct LocalNode {
     node: NodeId,
     dir: PathBuf,
     /// Name that the operator gave this node, and its advertised address.
@@ -87,20 +87,20 @@ pub struct Local {
     expelled: watch::Sender<bool>,
     /// Reason why this node must stop: its cluster was abandoned, and has a successor.
     superseded: watch::Sender<Option<String>>,
-    signs: LivenessTracker,
+    liveness: LivenessTracker,
     tls_config: OnceLock<PeerTlsConfig>,
     /// True for each node whose last connection was encrypted. Bounded by the ids that this process ever reached.
     last_encrypted: Mutex<HashMap<NodeId, bool>>,
     /// Progress of a snapshot that this node receives.
     pub(crate) snapshot_progress: Arc<SnapshotProgress>,
-    pub(super) refusals: Refusals,
+    pub(super) refusals: DialRefusals,
     pub(super) address_hints: AddressHints,
     pub(super) known_processes: KnownProcesses,
     pub(crate) tunnels: Tunnels,
     pub(crate) runtimes: Runtimes,
 }
 
-impl Local {
+impl LocalNode {
     pub fn new(identity: Identity, peer: Peer, secret: Secret) -> Self {
         Self::with_shared_identity(Arc::new(Mutex::new(identity)), peer, secret)
     }
@@ -121,11 +121,11 @@ impl Local {
             identity,
             expelled: watch::Sender::new(false),
             superseded: watch::Sender::default(),
-            signs: LivenessTracker::default(),
+            liveness: LivenessTracker::default(),
             tls_config: OnceLock::new(),
             last_encrypted: Mutex::default(),
             snapshot_progress: Arc::default(),
-            refusals: Refusals::default(),
+            refusals: DialRefusals::default(),
             address_hints: AddressHints::default(),
             known_processes: KnownProcesses::default(),
             tunnels: Tunnels::default(),
@@ -146,12 +146,12 @@ impl Local {
 
     /// Liveness of another node, as this one sees it.
     pub fn liveness(&self, node: NodeId) -> Liveness {
-        self.signs.get(node)
+        self.liveness.get(node)
     }
 
     /// Waits until a connection of another node has ended since the last call. Only one task may wait.
     pub(crate) async fn wait_for_disconnect(&self) {
-        self.signs.disconnected.notified().await;
+        self.liveness.disconnected.notified().await;
     }
 
     /// Reason why another node refused this one a moment ago, if one did.
@@ -160,11 +160,11 @@ impl Local {
     }
 
     pub(super) fn record_frame(&self, from: NodeId) {
-        self.signs.record_frame(from);
+        self.liveness.record_frame(from);
     }
 
     pub(super) fn record_disconnect(&self, node: NodeId) {
-        self.signs.record_disconnect(node);
+        self.liveness.record_disconnect(node);
     }
 
     pub fn dir(&self) -> &std::path::Path {
@@ -196,7 +196,7 @@ impl Local {
 
     /// True if this node encrypts its connections to all nodes that support TLS.
     pub(super) fn uses_tls(&self) -> bool {
-        !self.secret.is_empty() && tls::is_supported_by(self.levels)
+        !self.secret.is_empty() && tls::levels_support_tls(self.levels)
     }
 
     /// True if plain connections are refused: either the whole cluster supports TLS, or certificates are required.
@@ -211,7 +211,7 @@ impl Local {
             return !encrypted;
         }
         let levels = self.view.get().and_then(|view| view.levels_of(node));
-        levels.is_some_and(|levels| !tls::is_supported_by(levels))
+        levels.is_some_and(|levels| !tls::levels_support_tls(levels))
     }
 
     /// Records whether the last connection to a node was encrypted.
@@ -230,10 +230,10 @@ impl Local {
 
     /// Checks the certificate that the node `other` has presented. A plain connection passes: `check_encryption` in the
     /// handshake decides on those.
-    pub(super) fn check_certificate(&self, stream: &Stream, other: &str) -> Result<()> {
+    pub(super) fn check_certificate(&self, stream: &PeerStream, other: &str) -> Result<()> {
         match stream {
-            Stream::Plain(_) => Ok(()),
-            Stream::Tls(stream) => self.certificates.check(&self.peer.name, other, tls::peer_certificates(stream)),
+            PeerStream::Plain(_) => Ok(()),
+            PeerStream::Tls(stream) => self.certificates.check_peer(&self.peer.name, other, tls::peer_certificates(stream)),
         }
     }
 

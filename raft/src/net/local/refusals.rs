@@ -16,32 +16,32 @@ use parking_lot::Mutex;
 
 use crate::{net::protocol::hello::Lane, raft::NodeId};
 
-/// Delay before the first retry. Each further delay doubles, up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Delay before the first retry. Each further delay doubles, up to [`DIAL_BACKOFF_MAX`].
+const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(100);
+const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Age up to which a refusal is reported as the reason why this node cannot connect.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
+const REFUSAL_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between two log lines about the same refusal.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of refusals, and of texts, that are remembered. All are forgotten when there are more.
-const ENTRIES_MAX: usize = 1024;
+const REMEMBERED_REFUSALS_MAX: usize = 1024;
 
 /// Target of a refused connection: an address, the node that was wanted there, and the lane.
 pub(super) type DialTarget = (String, Option<NodeId>, Lane);
 
 #[derive(Default)]
-pub(in crate::net) struct Refusals {
-    by_target: Mutex<HashMap<DialTarget, Refusal>>,
+pub(in crate::net) struct DialRefusals {
+    by_target: Mutex<HashMap<DialTarget, DialRefusal>>,
     logged_at: Mutex<HashMap<String, Instant>>,
 }
 
-struct Refusal {
+struct DialRefusal {
     why: String,
     at: Instant,
     backoff: Duration,
 }
 
-impl Refusals {
+impl DialRefusals {
     /// Reason of the last refusal, while its backoff lasts.
     pub fn backoff_reason(&self, target: &DialTarget) -> Option<String> {
         let by = self.by_target.lock();
@@ -51,11 +51,11 @@ impl Refusals {
 
     pub fn record(&self, target: DialTarget, why: &str) {
         let mut by = self.by_target.lock();
-        if by.len() >= ENTRIES_MAX {
+        if by.len() >= REMEMBERED_REFUSALS_MAX {
             by.clear();
         }
-        let backoff = by.get(&target).map_or(BACKOFF_MIN, |before| (before.backoff * 2).min(BACKOFF_MAX));
-        by.insert(target, Refusal { why: why.to_owned(), at: Instant::now(), backoff });
+        let backoff = by.get(&target).map_or(DIAL_BACKOFF_MIN, |before| (before.backoff * 2).min(DIAL_BACKOFF_MAX));
+        by.insert(target, DialRefusal { why: why.to_owned(), at: Instant::now(), backoff });
     }
 
     pub fn reset_backoff(&self, target: &DialTarget) {
@@ -66,16 +66,16 @@ impl Refusals {
     pub fn newest_reason(&self) -> Option<String> {
         let by = self.by_target.lock();
         let newest = by.values().max_by_key(|refusal| refusal.at)?;
-        (newest.at.elapsed() < REPORT_AGE_MAX).then(|| newest.why.clone())
+        (newest.at.elapsed() < REFUSAL_REPORT_AGE_MAX).then(|| newest.why.clone())
     }
 
-    /// True if this refusal should be logged. Starts its `LOG_INTERVAL` if so.
+    /// True if this refusal should be logged. Starts its `REFUSAL_LOG_INTERVAL` if so.
     pub fn should_log(&self, why: &str) -> bool {
         let mut logged_at = self.logged_at.lock();
-        if logged_at.get(why).is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+        if logged_at.get(why).is_some_and(|at| at.elapsed() < REFUSAL_LOG_INTERVAL) {
             return false;
         }
-        if logged_at.len() >= ENTRIES_MAX {
+        if logged_at.len() >= REMEMBERED_REFUSALS_MAX {
             logged_at.clear();
         }
         logged_at.insert(why.to_owned(), Instant::now());
@@ -87,41 +87,41 @@ impl Refusals {
 mod tests {
     use super::*;
 
-    fn target(addr: &str) -> DialTarget {
+    fn dial_target(addr: &str) -> DialTarget {
         (addr.to_owned(), Some(7), Lane::Beat)
     }
 
     #[test]
     fn backoff_doubles_up_to_a_limit_and_success_resets_it() {
-        let refusals = Refusals::default();
-        assert_eq!(refusals.backoff_reason(&target("a")), None);
+        let refusals = DialRefusals::default();
+        assert_eq!(refusals.backoff_reason(&dial_target("a")), None);
         let backoffs: Vec<Duration> = (0..10)
             .map(|_| {
-                refusals.record(target("a"), "foreign");
-                assert_eq!(refusals.backoff_reason(&target("a")).as_deref(), Some("foreign"));
-                refusals.by_target.lock()[&target("a")].backoff
+                refusals.record(dial_target("a"), "foreign");
+                assert_eq!(refusals.backoff_reason(&dial_target("a")).as_deref(), Some("foreign"));
+                refusals.by_target.lock()[&dial_target("a")].backoff
             })
             .collect();
-        assert_eq!((backoffs[0], backoffs[1], backoffs[9]), (BACKOFF_MIN, BACKOFF_MIN * 2, BACKOFF_MAX));
-        assert_eq!(refusals.backoff_reason(&target("b")), None);
+        assert_eq!((backoffs[0], backoffs[1], backoffs[9]), (DIAL_BACKOFF_MIN, DIAL_BACKOFF_MIN * 2, DIAL_BACKOFF_MAX));
+        assert_eq!(refusals.backoff_reason(&dial_target("b")), None);
         assert_eq!(refusals.newest_reason().as_deref(), Some("foreign"));
-        refusals.reset_backoff(&target("a"));
-        assert_eq!((refusals.backoff_reason(&target("a")), refusals.newest_reason()), (None, None));
+        refusals.reset_backoff(&dial_target("a"));
+        assert_eq!((refusals.backoff_reason(&dial_target("a")), refusals.newest_reason()), (None, None));
     }
 
     #[test]
     fn the_same_refusal_is_logged_once() {
-        let refusals = Refusals::default();
+        let refusals = DialRefusals::default();
         assert_eq!(["a", "b", "a", "b"].map(|why| refusals.should_log(why)), [true, true, false, false]);
     }
 
     #[test]
     fn remembered_refusals_are_bounded() {
-        let refusals = Refusals::default();
-        for n in 0..3 * ENTRIES_MAX {
-            refusals.record(target(&n.to_string()), "foreign");
+        let refusals = DialRefusals::default();
+        for n in 0..3 * REMEMBERED_REFUSALS_MAX {
+            refusals.record(dial_target(&n.to_string()), "foreign");
             refusals.should_log(&n.to_string());
         }
-        assert!(refusals.by_target.lock().len() <= ENTRIES_MAX && refusals.logged_at.lock().len() <= ENTRIES_MAX);
+        assert!(refusals.by_target.lock().len() <= REMEMBERED_REFUSALS_MAX && refusals.logged_at.lock().len() <= REMEMBERED_REFUSALS_MAX);
     }
 }

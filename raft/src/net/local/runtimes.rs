@@ -13,12 +13,12 @@ impl Runtimes {
     }
 
     /// Runtime of the links. Raft shares some of them with the layers above, and must not wait for those.
-    pub fn store(&self) -> Handle {
+    pub fn store_runtime(&self) -> Handle {
         self.0.as_ref().map_or_else(Handle::current, |(store, _)| store.clone())
     }
 
     /// Runtime of the tunnels, which carry the bytes of clients.
-    pub fn app(&self) -> Handle {
+    pub fn app_runtime(&self) -> Handle {
         self.0.as_ref().map_or_else(Handle::current, |(_, app)| app.clone())
     }
 }

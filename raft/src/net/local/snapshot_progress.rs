@@ -16,22 +16,22 @@ impl SnapshotProgress {
         (size > 0).then(|| (100 * bytes / size).min(100))
     }
 
-    pub(in crate::net) fn begin(&self) -> ProgressGuard<'_> {
-        ProgressGuard(self)
+    pub(in crate::net) fn begin(&self) -> SnapshotProgressGuard<'_> {
+        SnapshotProgressGuard(self)
     }
 }
 
 /// Reports the progress of a running transfer, and resets it when dropped.
-pub(in crate::net) struct ProgressGuard<'a>(&'a SnapshotProgress);
+pub(in crate::net) struct SnapshotProgressGuard<'a>(&'a SnapshotProgress);
 
-impl ProgressGuard<'_> {
+impl SnapshotProgressGuard<'_> {
     pub fn set_progress(&self, bytes: u64, size: u64) {
         self.0.bytes.store(bytes, Relaxed);
         self.0.size.store(size, Relaxed);
     }
 }
 
-impl Drop for ProgressGuard<'_> {
+impl Drop for SnapshotProgressGuard<'_> {
     fn drop(&mut self) {
         self.set_progress(0, 0);
     }

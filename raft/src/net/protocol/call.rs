@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::membership::{Change, Member};
+use super::membership::{MembershipChange, Member};
 use crate::{
     disk::identity::{ClusterId, FoundingMembers},
     net::transport::tunnel::parking::TunnelId,
@@ -33,7 +33,7 @@ pub enum CallRequest {
     /// Requests a node's newest state hashes. Response: [`CallResponse::Hashes`].
     Hashes,
     /// An operator's change of the cluster's nodes, for the leader. Response: [`CallResponse::Changed`].
-    Change(Change),
+    Change(MembershipChange),
     /// Requests the leader's list of the cluster's nodes. Response: [`CallResponse::Members`].
     Members,
     /// Checks whether a voter has lost the leader of this term. Response: [`CallResponse::Lost`].

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::{
-    codec::{self, BODY_BYTES_MAX, HEADER_BYTES, Kind},
+    codec::{self, ENVELOPE_BODY_BYTES_MAX, ENVELOPE_HEADER_BYTES, EnvelopeKind},
     error::{Error, Result},
 };
 
 /// Largest frame between authenticated peers.
-pub const FRAME_BYTES_MAX: usize = BODY_BYTES_MAX;
+pub const FRAME_BYTES_MAX: usize = ENVELOPE_BODY_BYTES_MAX;
 
 /// Id of a frame that needs no response.
 pub const NO_RESPONSE_ID: u64 = 0;
@@ -42,12 +42,12 @@ pub enum FrameBody {
 
 /// Encodes a value as one frame.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    codec::encode(Kind::Frame, value)
+    codec::encode(EnvelopeKind::Frame, value)
 }
 
 /// Reads the next frame, of at most `max` bytes. `None` when the other side closed the connection between two frames.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin), max: usize) -> Result<Option<T>> {
-    let mut header = [0; HEADER_BYTES];
+    let mut header = [0; ENVELOPE_HEADER_BYTES];
     match from.read_exact(&mut header[..1]).await {
         Ok(_) => {}
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -55,16 +55,16 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin), max:
     }
     from.read_exact(&mut header[1..]).await.map_err(Error::unavailable)?;
     let len = u32::from_be_bytes([header[2], header[3], header[4], header[5]]) as usize;
-    if header[0] != codec::FORMAT || header[1] != Kind::Frame as u8 {
+    if header[0] != codec::FORMAT_VERSION || header[1] != EnvelopeKind::Frame as u8 {
         return Err(Error::refused("this is not a frame"));
     }
     if len > max {
         return Err(Error::refused(format!("a frame of {len} bytes is over the bound of {max}")));
     }
-    let mut whole = vec![0; HEADER_BYTES + len];
-    whole[..HEADER_BYTES].copy_from_slice(&header);
-    from.read_exact(&mut whole[HEADER_BYTES..]).await.map_err(Error::unavailable)?;
-    codec::decode(Kind::Frame, &whole).map(Some)
+    let mut whole = vec![0; ENVELOPE_HEADER_BYTES + len];
+    whole[..ENVELOPE_HEADER_BYTES].copy_from_slice(&header);
+    from.read_exact(&mut whole[ENVELOPE_HEADER_BYTES..]).await.map_err(Error::unavailable)?;
+    codec::decode(EnvelopeKind::Frame, &whole).map(Some)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::raft::{NodeId, Peer};
 /// An operator's change of the cluster's nodes. Each change is idempotent. This type is sent between nodes, so variants
 /// may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum MembershipChange {
     /// Makes a learner a voter, even beyond the expected number of voters.
     Promote { node: NodeId },
     /// Makes a learner a voter instead of another node, which is removed.
@@ -16,7 +16,7 @@ pub enum Change {
     Remove { node: NodeId },
 }
 
-impl Change {
+impl MembershipChange {
     /// True if this change removes that node.
     pub fn removes(&self, node: NodeId) -> bool {
         matches!(self, Self::Remove { node: goes } | Self::Replace { old: goes, .. } if *goes == node)
@@ -38,5 +38,5 @@ pub struct Member {
 }
 
 /// Message that a removed node receives and reports.
-pub(crate) const REMOVED_MESSAGE: &str = "this node was removed from its cluster, and its id is never used again: to bring the machine back as a new \
+pub(crate) const NODE_REMOVED_MESSAGE: &str = "this node was removed from its cluster, and its id is never used again: to bring the machine back as a new \
      node, move its data folder away and start it again";

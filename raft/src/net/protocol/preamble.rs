@@ -6,12 +6,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{
     error::{Error, Result},
-    net::transport::stream::Stream,
+    net::transport::stream::PeerStream,
 };
 
-const MAGIC: [u8; 8] = *b"moimpeer";
+const PREAMBLE_MAGIC: [u8; 8] = *b"moimpeer";
 /// Protocol versions that this program speaks, both included.
-pub const VERSIONS: (u16, u16) = (1, 1);
+pub const PROTOCOL_VERSIONS: (u16, u16) = (1, 1);
 
 /// The first bytes of the other side's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,23 +24,23 @@ pub(in crate::net) enum Preamble {
 
 impl Preamble {
     fn parse(bytes: [u8; 12]) -> Self {
-        match bytes.strip_prefix(&MAGIC) {
+        match bytes.strip_prefix(&PREAMBLE_MAGIC) {
             Some(&[a, b, c, d]) => Self::Moim { min: u16::from_be_bytes([a, b]), max: u16::from_be_bytes([c, d]) },
             _ => Self::Foreign,
         }
     }
 
-    pub async fn read(stream: &mut Stream) -> Result<Self> {
+    pub async fn read(stream: &mut PeerStream) -> Result<Self> {
         let mut bytes = [0; 12];
         stream.read_exact(&mut bytes).await.map_err(Error::unavailable)?;
         Ok(Self::parse(bytes))
     }
 
     /// Sends this program's preamble.
-    pub async fn send(stream: &mut Stream) -> Result<()> {
-        let mut bytes = MAGIC.to_vec();
-        bytes.extend(VERSIONS.0.to_be_bytes());
-        bytes.extend(VERSIONS.1.to_be_bytes());
+    pub async fn send(stream: &mut PeerStream) -> Result<()> {
+        let mut bytes = PREAMBLE_MAGIC.to_vec();
+        bytes.extend(PROTOCOL_VERSIONS.0.to_be_bytes());
+        bytes.extend(PROTOCOL_VERSIONS.1.to_be_bytes());
         stream.write_all(&bytes).await.map_err(Error::unavailable)?;
         stream.flush().await.map_err(Error::unavailable)
     }
@@ -49,9 +49,9 @@ impl Preamble {
     pub fn check(self) -> Result<()> {
         match self {
             Self::Foreign => Err(Error::refused("this is not a moim peer")),
-            Self::Moim { min, max } if max < VERSIONS.0 || min > VERSIONS.1 => Err(Error::refused(format!(
+            Self::Moim { min, max } if max < PROTOCOL_VERSIONS.0 || min > PROTOCOL_VERSIONS.1 => Err(Error::refused(format!(
                 "no common protocol version: {min} to {max} there, {} to {} here",
-                VERSIONS.0, VERSIONS.1
+                PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1
             ))),
             Self::Moim { .. } => Ok(()),
         }

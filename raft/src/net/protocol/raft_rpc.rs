@@ -51,11 +51,11 @@ pub(crate) enum WireTransferResponse {
     LogNotFlushed { expected: Option<WireLogId>, actual: Option<WireLogId> },
 }
 
-fn to_wire(id: &Option<LogId>) -> Option<WireLogId> {
+fn log_id_to_wire(id: &Option<LogId>) -> Option<WireLogId> {
     id.as_ref().map(WireLogId::from)
 }
 
-fn from_wire(id: Option<WireLogId>) -> Option<LogId> {
+fn log_id_from_wire(id: Option<WireLogId>) -> Option<LogId> {
     id.map(LogId::from)
 }
 
@@ -63,15 +63,15 @@ impl From<&AppendEntriesRequest<TypeConfig>> for RaftRequest {
     fn from(rpc: &AppendEntriesRequest<TypeConfig>) -> Self {
         Self::Append {
             vote: (&rpc.vote).into(),
-            prev: to_wire(&rpc.prev_log_id),
+            prev: log_id_to_wire(&rpc.prev_log_id),
             entries: rpc.entries.iter().map(WireEntry::from).collect(),
-            commit: to_wire(&rpc.leader_commit),
+            commit: log_id_to_wire(&rpc.leader_commit),
         }
     }
 }
 
 /// Rebuilds the request that [`RaftRequest::Append`] carried. Refused when an entry is malformed.
-pub(crate) fn append_request(
+pub(crate) fn append_request_from_wire(
     vote: WireVote,
     prev: Option<WireLogId>,
     entries: Vec<WireEntry>,
@@ -79,21 +79,21 @@ pub(crate) fn append_request(
 ) -> Result<AppendEntriesRequest<TypeConfig>> {
     Ok(AppendEntriesRequest {
         vote: vote.into(),
-        prev_log_id: from_wire(prev),
+        prev_log_id: log_id_from_wire(prev),
         entries: entries.into_iter().map(TryInto::try_into).collect::<Result<_>>()?,
-        leader_commit: from_wire(commit),
+        leader_commit: log_id_from_wire(commit),
     })
 }
 
 impl From<&VoteRequest<TypeConfig>> for WireVoteRequest {
     fn from(rpc: &VoteRequest<TypeConfig>) -> Self {
-        Self { vote: (&rpc.vote).into(), last: to_wire(&rpc.last_log_id), transfer: rpc.leadership_transfer }
+        Self { vote: (&rpc.vote).into(), last: log_id_to_wire(&rpc.last_log_id), transfer: rpc.leadership_transfer }
     }
 }
 
 impl From<WireVoteRequest> for VoteRequest<TypeConfig> {
     fn from(wire: WireVoteRequest) -> Self {
-        let mut rpc = Self::new(wire.vote.into(), from_wire(wire.last));
+        let mut rpc = Self::new(wire.vote.into(), log_id_from_wire(wire.last));
         rpc.leadership_transfer = wire.transfer;
         rpc
     }
@@ -106,19 +106,19 @@ impl From<&TransferLeaderRequest<TypeConfig>> for RaftRequest {
     }
 }
 
-pub(crate) fn transfer_request(
+pub(crate) fn transfer_request_from_wire(
     from: WireVote,
     to: NodeId,
     last: Option<WireLogId>,
 ) -> TransferLeaderRequest<TypeConfig> {
-    TransferLeaderRequest::new(from.into(), to, from_wire(last))
+    TransferLeaderRequest::new(from.into(), to, log_id_from_wire(last))
 }
 
 impl From<AppendEntriesResponse<TypeConfig>> for RaftResponse {
     fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
         Self::Append(match response {
             AppendEntriesResponse::Success => WireAppendResponse::Success,
-            AppendEntriesResponse::PartialSuccess(last) => WireAppendResponse::Partial(to_wire(&last)),
+            AppendEntriesResponse::PartialSuccess(last) => WireAppendResponse::Partial(log_id_to_wire(&last)),
             AppendEntriesResponse::Conflict => WireAppendResponse::Conflict,
             AppendEntriesResponse::HigherVote(vote) => WireAppendResponse::HigherVote((&vote).into()),
         })
@@ -130,7 +130,7 @@ impl From<VoteResponse<TypeConfig>> for RaftResponse {
         Self::Vote {
             vote: (&response.vote).into(),
             granted: response.vote_granted,
-            last: to_wire(&response.last_log_id),
+            last: log_id_to_wire(&response.last_log_id),
         }
     }
 }
@@ -143,7 +143,7 @@ impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
                 WireTransferResponse::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
             }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                WireTransferResponse::LogNotFlushed { expected: to_wire(&expected), actual: to_wire(&actual) }
+                WireTransferResponse::LogNotFlushed { expected: log_id_to_wire(&expected), actual: log_id_to_wire(&actual) }
             }
         })
     }
@@ -154,7 +154,7 @@ impl RaftResponse {
         let Self::Append(wire) = self else { return Err(mismatched_response()) };
         Ok(match wire {
             WireAppendResponse::Success => AppendEntriesResponse::Success,
-            WireAppendResponse::Partial(last) => AppendEntriesResponse::PartialSuccess(from_wire(last)),
+            WireAppendResponse::Partial(last) => AppendEntriesResponse::PartialSuccess(log_id_from_wire(last)),
             WireAppendResponse::Conflict => AppendEntriesResponse::Conflict,
             WireAppendResponse::HigherVote(vote) => AppendEntriesResponse::HigherVote(Vote::from(vote)),
         })
@@ -162,7 +162,7 @@ impl RaftResponse {
 
     pub(crate) fn into_vote(self) -> Result<VoteResponse<TypeConfig>> {
         let Self::Vote { vote, granted, last } = self else { return Err(mismatched_response()) };
-        Ok(VoteResponse::new(Vote::from(vote), from_wire(last), granted))
+        Ok(VoteResponse::new(Vote::from(vote), log_id_from_wire(last), granted))
     }
 
     pub(crate) fn into_transfer(self) -> Result<TransferLeaderResponse<TypeConfig>> {
@@ -173,7 +173,7 @@ impl RaftResponse {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
             WireTransferResponse::LogNotFlushed { expected, actual } => {
-                Err(TransferLeaderError::LogNotFlushed { expected: from_wire(expected), actual: from_wire(actual) })
+                Err(TransferLeaderError::LogNotFlushed { expected: log_id_from_wire(expected), actual: log_id_from_wire(actual) })
             }
         })
     }

@@ -2,7 +2,7 @@
 //! that are suspected to be damaged.
 //!
 //! A node that has installed a snapshot continues with the log from its end. So the log is not purged beyond
-//! [`OutgoingSnapshots::oldest_index`] while a snapshot is being sent, and for `LINGER_TIME` after it: a broken
+//! [`OutgoingSnapshots::oldest_index`] while a snapshot is being sent, and for `TRANSFER_LINGER_TIME` after it: a broken
 //! transfer is retried, and openraft learns a little later than this node that a snapshot has arrived.
 //!
 //! Invariant: attempts to one node that follow each other within that time are one transfer, which began with the first
@@ -17,16 +17,16 @@ use tokio::time::{Instant, sleep_until};
 use crate::raft::NodeId;
 
 /// Rate limit for all snapshots of this node together. It leaves spare bandwidth on a gigabit link and on a disk.
-pub const BYTES_PER_SECOND: u64 = 50 << 20;
+pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 50 << 20;
 /// Time for which a transfer still counts after its end.
-const LINGER_TIME: Duration = Duration::from_secs(10);
+const TRANSFER_LINGER_TIME: Duration = Duration::from_secs(10);
 
 /// All transfers that this node sends.
 #[derive(Default)]
-pub struct OutgoingSnapshots(Mutex<OutgoingState>);
+pub struct OutgoingSnapshots(Mutex<OutgoingSnapshotsState>);
 
 #[derive(Default)]
-struct OutgoingState {
+struct OutgoingSnapshotsState {
     attempts: Vec<TransferAttempt>,
     count: u64,
     /// End of the time that the bytes sent so far take at the allowed bandwidth.
@@ -77,7 +77,7 @@ impl OutgoingSnapshots {
     }
 }
 
-impl OutgoingState {
+impl OutgoingSnapshotsState {
     /// Records a new attempt and returns its number. The new attempt replaces the earlier ones of the same transfer.
     fn begin(&mut self, target: NodeId, index: u64, now: Instant) -> u64 {
         self.prune(now);
@@ -100,7 +100,7 @@ impl OutgoingState {
     }
 
     fn prune(&mut self, now: Instant) {
-        self.attempts.retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < LINGER_TIME));
+        self.attempts.retain(|transfer| transfer.ended.is_none_or(|at| now.duration_since(at) < TRANSFER_LINGER_TIME));
     }
 
     fn oldest_index(&mut self, timeout: Duration, now: Instant) -> Option<u64> {
@@ -112,7 +112,7 @@ impl OutgoingState {
     /// Reserves bandwidth for that many bytes, and returns the time at which they may be sent.
     fn reserve_bandwidth(&mut self, bytes: u64, now: Instant) -> Instant {
         let at = self.busy_until.map_or(now, |busy| busy.max(now));
-        self.busy_until = Some(at + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64));
+        self.busy_until = Some(at + Duration::from_secs_f64(bytes as f64 / SNAPSHOT_BYTES_PER_SECOND as f64));
         at
     }
 }
@@ -154,22 +154,22 @@ mod tests {
         drop(old);
         let now = Instant::now();
         let at = |timeout, now| transfers.0.lock().oldest_index(timeout, now);
-        assert_eq!(at(HOUR, now + LINGER_TIME / 2), Some(7));
-        assert_eq!(at(HOUR, now + LINGER_TIME * 3 / 2), Some(9));
-        assert_eq!(at(LINGER_TIME, now + LINGER_TIME * 3 / 2), None, "it takes too long");
+        assert_eq!(at(HOUR, now + TRANSFER_LINGER_TIME / 2), Some(7));
+        assert_eq!(at(HOUR, now + TRANSFER_LINGER_TIME * 3 / 2), Some(9));
+        assert_eq!(at(TRANSFER_LINGER_TIME, now + TRANSFER_LINGER_TIME * 3 / 2), None, "it takes too long");
     }
 
     #[test]
     fn consecutive_retries_are_one_transfer_until_one_arrives() {
-        let (mut inner, began) = (OutgoingState::default(), Instant::now());
+        let (mut inner, began) = (OutgoingSnapshotsState::default(), Instant::now());
         let mut now = began;
-        let timeout = LINGER_TIME * 10;
+        let timeout = TRANSFER_LINGER_TIME * 10;
         while now.duration_since(began) < timeout {
             let number = inner.begin(1, 7, now);
             assert_eq!(inner.oldest_index(timeout, now), Some(7));
-            now += LINGER_TIME / 3;
+            now += TRANSFER_LINGER_TIME / 3;
             inner.end(number, now);
-            now += LINGER_TIME / 3;
+            now += TRANSFER_LINGER_TIME / 3;
         }
         let number = inner.begin(1, 7, now);
         assert_eq!(inner.oldest_index(timeout, now), None, "it was tried for long enough");
@@ -179,12 +179,12 @@ mod tests {
 
         inner.attempt_mut(number).unwrap().arrived = true;
         inner.end(number, now);
-        let number = inner.begin(1, 9, now + LINGER_TIME / 2);
-        assert_eq!(inner.oldest_index(timeout, now + LINGER_TIME * 2), Some(9), "the one before has arrived");
-        inner.end(number, now + LINGER_TIME * 2);
-        let later = now + LINGER_TIME * 4;
+        let number = inner.begin(1, 9, now + TRANSFER_LINGER_TIME / 2);
+        assert_eq!(inner.oldest_index(timeout, now + TRANSFER_LINGER_TIME * 2), Some(9), "the one before has arrived");
+        inner.end(number, now + TRANSFER_LINGER_TIME * 2);
+        let later = now + TRANSFER_LINGER_TIME * 4;
         inner.begin(1, 10, later);
-        assert_eq!(inner.oldest_index(timeout, later + timeout - LINGER_TIME), Some(10), "the one before is long over");
+        assert_eq!(inner.oldest_index(timeout, later + timeout - TRANSFER_LINGER_TIME), Some(10), "the one before is long over");
     }
 
     #[test]
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn all_transfers_share_one_rate_limit() {
-        let mut inner = OutgoingState::default();
+        let mut inner = OutgoingSnapshotsState::default();
         let began = Instant::now();
         let last = (0..200).map(|_| inner.reserve_bandwidth(1 << 20, began)).last().unwrap();
         let seconds = (last - began).as_secs_f64();

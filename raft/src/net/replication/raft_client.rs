@@ -37,14 +37,14 @@ use crate::{
     error::{Error, Result},
     net::{
         connect::dial::dial,
-        local::Local,
+        local::LocalNode,
         protocol::{
             hello::Lane,
             raft_rpc::{RaftRequest, RaftResponse},
         },
         rpc::link_slot::LinkSlot,
     },
-    raft::{Entry, NodeId, Payload, Peer, TypeConfig, Vote},
+    raft::{LogEntry, NodeId, BatchPayload, Peer, TypeConfig, Vote},
 };
 
 /// Payload bytes in one append; the rest goes with the next one, because openraft only limits the number of entries. A
@@ -52,7 +52,7 @@ use crate::{
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
 /// Minimum interval between two log lines of one client about a wrong node at its peer's address.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
@@ -66,8 +66,8 @@ type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
 
 /// Makes clients for openraft.
 #[derive(Clone)]
-pub struct Network {
-    local: Arc<Local>,
+pub struct PeerClientFactory {
+    local: Arc<LocalNode>,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
     /// Connection for urgent requests to each peer. Bounded by the addresses that peers had during the life of this
@@ -76,8 +76,8 @@ pub struct Network {
     transfers: Arc<OutgoingSnapshots>,
 }
 
-impl Network {
-    pub fn new(local: Arc<Local>) -> Self {
+impl PeerClientFactory {
+    pub fn new(local: Arc<LocalNode>) -> Self {
         Self {
             local,
             addrs: PeerAddrs::default(),
@@ -127,7 +127,7 @@ impl Network {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
+impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, node: &Peer) -> PeerClient {
@@ -145,7 +145,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 /// A client for one peer and one lane.
 pub struct PeerClient {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     target: NodeId,
     /// Address of the target: first the one with which openraft made this client, later the one in `addrs`.
     addr: String,
@@ -184,7 +184,7 @@ impl PeerClient {
         self.update_addr();
         let link = slot.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
             self.log_refusal(&e);
-            RPCError::Unreachable(unreachable(&e))
+            RPCError::Unreachable(unreachable_error(&e))
         })?;
         let body = codec::body(request).map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         let left = deadline.saturating_duration_since(Instant::now());
@@ -204,7 +204,7 @@ impl PeerClient {
     }
 
     fn should_log(&mut self) -> bool {
-        let due = self.logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL);
+        let due = self.logged_at.is_none_or(|at| at.elapsed() > WRONG_PEER_LOG_INTERVAL);
         if due {
             self.logged_at = Some(Instant::now());
         }
@@ -219,7 +219,7 @@ impl PeerClient {
         if self.should_log() {
             tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
         }
-        RPCError::Unreachable(unreachable(&Error::unavailable(why)))
+        RPCError::Unreachable(unreachable_error(&Error::unavailable(why)))
     }
 
     async fn send_snapshot(
@@ -232,8 +232,8 @@ impl PeerClient {
         // Registered before the connection is made, or the log could be purged beyond this snapshot meanwhile.
         let running = self.transfers.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         let dialed = dial(&self.local, &self.addr, Lane::Bulk, Some(self.target)).await;
-        let (mut stream, _) = dialed.inspect_err(|e| self.log_refusal(e)).map_err(|e| unreachable(&e))?;
-        let sent = snapshot_transfer::send(
+        let (mut stream, _) = dialed.inspect_err(|e| self.log_refusal(e)).map_err(|e| unreachable_error(&e))?;
+        let sent = snapshot_transfer::send_snapshot_file(
             &mut stream,
             vote,
             &snapshot.meta,
@@ -271,7 +271,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let all = rpc.entries.len();
-        rpc.entries.truncate(entries_that_fit(&rpc.entries));
+        rpc.entries.truncate(entries_per_append(&rpc.entries));
         let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id));
         // Read before the request is sent. The follower may acknowledge more entries on the other lane meanwhile, which
         // it did not necessarily have when it responded here.
@@ -361,10 +361,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 }
 
 /// Number of entries that go into one append: at least one.
-fn entries_that_fit(entries: &[Entry]) -> usize {
+fn entries_per_append(entries: &[LogEntry]) -> usize {
     let mut bytes = 0;
-    let mut fits = |entry: &Entry| {
-        if let openraft::EntryPayload::Normal(Payload(payload)) = &entry.payload {
+    let mut fits = |entry: &LogEntry| {
+        if let openraft::EntryPayload::Normal(BatchPayload(payload)) = &entry.payload {
             bytes += payload.len();
         }
         bytes <= APPEND_BYTES_MAX
@@ -372,6 +372,6 @@ fn entries_that_fit(entries: &[Entry]) -> usize {
     entries.iter().take_while(|entry| fits(entry)).count().max(1).min(entries.len())
 }
 
-fn unreachable(error: &Error) -> Unreachable<TypeConfig> {
+fn unreachable_error(error: &Error) -> Unreachable<TypeConfig> {
     Unreachable::new(error)
 }

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Prefix of the names of incomplete files.
-const PARTIAL_PREFIX: &str = "incoming-partial-";
+const PARTIAL_FILE_PREFIX: &str = "incoming-partial-";
 
 /// Path of a snapshot file, as openraft passes it around. A received file belongs to the code that gets its path, which
 /// renames or deletes it. A file that still has the name under which it arrived is deleted at the next start.
@@ -39,10 +39,10 @@ impl IncomingSnapshot {
     /// of other snapshots.
     pub fn open(dir: &Path, meta: &WireSnapshotMeta, len: u64) -> Result<Self> {
         let (index, term) = meta.last.map_or((0, 0), |id| (id.index, id.term));
-        let name = format!("{PARTIAL_PREFIX}{index}-{term}-{len}.tmp");
+        let name = format!("{PARTIAL_FILE_PREFIX}{index}-{term}-{len}.tmp");
         let path = dir.join(&name);
         let io = |e: io::Error| Error::fatal(format!("cannot create {}: {e}", path.display()));
-        remove_files(dir, |other| other.starts_with(PARTIAL_PREFIX) && other != name).map_err(io)?;
+        remove_matching_files(dir, |other| other.starts_with(PARTIAL_FILE_PREFIX) && other != name).map_err(io)?;
         let mut options = fs::OpenOptions::new();
         let file = options.create(true).truncate(false).read(true).write(true).mode(0o600).open(&path).map_err(io)?;
         if file.metadata().map_err(io)?.len() > len {
@@ -72,15 +72,15 @@ impl IncomingSnapshot {
 /// kept: it may be offered again, and its checksum tells whether the bytes are good.
 pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()> {
     let useful = |name: &str| partial_file_index(name).is_some_and(|index| index > applied);
-    remove_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
+    remove_matching_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
 /// Last index of the snapshot that an incomplete file belongs to.
 fn partial_file_index(name: &str) -> Option<u64> {
-    name.strip_prefix(PARTIAL_PREFIX)?.split('-').next()?.parse().ok()
+    name.strip_prefix(PARTIAL_FILE_PREFIX)?.split('-').next()?.parse().ok()
 }
 
-fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
+fn remove_matching_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(&which) {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
     use crate::raft::SnapshotMeta;
 
-    fn meta(index: u64) -> WireSnapshotMeta {
+    fn snapshot_meta_at(index: u64) -> WireSnapshotMeta {
         WireSnapshotMeta {
             last: Some(crate::wire::WireLogId { term: 1, node: 1, index }),
             ..(&SnapshotMeta::default()).into()
@@ -107,7 +107,7 @@ mod tests {
     fn a_partial_file_is_kept_only_for_the_same_snapshot() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join("incoming-3.tmp"), b"somebody has it").unwrap();
-        let open = |index, len| IncomingSnapshot::open(temp.path(), &meta(index), len).unwrap();
+        let open = |index, len| IncomingSnapshot::open(temp.path(), &snapshot_meta_at(index), len).unwrap();
         open(7, 10).file.write_all_at(b"state", 0).unwrap();
         assert_eq!(open(7, 10).file.metadata().unwrap().len(), 5);
         assert_eq!(open(8, 10).file.metadata().unwrap().len(), 0);
@@ -121,9 +121,9 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_are_deleted_and_nothing_else() {
+    fn only_stale_snapshot_files_are_deleted() {
         let temp = tempfile::tempdir().unwrap();
-        let part = |index| format!("{PARTIAL_PREFIX}{index}-1-10.tmp");
+        let part = |index| format!("{PARTIAL_FILE_PREFIX}{index}-1-10.tmp");
         for name in ["incoming-3.tmp", "identity", "incoming-3", "other.tmp", &part(7), &part(8)] {
             fs::write(temp.path().join(name), name).unwrap();
         }

@@ -34,22 +34,22 @@ use crate::{
     disk::check_free_space,
     error::{Error, Result},
     net::{
-        local::snapshot_progress::{ProgressGuard, SnapshotProgress},
+        local::snapshot_progress::{SnapshotProgressGuard, SnapshotProgress},
         protocol::frame,
-        transport::stream::Stream,
+        transport::stream::PeerStream,
     },
     raft::{SnapshotMeta, Vote},
     wire::{WireSnapshotMeta, WireVote},
 };
 
 /// Bytes of the file in one frame.
-const CHUNK_BYTES: usize = 1 << 20;
+const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame on this lane: a chunk and its envelope.
-const BULK_FRAME_BYTES_MAX: usize = CHUNK_BYTES + 4096;
+const BULK_FRAME_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + 4096;
 /// Timeout of the receiver for each read and write.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of the `Installing` messages of a receiver.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+const INSTALL_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A message of the transfer. It is sent, so variants may only be added at the end.
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,48 +86,48 @@ pub(crate) enum SnapshotMessage {
 /// # Errors
 /// `Unavailable` when the connection or the other side has failed. Other errors may be the fault of the file: the other
 /// side had all of it and did not accept it, or it cannot be read here.
-pub(crate) async fn send(
-    stream: &mut Stream,
+pub(crate) async fn send_snapshot_file(
+    stream: &mut PeerStream,
     vote: &Vote,
     meta: &SnapshotMeta,
     file: &SnapshotFile,
     transfers: &OutgoingSnapshots,
     step_timeout: Duration,
 ) -> Result<Vote> {
-    let mut from = File::open(&file.path).map_err(|e| file_error("open", &file.path, &e))?;
-    let len = from.metadata().map_err(|e| file_error("read", &file.path, &e))?.len();
-    write_message(stream, &SnapshotMessage::Offer { vote: vote.into(), meta: meta.into(), len }, step_timeout).await?;
-    let (mut offset, mut crc) = match read_message(stream, step_timeout).await? {
+    let mut from = File::open(&file.path).map_err(|e| snapshot_file_error("open", &file.path, &e))?;
+    let len = from.metadata().map_err(|e| snapshot_file_error("read", &file.path, &e))?.len();
+    write_snapshot_message(stream, &SnapshotMessage::Offer { vote: vote.into(), meta: meta.into(), len }, step_timeout).await?;
+    let (mut offset, mut crc) = match read_snapshot_message(stream, step_timeout).await? {
         SnapshotMessage::Have { bytes, crc } => {
-            resume_offset(&mut from, len, bytes, crc).await.map_err(|e| file_error("read", &file.path, &e))?
+            resume_offset(&mut from, len, bytes, crc).await.map_err(|e| snapshot_file_error("read", &file.path, &e))?
         }
         SnapshotMessage::Failed(why) => return Err(Error::unavailable(why)),
-        _ => return Err(unexpected_message()),
+        _ => return Err(unexpected_message_error()),
     };
-    write_message(stream, &SnapshotMessage::From { offset }, step_timeout).await?;
+    write_snapshot_message(stream, &SnapshotMessage::From { offset }, step_timeout).await?;
     while offset < len {
-        let want = (len - offset).min(CHUNK_BYTES as u64) as usize;
+        let want = (len - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
         let chunk;
         (from, chunk) = run_blocking(move || {
             let mut chunk = vec![0; want];
             from.read_exact_at(&mut chunk, offset).map(|()| (from, chunk))
         })
         .await
-        .map_err(|e| file_error("read", &file.path, &e))?;
+        .map_err(|e| snapshot_file_error("read", &file.path, &e))?;
         crc.update(&chunk);
         offset += chunk.len() as u64;
         transfers.throttle(chunk.len() as u64).await;
-        write_message(stream, &SnapshotMessage::Chunk(chunk.into()), step_timeout).await?;
+        write_snapshot_message(stream, &SnapshotMessage::Chunk(chunk.into()), step_timeout).await?;
     }
-    write_message(stream, &SnapshotMessage::End { crc: crc.finalize() }, step_timeout).await?;
+    write_snapshot_message(stream, &SnapshotMessage::End { crc: crc.finalize() }, step_timeout).await?;
     loop {
-        match read_message(stream, step_timeout).await? {
+        match read_snapshot_message(stream, step_timeout).await? {
             SnapshotMessage::Installing => {}
             SnapshotMessage::Installed { vote } => return Ok(vote.into()),
             SnapshotMessage::Failed(why) => {
                 return Err(Error::refused(format!("the snapshot was not installed: {why}")));
             }
-            _ => return Err(unexpected_message()),
+            _ => return Err(unexpected_message_error()),
         }
     }
 }
@@ -146,10 +146,10 @@ async fn resume_offset(file: &mut File, len: u64, bytes: u64, crc: u32) -> io::R
 /// Checksum of the first bytes of a file.
 fn prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
     let mut crc = crc32fast::Hasher::new();
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
     let mut offset = 0;
     while offset < bytes {
-        let part = (bytes - offset).min(CHUNK_BYTES as u64) as usize;
+        let part = (bytes - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
         file.read_exact_at(&mut chunk[..part], offset)?;
         crc.update(&chunk[..part]);
         offset += part as u64;
@@ -173,9 +173,9 @@ impl SnapshotReceiver {
     }
 
     /// Receives one snapshot into `dir`, installs it through `consensus`, and responds to the sender.
-    pub async fn receive(&self, stream: &mut Stream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
-        let SnapshotMessage::Offer { vote, meta, len } = read_message(stream, IDLE_TIMEOUT).await? else {
-            return Err(unexpected_message());
+    pub async fn receive(&self, stream: &mut PeerStream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
+        let SnapshotMessage::Offer { vote, meta, len } = read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? else {
+            return Err(unexpected_message_error());
         };
         let mut mine = None;
         self.newest_offer.send_if_modified(|(term, number)| {
@@ -195,13 +195,13 @@ impl SnapshotReceiver {
             Err(gone @ Error::Unavailable(_)) => return Err(gone),
             Err(e) => (SnapshotMessage::Failed(e.to_string()), Err(e)),
         };
-        write_message(stream, &part, IDLE_TIMEOUT).await?;
+        write_snapshot_message(stream, &part, TRANSFER_IDLE_TIMEOUT).await?;
         result
     }
 
     async fn receive_and_install(
         &self,
-        stream: &mut Stream,
+        stream: &mut PeerStream,
         dir: &Path,
         consensus: &dyn Consensus,
         mine: u64,
@@ -217,45 +217,45 @@ impl SnapshotReceiver {
         let incoming = IncomingSnapshot::open(dir, &meta, len)?;
         let meta = meta.try_into()?;
         tokio::select! {
-            received = receive_file(stream, &incoming, len, &progress) => received?,
+            received = receive_snapshot_file(stream, &incoming, len, &progress) => received?,
             _ = newest.wait_for(|(_, number)| *number != mine) => return Err(Error::unavailable("a newer transfer has begun")),
         }
         let install = consensus.install(vote.into(), meta, incoming.finish()?);
         let mut install = std::pin::pin!(install);
         loop {
-            match timeout(KEEPALIVE_INTERVAL, &mut install).await {
+            match timeout(INSTALL_KEEPALIVE_INTERVAL, &mut install).await {
                 Ok(installed) => return installed,
                 // An installation that has begun is finished even when the sender is gone.
-                Err(_) => _ = write_message(stream, &SnapshotMessage::Installing, IDLE_TIMEOUT).await,
+                Err(_) => _ = write_snapshot_message(stream, &SnapshotMessage::Installing, TRANSFER_IDLE_TIMEOUT).await,
             }
         }
     }
 }
 
-async fn receive_file(
-    stream: &mut Stream,
+async fn receive_snapshot_file(
+    stream: &mut PeerStream,
     incoming: &IncomingSnapshot,
     len: u64,
-    progress: &ProgressGuard<'_>,
+    progress: &SnapshotProgressGuard<'_>,
 ) -> Result<()> {
     let io = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
     let mut to = incoming.file.try_clone().map_err(io)?;
     let have = to.metadata().map_err(io)?.len();
     let mut crc;
     (to, crc) = run_blocking(move || prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
-    write_message(stream, &SnapshotMessage::Have { bytes: have, crc: crc.clone().finalize() }, IDLE_TIMEOUT).await?;
-    let mut got = match read_message(stream, IDLE_TIMEOUT).await? {
+    write_snapshot_message(stream, &SnapshotMessage::Have { bytes: have, crc: crc.clone().finalize() }, TRANSFER_IDLE_TIMEOUT).await?;
+    let mut got = match read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? {
         SnapshotMessage::From { offset } if offset == have => have,
         SnapshotMessage::From { offset: 0 } => {
             crc = crc32fast::Hasher::new();
             0
         }
-        _ => return Err(unexpected_message()),
+        _ => return Err(unexpected_message_error()),
     };
     to.set_len(got).map_err(io)?;
     loop {
         progress.set_progress(got, len);
-        match read_message(stream, IDLE_TIMEOUT).await? {
+        match read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? {
             SnapshotMessage::Chunk(chunk) => {
                 let at = got;
                 got += chunk.len() as u64;
@@ -271,22 +271,22 @@ async fn receive_file(
             SnapshotMessage::End { .. } => {
                 return Err(incoming.discard("the snapshot is damaged: length or checksum differ"));
             }
-            _ => return Err(unexpected_message()),
+            _ => return Err(unexpected_message_error()),
         }
     }
 }
 
-async fn write_message(stream: &mut Stream, part: &SnapshotMessage, within: Duration) -> Result<()> {
+async fn write_snapshot_message(stream: &mut PeerStream, part: &SnapshotMessage, within: Duration) -> Result<()> {
     let bytes = frame::encode(part)?;
     let write = async {
         stream.write_all(&bytes).await?;
         stream.flush().await
     };
-    timeout(within, write).await.map_err(|_| stall_error(within))?.map_err(Error::unavailable)
+    timeout(within, write).await.map_err(|_| transfer_stalled_error(within))?.map_err(Error::unavailable)
 }
 
-async fn read_message(stream: &mut Stream, within: Duration) -> Result<SnapshotMessage> {
-    let part = timeout(within, frame::read(stream, BULK_FRAME_BYTES_MAX)).await.map_err(|_| stall_error(within))??;
+async fn read_snapshot_message(stream: &mut PeerStream, within: Duration) -> Result<SnapshotMessage> {
+    let part = timeout(within, frame::read(stream, BULK_FRAME_BYTES_MAX)).await.map_err(|_| transfer_stalled_error(within))??;
     part.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
 }
 
@@ -294,15 +294,15 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + 
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn file_error(what: &str, path: &Path, error: &io::Error) -> Error {
+fn snapshot_file_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} the snapshot {}: {error}", path.display()))
 }
 
-fn stall_error(within: Duration) -> Error {
+fn transfer_stalled_error(within: Duration) -> Error {
     Error::unavailable(format!("the snapshot transfer stood still for {within:?}"))
 }
 
-fn unexpected_message() -> Error {
+fn unexpected_message_error() -> Error {
     Error::refused("an unexpected part of a snapshot transfer")
 }
 
@@ -314,25 +314,25 @@ mod tests {
 
     use super::*;
 
-    async fn receive_messages(len: u64, parts: Vec<SnapshotMessage>) -> Result<Vec<u8>> {
+    async fn run_receiver_with(len: u64, parts: Vec<SnapshotMessage>) -> Result<Vec<u8>> {
         let temp = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut sender = Stream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
-        let mut receiver = Stream::Plain(listener.accept().await.unwrap().0);
-        write_message(&mut sender, &SnapshotMessage::From { offset: 0 }, IDLE_TIMEOUT).await.unwrap();
+        let mut sender = PeerStream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        let mut receiver = PeerStream::Plain(listener.accept().await.unwrap().0);
+        write_snapshot_message(&mut sender, &SnapshotMessage::From { offset: 0 }, TRANSFER_IDLE_TIMEOUT).await.unwrap();
         for part in &parts {
-            write_message(&mut sender, part, IDLE_TIMEOUT).await.unwrap();
+            write_snapshot_message(&mut sender, part, TRANSFER_IDLE_TIMEOUT).await.unwrap();
         }
         sender.shutdown().await.unwrap();
-        let incoming = IncomingSnapshot::open(temp.path(), &meta(9), len).unwrap();
-        let got = receive_file(&mut receiver, &incoming, len, &SnapshotProgress::default().begin()).await;
+        let incoming = IncomingSnapshot::open(temp.path(), &snapshot_meta_at(9), len).unwrap();
+        let got = receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotProgress::default().begin()).await;
         let stays = matches!(got, Ok(()) | Err(Error::Unavailable(_)));
         let bytes = fs::read(&incoming.path);
         assert!(bytes.is_ok() || !stays);
         got.map(|()| bytes.unwrap())
     }
 
-    fn meta(index: u64) -> WireSnapshotMeta {
+    fn snapshot_meta_at(index: u64) -> WireSnapshotMeta {
         WireSnapshotMeta {
             last: Some(crate::wire::WireLogId { term: 1, node: 1, index }),
             ..(&SnapshotMeta::default()).into()
@@ -355,7 +355,7 @@ mod tests {
         let chunk = || SnapshotMessage::Chunk(Bytes::from_static(b"state"));
         let crc = crc32fast::hash(b"statestate");
         let end = || SnapshotMessage::End { crc };
-        assert_eq!(receive_messages(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
+        assert_eq!(run_receiver_with(10, vec![chunk(), chunk(), end()]).await.unwrap(), b"statestate");
         let refused = [
             (10, vec![chunk(), chunk(), SnapshotMessage::End { crc: crc ^ 1 }]),
             (10, vec![chunk(), end()]),
@@ -363,8 +363,8 @@ mod tests {
             (10, vec![chunk(), SnapshotMessage::Failed(String::new())]),
         ];
         for (len, parts) in refused {
-            assert!(matches!(receive_messages(len, parts).await, Err(Error::Refused(_))));
+            assert!(matches!(run_receiver_with(len, parts).await, Err(Error::Refused(_))));
         }
-        assert!(matches!(receive_messages(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))), "broken off");
+        assert!(matches!(run_receiver_with(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))), "broken off");
     }
 }

@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::link::Link;
 use crate::{
     error::{Error, Result},
-    net::{connect::dial::dial, local::Local, protocol::hello::Lane},
+    net::{connect::dial::dial, local::LocalNode, protocol::hello::Lane},
     raft::{NodeId, Peer},
 };
 
@@ -38,33 +38,33 @@ pub const VOLATILE_BYTES_MAX: usize = 64 << 10;
 /// Largest frame of a broadcast.
 pub const BROADCAST_BYTES_MAX: usize = 24 << 20;
 /// Size of a peer's queue above which volatile frames are dropped.
-const VOLATILE_BACKLOG_MAX: usize = 4 << 20;
+const VOLATILE_BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// Size of a peer's queue above which it accepts no frame.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
+const BUS_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory that a frame takes in a queue, in addition to its bytes.
 const FRAME_OVERHEAD_BYTES: usize = 64;
 /// Delay before a peer that was not reached is dialed again.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
+const BUS_REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// A peer that accepts no frame for this long gets a new connection, because the path may be broken.
-const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+const BUS_SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The queues of all peers.
 #[derive(Default)]
 pub(super) struct Bus {
     peers: Mutex<BTreeMap<NodeId, BusPeer>>,
-    dropped: Arc<AtomicU64>,
+    dropped_frames: Arc<AtomicU64>,
 }
 
 struct BusPeer {
     peer: Peer,
     /// The queue, which `backlog` limits.
     queue: mpsc::UnboundedSender<Bytes>,
-    backlog: Arc<Backlog>,
+    backlog: Arc<BusBacklog>,
     _task: AbortOnDropHandle<()>,
 }
 
 #[derive(Default)]
-struct Backlog {
+struct BusBacklog {
     bytes: AtomicUsize,
     /// True if the last frame could not be sent.
     is_unreachable: AtomicBool,
@@ -72,7 +72,7 @@ struct Backlog {
 
 impl Bus {
     /// Sets the peers; this node is left out. Peers that stay keep their queue and connection.
-    pub fn set_peers(&self, local: &Arc<Local>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
+    pub fn set_peers(&self, local: &Arc<LocalNode>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
         let mut now = self.peers.lock();
         let mut before = std::mem::take(&mut *now);
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != local.node()) {
@@ -82,37 +82,37 @@ impl Bus {
     }
 
     pub fn send_volatile(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
-        check_size(frame, VOLATILE_BYTES_MAX)?;
-        recipients(&self.peers.lock(), to).for_each(|peer| self.push(peer, frame, VOLATILE_BACKLOG_MAX));
+        check_frame_size(frame, VOLATILE_BYTES_MAX)?;
+        recipient_peers(&self.peers.lock(), to).for_each(|peer| self.push(peer, frame, VOLATILE_BACKLOG_BYTES_MAX));
         Ok(())
     }
 
     pub fn broadcast(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
-        check_size(frame, BROADCAST_BYTES_MAX)?;
+        check_frame_size(frame, BROADCAST_BYTES_MAX)?;
         let peers = self.peers.lock();
-        let is_behind = |Backlog { bytes, is_unreachable: is_away }: &Backlog| {
-            bytes.load(Relaxed) > BACKLOG_BYTES_MAX && !is_away.load(Relaxed)
+        let is_behind = |BusBacklog { bytes, is_unreachable: is_away }: &BusBacklog| {
+            bytes.load(Relaxed) > BUS_BACKLOG_BYTES_MAX && !is_away.load(Relaxed)
         };
-        if let Some(BusPeer { peer, .. }) = recipients(&peers, to).find(|peer| is_behind(&peer.backlog)) {
+        if let Some(BusPeer { peer, .. }) = recipient_peers(&peers, to).find(|peer| is_behind(&peer.backlog)) {
             let why = format!(
                 "{} MiB of earlier events wait for the node {}; send more slowly",
-                BACKLOG_BYTES_MAX >> 20,
+                BUS_BACKLOG_BYTES_MAX >> 20,
                 peer.name
             );
             return Err(Error::unavailable(why));
         }
-        recipients(&peers, to).for_each(|peer| self.push(peer, frame, BACKLOG_BYTES_MAX));
+        recipient_peers(&peers, to).for_each(|peer| self.push(peer, frame, BUS_BACKLOG_BYTES_MAX));
         Ok(())
     }
 
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Relaxed)
+    pub fn dropped_frames(&self) -> u64 {
+        self.dropped_frames.load(Relaxed)
     }
 
     /// Queues a frame, unless more than `max` bytes wait already.
     fn push(&self, peer: &BusPeer, frame: &Bytes, max: usize) {
         if peer.backlog.bytes.load(Relaxed) > max {
-            self.dropped.fetch_add(1, Relaxed);
+            self.dropped_frames.fetch_add(1, Relaxed);
             return;
         }
         peer.backlog.bytes.fetch_add(FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
@@ -120,20 +120,20 @@ impl Bus {
         _ = peer.queue.send(frame.clone());
     }
 
-    fn spawn_sender(&self, local: Arc<Local>, node: NodeId, peer: Peer) -> BusPeer {
+    fn spawn_sender(&self, local: Arc<LocalNode>, node: NodeId, peer: Peer) -> BusPeer {
         let (queue, frames) = mpsc::unbounded_channel();
-        let backlog = Arc::<Backlog>::default();
+        let backlog = Arc::<BusBacklog>::default();
         let task =
-            tokio::spawn(run_sender(local, node, peer.addr.clone(), frames, backlog.clone(), self.dropped.clone()));
+            tokio::spawn(run_bus_sender(local, node, peer.addr.clone(), frames, backlog.clone(), self.dropped_frames.clone()));
         BusPeer { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-fn recipients(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeer> {
+fn recipient_peers(peers: &BTreeMap<NodeId, BusPeer>, to: Option<NodeId>) -> impl Iterator<Item = &BusPeer> {
     peers.iter().filter(move |(node, _)| to.is_none_or(|to| to == **node)).map(|(_, peer)| peer)
 }
 
-fn check_size(frame: &Bytes, max: usize) -> Result<()> {
+fn check_frame_size(frame: &Bytes, max: usize) -> Result<()> {
     match frame.len() {
         bytes if bytes > max => Err(Error::refused(format!("it has {bytes} bytes, and nodes forward at most {max}"))),
         _ => Ok(()),
@@ -142,12 +142,12 @@ fn check_size(frame: &Bytes, max: usize) -> Result<()> {
 
 /// Sends the frames of one peer's queue. If an attempt fails, the frames that were queued when it began are dropped,
 /// because the peer was unreachable at that time.
-async fn run_sender(
-    local: Arc<Local>,
+async fn run_bus_sender(
+    local: Arc<LocalNode>,
     node: NodeId,
     addr: String,
     mut frames: mpsc::UnboundedReceiver<Bytes>,
-    backlog: Arc<Backlog>,
+    backlog: Arc<BusBacklog>,
     dropped: Arc<AtomicU64>,
 ) {
     let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
@@ -160,7 +160,7 @@ async fn run_sender(
             link = dialed.ok().map(|(stream, _)| Link::new(stream));
         }
         let is_sent = match &link {
-            Some(link) => matches!(timeout(SEND_TIMEOUT, link.send(frame)).await, Ok(Ok(()))),
+            Some(link) => matches!(timeout(BUS_SEND_TIMEOUT, link.send(frame)).await, Ok(Ok(()))),
             None => false,
         };
         backlog.is_unreachable.store(!is_sent, Relaxed);
@@ -168,7 +168,7 @@ async fn run_sender(
             link = None;
             let lost = (0..waiting).map_while(|_| frames.try_recv().ok()).inspect(taken).count();
             dropped.fetch_add(1 + lost as u64, Relaxed);
-            sleep(RETRY_DELAY).await;
+            sleep(BUS_REDIAL_DELAY).await;
         }
     }
 }

@@ -32,7 +32,7 @@ use crate::{
     fail,
     net::{
         protocol::frame::{self, FRAME_BYTES_MAX, Frame, FrameBody, NO_RESPONSE_ID},
-        transport::stream::{BoxReader, BoxWriter, Stream},
+        transport::stream::{BoxReader, BoxWriter, PeerStream},
     },
 };
 
@@ -41,13 +41,13 @@ pub const QUEUE_FRAMES_MAX: usize = 1024;
 /// Bytes that may wait to be written to one connection. A larger frame waits until the queue is empty.
 pub const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// Requests of one link that may wait for their responses. One more gets `unavailable`.
-pub const IN_FLIGHT_MAX: usize = 1024;
+pub const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
 /// A request that times out closes its link if nothing has arrived for this long.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+const LINK_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The writing end of a connection: a bounded queue that [`run_writer`] drains.
+/// The writing end of a connection: a bounded queue that [`run_frame_writer`] drains.
 #[derive(Clone)]
-pub(crate) struct Outbox {
+pub(crate) struct FrameOutbox {
     queue: mpsc::Sender<QueuedFrame>,
     capacity: Arc<Semaphore>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct QueuedFrame {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Outbox {
+impl FrameOutbox {
     pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (queue, frames) = mpsc::channel(QUEUE_FRAMES_MAX);
         (Self { queue, capacity: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }, frames)
@@ -66,28 +66,28 @@ impl Outbox {
     /// Queues a frame, and waits for capacity if the queue is full (backpressure).
     pub(crate) async fn send(&self, frame: &Frame) -> Result<()> {
         let bytes = frame::encode(frame)?;
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits_for(&bytes)).await;
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(queue_permits_for(&bytes)).await;
         let _permit = permit.expect("this semaphore is never closed");
-        self.queue.send(QueuedFrame { bytes, _permit }).await.map_err(|_| closed_error())
+        self.queue.send(QueuedFrame { bytes, _permit }).await.map_err(|_| link_closed_error())
     }
 
     /// Queues a frame without waiting; false if the queue is full.
     pub(crate) fn try_send(&self, frame: &Frame) -> Result<bool> {
         let bytes = frame::encode(frame)?;
-        let Ok(_permit) = Arc::clone(&self.capacity).try_acquire_many_owned(permits_for(&bytes)) else {
+        let Ok(_permit) = Arc::clone(&self.capacity).try_acquire_many_owned(queue_permits_for(&bytes)) else {
             return Ok(false);
         };
         Ok(self.queue.try_send(QueuedFrame { bytes, _permit }).is_ok())
     }
 }
 
-fn permits_for(bytes: &[u8]) -> u32 {
+fn queue_permits_for(bytes: &[u8]) -> u32 {
     bytes.len().min(QUEUE_BYTES_MAX) as u32
 }
 
 /// Writes the queued frames until the queue or the connection ends, and then closes this direction, so that the other side
 /// learns of it.
-pub(crate) async fn run_writer(frames: mpsc::Receiver<QueuedFrame>, mut to: BoxWriter) {
+pub(crate) async fn run_frame_writer(frames: mpsc::Receiver<QueuedFrame>, mut to: BoxWriter) {
     write_frames(frames, &mut to).await;
     _ = to.shutdown().await;
 }
@@ -118,7 +118,7 @@ struct PendingRequests {
 
 /// The requesting end of a connection. Its tasks end when it is dropped.
 pub struct Link {
-    outbox: Outbox,
+    outbox: FrameOutbox,
     pending: Arc<Mutex<PendingRequests>>,
     closed: CancellationToken,
     /// The connection ended without this side closing it.
@@ -128,15 +128,15 @@ pub struct Link {
 
 impl Link {
     /// Takes over a connection after its handshake.
-    pub fn new(stream: Stream) -> Self {
+    pub fn new(stream: PeerStream) -> Self {
         let (read, write) = stream.into_split();
-        let (outbox, frames) = Outbox::new();
+        let (outbox, frames) = FrameOutbox::new();
         let pending = Arc::new(Mutex::new(PendingRequests::default()));
         let closed = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let guard = closed.clone().drop_guard();
         tasks.spawn(async move {
-            run_writer(frames, write).await;
+            run_frame_writer(frames, write).await;
             drop(guard);
         });
         let ended = Arc::new(AtomicBool::new(false));
@@ -169,14 +169,14 @@ impl Link {
     /// the error of the other side.
     pub async fn request(&self, body: Bytes, within: Duration) -> Result<Bytes> {
         let (id, response) = self.register_request()?;
-        let _guard = PendingGuard { id, pending: &self.pending };
+        let _guard = PendingRequestGuard { id, pending: &self.pending };
         let exchange = async {
             self.outbox.send(&Frame { id, what: FrameBody::Request(body) }).await?;
-            response.await.map_err(|_| closed_error())
+            response.await.map_err(|_| link_closed_error())
         };
         let outcome = tokio::select! {
             outcome = timeout(within, exchange) => outcome,
-            () = self.closed.cancelled() => return Err(closed_error()),
+            () = self.closed.cancelled() => return Err(link_closed_error()),
         };
         match outcome {
             Ok(Ok(FrameBody::Reply(body))) => Ok(body),
@@ -205,8 +205,8 @@ impl Link {
 
     fn register_request(&self) -> Result<(u64, oneshot::Receiver<FrameBody>)> {
         let mut pending = self.pending.lock();
-        if pending.responders.len() >= IN_FLIGHT_MAX {
-            return Err(Error::unavailable(format!("{IN_FLIGHT_MAX} requests are in flight already")));
+        if pending.responders.len() >= REQUESTS_IN_FLIGHT_MAX {
+            return Err(Error::unavailable(format!("{REQUESTS_IN_FLIGHT_MAX} requests are in flight already")));
         }
         let (sender, response) = oneshot::channel();
         pending.last_id += 1;
@@ -217,19 +217,19 @@ impl Link {
     }
 
     fn close_if_silent(&self) {
-        if self.pending.lock().silent_since.is_some_and(|since| since.elapsed() >= SILENCE_TIMEOUT) {
+        if self.pending.lock().silent_since.is_some_and(|since| since.elapsed() >= LINK_SILENCE_TIMEOUT) {
             self.closed.cancel();
         }
     }
 }
 
 /// Removes a pending request when it ends, also when its future is dropped.
-struct PendingGuard<'a> {
+struct PendingRequestGuard<'a> {
     id: u64,
     pending: &'a Mutex<PendingRequests>,
 }
 
-impl Drop for PendingGuard<'_> {
+impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
         self.pending.lock().responders.remove(&self.id);
     }
@@ -248,6 +248,6 @@ async fn read_responses(from: BoxReader, pending: &Mutex<PendingRequests>) -> Re
     Ok(())
 }
 
-fn closed_error() -> Error {
+fn link_closed_error() -> Error {
     Error::unavailable("the connection was closed; the outcome is unknown")
 }

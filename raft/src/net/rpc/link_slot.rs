@@ -10,17 +10,17 @@ use tokio::{sync::Mutex, task::JoinSet, time::timeout};
 use super::link::Link;
 use crate::{
     error::{Error, Result},
-    net::{connect::dial::dial, local::Local, protocol::hello::Lane},
+    net::{connect::dial::dial, local::LocalNode, protocol::hello::Lane},
     raft::NodeId,
 };
 
 /// One connection to one node on one lane, for all who send requests over it. Dropping it ends the connection and the
 /// dialing.
 #[derive(Default)]
-pub(crate) struct LinkSlot(Mutex<SlotState>);
+pub(crate) struct LinkSlot(Mutex<LinkSlotState>);
 
 #[derive(Default)]
-struct SlotState {
+struct LinkSlotState {
     link: Option<Arc<Link>>,
     dialing: JoinSet<Result<Link>>,
 }
@@ -38,7 +38,7 @@ impl LinkSlot {
     /// the wrong node responds.
     pub async fn get_or_dial(
         &self,
-        local: &Arc<Local>,
+        local: &Arc<LocalNode>,
         addr: &str,
         lane: Lane,
         target: Option<NodeId>,
@@ -50,8 +50,8 @@ impl LinkSlot {
     }
 }
 
-impl SlotState {
-    async fn link(&mut self, local: &Arc<Local>, addr: &str, lane: Lane, target: Option<NodeId>) -> Result<Arc<Link>> {
+impl LinkSlotState {
+    async fn link(&mut self, local: &Arc<LocalNode>, addr: &str, lane: Lane, target: Option<NodeId>) -> Result<Arc<Link>> {
         // Dialing that ended after its caller had stopped waiting.
         if let Some(Ok(Ok(link))) = self.dialing.try_join_next() {
             self.link = Some(Arc::new(link));
@@ -68,7 +68,7 @@ impl SlotState {
             self.link = None;
         }
         if self.dialing.is_empty() {
-            let (runtime, local, addr) = (local.runtimes.store(), Arc::clone(local), addr.to_owned());
+            let (runtime, local, addr) = (local.runtimes.store_runtime(), Arc::clone(local), addr.to_owned());
             let task = async move { Ok(Link::new(dial(&local, &addr, lane, target).await?.0)) };
             self.dialing.spawn_on(task, &runtime);
         }

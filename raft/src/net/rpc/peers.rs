@@ -25,13 +25,13 @@ use crate::{
     error::{Error, Result},
     net::{
         connect::dial::dial,
-        local::Local,
+        local::LocalNode,
         protocol::{
             call::{CallRequest, CallResponse},
             hello::Lane,
         },
         transport::{
-            stream::Stream,
+            stream::PeerStream,
             tunnel::{
                 self,
                 parking::{self, ParkedTunnel, ParkingTunnel, TunnelEnd, TunnelId},
@@ -44,7 +44,7 @@ use crate::{
 /// Delay before a node that is upgrading in place is dialed again.
 const REDIAL_DELAY: Duration = Duration::from_millis(20);
 /// Connections for `call`. Closed ones are removed when there are more.
-const LINKS_MAX: usize = 256;
+const CALL_LINKS_MAX: usize = 256;
 
 /// Target of a call. The id is missing while it is not known yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,7 +55,7 @@ struct CallTarget {
 
 /// The other nodes, for the layers above.
 pub struct Peers {
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     links: Mutex<HashMap<CallTarget, Arc<LinkSlot>>>,
     bus: Bus,
     /// Tasks that each run one encrypted tunnel. The layers above limit their number.
@@ -63,7 +63,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(local: Arc<Local>) -> Self {
+    pub fn new(local: Arc<LocalNode>) -> Self {
         Self { local, links: Mutex::default(), bus: Bus::default(), tunnels: Mutex::default() }
     }
 
@@ -108,7 +108,7 @@ impl Peers {
             }
         };
         let encrypted = match dialed {
-            Stream::Plain(stream) => return Ok(stream),
+            PeerStream::Plain(stream) => return Ok(stream),
             encrypted => encrypted,
         };
         let (here, other_end) = tunnel::loopback_pair().await?;
@@ -116,11 +116,11 @@ impl Peers {
         Ok(here)
     }
 
-    fn spawn_tunnel(&self, node: NodeId, id: TunnelId, there: Stream, here: TcpStream) -> Result<()> {
+    fn spawn_tunnel(&self, node: NodeId, id: TunnelId, there: PeerStream, here: TcpStream) -> Result<()> {
         tunnel::enable_keepalive(there.tcp())?;
         let (local, mut tunnels) = (self.local.clone(), self.tunnels.lock());
         while tunnels.try_join_next().is_some() {}
-        tunnels.spawn(async move { tunnel::run(&local.tunnels, node, id, there, here).await });
+        tunnels.spawn(async move { tunnel::run_tunnel(&local.tunnels, node, id, there, here).await });
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl Peers {
 
     fn link_slot(&self, target: &CallTarget) -> Arc<LinkSlot> {
         let mut links = self.links.lock();
-        if links.len() >= LINKS_MAX {
+        if links.len() >= CALL_LINKS_MAX {
             links.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.open_link().is_some());
         }
         Arc::clone(links.entry(target.clone()).or_default())
@@ -196,6 +196,6 @@ impl Peers {
 
     /// Number of bus frames that were dropped since the start. A frame to several peers counts once for each.
     pub fn bus_dropped(&self) -> u64 {
-        self.bus.dropped()
+        self.bus.dropped_frames()
     }
 }

@@ -27,7 +27,7 @@ pub struct Certificates(Arc<RwLock<CertificateState>>);
 
 #[derive(Debug, Default)]
 struct CertificateState {
-    own: Option<Arc<CertifiedKey>>,
+    node_certificate: Option<Arc<CertifiedKey>>,
     authorities: Option<Arc<RootCertStore>>,
     /// Each certificate must have one of these names. If empty, any name is accepted.
     names: Vec<ServerName<'static>>,
@@ -51,12 +51,12 @@ impl Certificates {
             let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
             verify_chain(authorities, &state.names, chain).map_err(Error::refused)?;
         }
-        (state.own, state.authorities) = (own, authorities.map(Arc::new));
+        (state.node_certificate, state.authorities) = (own, authorities.map(Arc::new));
         Ok(())
     }
 
     pub(super) fn node_certificate(&self) -> Option<Arc<CertifiedKey>> {
-        self.0.read().own.clone()
+        self.0.read().node_certificate.clone()
     }
 
     /// True if other nodes must present a certificate.
@@ -65,7 +65,7 @@ impl Certificates {
     }
 
     /// Checks the certificate that the node named `other` has presented to the node named `own`.
-    pub(in crate::net) fn check(&self, own: &str, other: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<()> {
+    pub(in crate::net) fn check_peer(&self, own: &str, other: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<()> {
         let (authorities, names) = {
             let state = self.0.read();
             let Some(authorities) = state.authorities.clone() else { return Ok(()) };

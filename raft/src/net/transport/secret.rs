@@ -17,14 +17,14 @@ use parking_lot::RwLock;
 pub use crate::user_file::redacted_path;
 use crate::{
     error::{Error, Result},
-    user_file::{self, BYTE_ORDER_MARK, Content, FileWatcher},
+    user_file::{self, BYTE_ORDER_MARK, FileContent, FileWatcher},
 };
 
 /// Minimum length of the secret of a new cluster. A dialer sends its proof first, so an attacker who impersonates the
 /// listener can brute-force a short secret offline.
-pub const LENGTH_MIN: usize = 32;
+pub const SECRET_LENGTH_MIN: usize = 32;
 /// Interval at which the files are polled.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The shared secret of a cluster; empty if none is configured. Clones share a later change. Never printed.
 #[derive(Clone)]
@@ -44,8 +44,8 @@ impl Secret {
     /// # Errors
     /// `Refused` when there is no file, or one of them cannot be read or is empty.
     pub fn open(files: Vec<PathBuf>) -> Result<Self> {
-        let watcher = FileWatcher::open(files, POLL_INTERVAL).with_sighup("the cluster's secret");
-        let all = parse(watcher.files(), watcher.contents())?;
+        let watcher = FileWatcher::open(files, SECRET_POLL_INTERVAL).with_sighup("the cluster's secret");
+        let all = parse_secret_files(watcher.files(), watcher.contents())?;
         warn_of_extra_text(watcher.files(), &all);
         Ok(Self { accepted: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
     }
@@ -70,18 +70,18 @@ impl Secret {
 
     /// Refuses a secret that can be guessed, or that everybody knows, for a new cluster.
     pub fn check_strength(&self) -> Result<()> {
-        if self.accepted().iter().any(|secret| is_public(secret)) {
+        if self.accepted().iter().any(|secret| is_certificate_or_public_key(secret)) {
             return Err(Error::refused(
                 "the cluster's secret is a certificate or a public key, which everybody may know. \"moim token secret > FILE\" \
                  makes a secret, for --cluster-secret-file of every node",
             ));
         }
         let shortest = self.accepted().iter().map(Vec::len).min().unwrap_or_default();
-        if self.is_empty() || shortest >= LENGTH_MIN {
+        if self.is_empty() || shortest >= SECRET_LENGTH_MIN {
             return Ok(());
         }
         Err(Error::refused(format!(
-            "the cluster's secret has {shortest} characters, which can be guessed; {LENGTH_MIN} are the least for a new \
+            "the cluster's secret has {shortest} characters, which can be guessed; {SECRET_LENGTH_MIN} are the least for a new \
              cluster. \"moim token secret > FILE\" makes one, for --cluster-secret-file of every node"
         )))
     }
@@ -109,8 +109,8 @@ impl Secret {
         }
     }
 
-    fn reload(&self, contents: &[Content]) -> Result<()> {
-        let found = parse(self.watcher.files(), contents)?;
+    fn reload(&self, contents: &[FileContent]) -> Result<()> {
+        let found = parse_secret_files(self.watcher.files(), contents)?;
         if *self.accepted.read() != found {
             tracing::info!(
                 "the cluster's secret has changed. This node uses the first of {} secrets, and accepts all of them",
@@ -135,15 +135,15 @@ impl fmt::Debug for Secret {
     }
 }
 
-fn parse(files: &[PathBuf], contents: &[Content]) -> Result<Vec<Vec<u8>>> {
+fn parse_secret_files(files: &[PathBuf], contents: &[FileContent]) -> Result<Vec<Vec<u8>>> {
     if files.is_empty() {
         return Err(Error::refused("--cluster-secret-file names no file"));
     }
-    files.iter().zip(contents).map(|(file, content)| parse_one(file, content)).collect()
+    files.iter().zip(contents).map(|(file, content)| parse_secret_file(file, content)).collect()
 }
 
 /// Reads the secret in a file. The secret is used verbatim, because released nodes compare it byte by byte.
-fn parse_one(file: &Path, content: &Content) -> Result<Vec<u8>> {
+fn parse_secret_file(file: &Path, content: &FileContent) -> Result<Vec<u8>> {
     let wrong =
         |why: &dyn fmt::Display| Error::refused(format!("--cluster-secret-file {}: {why}", redacted_path(file)));
     let content = content.as_ref().map_err(|e| wrong(e))?;
@@ -158,7 +158,7 @@ fn parse_one(file: &Path, content: &Content) -> Result<Vec<u8>> {
 fn warn_of_extra_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
-        if !text.is_empty() && !accepted_encodings(user_file::secret_value(&text).as_bytes()).contains(secret) {
+        if !text.is_empty() && !secret_encodings(user_file::secret_value(&text).as_bytes()).contains(secret) {
             tracing::warn!(
                 "--cluster-secret-file {}: it holds more than the secret, such as a name or a comment. All of it counts as the \
                  secret, so the files of all nodes must be the same",
@@ -168,18 +168,18 @@ fn warn_of_extra_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     }
 }
 
-fn is_public(secret: &[u8]) -> bool {
+fn is_certificate_or_public_key(secret: &[u8]) -> bool {
     let pem = user_file::pem(secret).unwrap_or_default();
     pem.contains("BEGIN CERTIFICATE") || pem.contains("PUBLIC KEY")
 }
 
 /// All encodings of the same secret, the given one first. Another program may have written the file of another node, so
 /// all of them are accepted.
-pub(in crate::net) fn accepted_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
+pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::secret_value(&text);
     // Decoding must not turn a long secret into one that can be guessed.
-    if value.is_empty() || value.len() < LENGTH_MIN.min(secret.len() / 2) {
+    if value.is_empty() || value.len() < SECRET_LENGTH_MIN.min(secret.len() / 2) {
         return vec![secret.to_vec()];
     }
     let quoted = [value.to_owned(), format!("{BYTE_ORDER_MARK}{value}"), format!("\"{value}\""), format!("'{value}'")];
@@ -257,20 +257,20 @@ mod tests {
             utf16(format!("{BYTE_ORDER_MARK}{secret}\r\n")),
         ] {
             assert!(
-                accepted_encodings(secret.as_bytes()).contains(&form)
-                    && accepted_encodings(&form).contains(&secret.clone().into_bytes())
+                secret_encodings(secret.as_bytes()).contains(&form)
+                    && secret_encodings(&form).contains(&secret.clone().into_bytes())
             );
-            assert_eq!(accepted_encodings(&form)[0], form, "released nodes compare it");
+            assert_eq!(secret_encodings(&form)[0], form, "released nodes compare it");
         }
         let long = format!("{}: x", "n".repeat(40));
-        assert_eq!(accepted_encodings(long.as_bytes()), [long.as_bytes()], "x can be guessed");
-        assert_eq!(accepted_encodings(b""), [b""]);
+        assert_eq!(secret_encodings(long.as_bytes()), [long.as_bytes()], "x can be guessed");
+        assert_eq!(secret_encodings(b""), [b""]);
     }
 
     #[test]
     fn a_new_cluster_needs_a_long_secret_or_none() {
         Secret::default().check_strength().unwrap();
-        Secret::new([b'x'; LENGTH_MIN]).check_strength().unwrap();
+        Secret::new([b'x'; SECRET_LENGTH_MIN]).check_strength().unwrap();
         let why = Secret::new("short").check_strength().unwrap_err();
         assert!(why.why().contains("has 5 characters") && why.why().contains("moim token secret"), "{why}");
         let certificate = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap().cert.pem();

@@ -15,11 +15,11 @@ use tokio_rustls::TlsStream;
 use crate::error::{Error, Result};
 
 /// Label and length of `tls-exporter`, the channel binding that RFC 9266 defines.
-const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
-const BINDING_BYTES: usize = 32;
+const CHANNEL_BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
+const CHANNEL_BINDING_BYTES: usize = 32;
 
 /// The bytes of a connection, as both nodes wrote them.
-pub enum Stream {
+pub enum PeerStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
@@ -27,15 +27,15 @@ pub enum Stream {
 pub(crate) type BoxReader = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type BoxWriter = Box<dyn AsyncWrite + Send + Unpin>;
 
-impl Stream {
+impl PeerStream {
     /// Channel binding: keying material that only the two ends of this connection can derive. A man in the middle has
     /// two connections with different bindings. Empty for a plain connection.
     pub(in crate::net) fn channel_binding(&self) -> Result<Vec<u8>> {
         let Self::Tls(stream) = self else { return Ok(Vec::new()) };
-        let bytes = vec![0; BINDING_BYTES];
+        let bytes = vec![0; CHANNEL_BINDING_BYTES];
         let exported = match &**stream {
-            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material(bytes, BINDING_LABEL, Some(&[])),
-            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material(bytes, BINDING_LABEL, Some(&[])),
+            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[])),
+            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[])),
         };
         exported.map_err(Error::fatal)
     }
@@ -67,7 +67,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for PeerStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
@@ -76,7 +76,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for PeerStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),

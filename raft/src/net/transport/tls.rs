@@ -2,7 +2,7 @@
 //! operator gave it.
 //!
 //! TLS itself accepts every certificate. The proof of the cluster's secret covers the [channel
-//! binding](Stream::channel_binding) (see [`crate::net::connect::handshake`]). A man in the middle who terminates TLS
+//! binding](PeerStream::channel_binding) (see [`crate::net::connect::handshake`]). A man in the middle who terminates TLS
 //! on both sides has two connections with two bindings, so neither node accepts the other's proof. Operators'
 //! certificates are checked after the TLS handshake ([`super::certificates`]), because a refusal can then say what to
 //! do.
@@ -30,7 +30,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::{
     certificates::{Certificates, crypto_provider},
-    stream::Stream,
+    stream::PeerStream,
 };
 use crate::{
     error::{Error, Result},
@@ -38,12 +38,12 @@ use crate::{
 };
 
 /// First byte of every TLS connection. A plain connection between nodes begins with an `m`.
-pub(in crate::net) const FIRST_BYTE: u8 = 0x16;
+pub(in crate::net) const TLS_FIRST_BYTE: u8 = 0x16;
 /// Name in the self-signed certificates. Nothing checks it.
 const CERTIFICATE_NAME: &str = "moim";
 
 /// True if programs with these levels support TLS.
-pub(in crate::net) fn is_supported_by(levels: Levels) -> bool {
+pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
     levels.supports(level::PEER_TLS)
 }
 
@@ -80,19 +80,19 @@ impl PeerTlsConfig {
 
     /// # Errors
     /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
-    pub async fn connect(&self, stream: TcpStream) -> Result<Stream> {
+    pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
         let name = ServerName::try_from(CERTIFICATE_NAME).map_err(Error::fatal)?;
         let stream = self.connector.connect(name, stream).await;
         let stream =
             stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may run there")))?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        Ok(PeerStream::Tls(Box::new(stream.into())))
     }
 
     /// # Errors
     /// As for [`connect`](Self::connect).
-    pub async fn accept(&self, stream: TcpStream) -> Result<Stream> {
+    pub async fn accept(&self, stream: TcpStream) -> Result<PeerStream> {
         let stream = self.acceptor.accept(stream).await.map_err(Error::unavailable)?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        Ok(PeerStream::Tls(Box::new(stream.into())))
     }
 }
 

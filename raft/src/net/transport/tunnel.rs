@@ -20,8 +20,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::parking::{RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, Tunnels};
-use super::stream::Stream;
+use self::parking::{TUNNEL_RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, Tunnels};
+use super::stream::PeerStream;
 use crate::{
     error::{Error, Result},
     raft::NodeId,
@@ -32,8 +32,8 @@ const PUMP_BUFFER_BYTES: usize = 8 << 10;
 /// Time that one direction has left once the other one has ended.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of TCP keepalive probes, and the number of unacknowledged probes that ends the connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-const KEEPALIVE_PROBES: u32 = 2;
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const TCP_KEEPALIVE_PROBES: u32 = 2;
 
 /// Returns both ends of a new loopback TCP connection.
 pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
@@ -87,7 +87,7 @@ pub async fn pump(
 }
 
 /// Copies bytes between `node` and the layers above until one of them closes.
-pub(in crate::net) async fn run(tunnels: &Tunnels, node: NodeId, id: TunnelId, mut there: Stream, mut here: TcpStream) {
+pub(in crate::net) async fn run_tunnel(tunnels: &Tunnels, node: NodeId, id: TunnelId, mut there: PeerStream, mut here: TcpStream) {
     // An error means that the layers above have closed their end already.
     let Ok((_registration, mut commands)) = tunnels.register(id, node, &here) else { return };
     loop {
@@ -100,7 +100,7 @@ pub(in crate::net) async fn run(tunnels: &Tunnels, node: NodeId, id: TunnelId, m
             return;
         };
         there = resumed;
-        if there.write_u8(RESUME_ACK).await.and(there.flush().await).is_err() {
+        if there.write_u8(TUNNEL_RESUME_ACK).await.and(there.flush().await).is_err() {
             return;
         }
     }
@@ -109,7 +109,7 @@ pub(in crate::net) async fn run(tunnels: &Tunnels, node: NodeId, id: TunnelId, m
 /// Copies bytes in both directions over one connection. Returns the command that has parked the tunnel, once both
 /// directions are drained, and `None` if the tunnel has ended.
 async fn copy_both_ways(
-    there: Stream,
+    there: PeerStream,
     here: &mut TcpStream,
     commands: &mut mpsc::Receiver<TunnelCommand>,
 ) -> Option<TunnelCommand> {
@@ -148,9 +148,9 @@ async fn copy_both_ways(
 pub(in crate::net) fn enable_keepalive(stream: &TcpStream) -> Result<()> {
     let set = || {
         sockopt::set_socket_keepalive(stream, true)?;
-        sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
-        sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-        sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)
+        sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepcnt(stream, TCP_KEEPALIVE_PROBES)
     };
     set().map_err(Error::unavailable)
 }

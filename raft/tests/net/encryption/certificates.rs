@@ -9,15 +9,15 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::{
-    FixedView, LANES, Node, PRE_TLS_LEVELS, SECRET, crypto_provider, old_dialer, old_hello, refusal_reason,
+    FixedLevelsView, ALL_LANES, NetworkNode, PRE_TLS_LEVELS, CLUSTER_SECRET, crypto_provider, old_dialer, old_hello, refusal_reason,
     start_member,
 };
 
 use crate::temp_folder;
 
-struct Authority(Issuer<'static, KeyPair>, RootCertStore);
+struct TestCertAuthority(Issuer<'static, KeyPair>, RootCertStore);
 
-impl Authority {
+impl TestCertAuthority {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -41,10 +41,10 @@ impl Authority {
     }
 }
 
-async fn start_nodes<const N: usize>(temp: &TempDir) -> [Node; N] {
+async fn start_nodes<const N: usize>(temp: &TempDir) -> [NetworkNode; N] {
     let mut nodes = Vec::new();
     for n in 0..N {
-        nodes.push(start_member(&temp.path().join(format!("n{n}")), SECRET).await);
+        nodes.push(start_member(&temp.path().join(format!("n{n}")), CLUSTER_SECRET).await);
     }
     nodes.try_into().unwrap_or_else(|_| unreachable!())
 }
@@ -52,15 +52,15 @@ async fn start_nodes<const N: usize>(temp: &TempDir) -> [Node; N] {
 /// The steps in which certificates are introduced: every node gets one, then every node requires one.
 #[tokio::test]
 async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
-    let (temp, authority) = (temp_folder::temp_dir(), Authority::new());
-    let nodes: [Node; 4] = start_nodes(&temp).await;
+    let (temp, authority) = (temp_folder::temp_dir(), TestCertAuthority::new());
+    let nodes: [NetworkNode; 4] = start_nodes(&temp).await;
     nodes[1].local.certificates.set(Some(authority.sign(2100)), None).unwrap();
     for demanding in &nodes[2..] {
         demanding.local.certificates.set(Some(authority.sign(2100)), Some(authority.1.clone())).unwrap();
     }
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
-            for lane in LANES {
+            for lane in ALL_LANES {
                 let dialed = dial(&from.local, &to.addr, lane, Some(to.id)).await;
                 match i.min(j) == 0 && i.max(j) >= 2 {
                     false => drop(dialed.unwrap_or_else(|e| panic!("{i} to {j} for {lane:?}: {e}"))),
@@ -76,11 +76,11 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
 
 #[tokio::test]
 async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
-    let (temp, authority) = (temp_folder::temp_dir(), Authority::new());
-    let [a, b]: [Node; 2] = start_nodes(&temp).await;
+    let (temp, authority) = (temp_folder::temp_dir(), TestCertAuthority::new());
+    let [a, b]: [NetworkNode; 2] = start_nodes(&temp).await;
     a.local.certificates.set(Some(authority.sign(2100)), Some(authority.1.clone())).unwrap();
     let cases = [
-        (Authority::new().sign(2100), "is of another authority", Lane::Raft),
+        (TestCertAuthority::new().sign(2100), "is of another authority", Lane::Raft),
         (authority.sign(2001), "has expired", Lane::Beat),
     ];
     // Each case uses another lane, because a node that was refused backs off on that lane.
@@ -90,17 +90,17 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
         assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
     }
     // A program without TLS has no certificate to present.
-    a.local.set_view(FixedView(2, PRE_TLS_LEVELS));
+    a.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
     let mut old = TcpStream::connect(&a.addr).await.unwrap();
-    let why = old_dialer(&mut old, SECRET, &old_hello(Lane::Raft, PRE_TLS_LEVELS)).await.unwrap_err();
+    let why = old_dialer(&mut old, CLUSTER_SECRET, &old_hello(Lane::Raft, PRE_TLS_LEVELS)).await.unwrap_err();
     assert!(why.contains("needs a newer version"), "{why}");
 }
 
 /// An authority that signs certificates of other programs too, as that of a company does.
 #[tokio::test]
 async fn where_names_are_listed_a_certificate_needs_one_of_them() {
-    let (temp, authority) = (temp_folder::temp_dir(), Authority::new());
-    let [a, b]: [Node; 2] = start_nodes(&temp).await;
+    let (temp, authority) = (temp_folder::temp_dir(), TestCertAuthority::new());
+    let [a, b]: [NetworkNode; 2] = start_nodes(&temp).await;
     let names = ["a.moim.example", "10.0.0.1"].map(|name| name.try_into().unwrap());
     a.local.certificates.set_names(names.into());
     let set = |name| a.local.certificates.set(Some(authority.sign_for(name, 2100)), Some(authority.1.clone()));
@@ -120,8 +120,8 @@ async fn where_names_are_listed_a_certificate_needs_one_of_them() {
 /// Both authorities are known while the certificates are renewed one by one. No process is restarted.
 #[tokio::test]
 async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_others_refuse() {
-    let (temp, old, new) = (temp_folder::temp_dir(), Authority::new(), Authority::new());
-    let [a, b]: [Node; 2] = start_nodes(&temp).await;
+    let (temp, old, new) = (temp_folder::temp_dir(), TestCertAuthority::new(), TestCertAuthority::new());
+    let [a, b]: [NetworkNode; 2] = start_nodes(&temp).await;
     let mut both = old.1.clone();
     both.extend(new.1.roots.iter().cloned());
     for (first, second) in [(&old, &old), (&new, &old), (&new, &new)] {

@@ -106,7 +106,7 @@ pub struct MidRecord {
 }
 
 #[derive(Default)]
-pub struct Model {
+pub struct NaiveModel {
     pub position: u64,
     pub clock: u64,
     /// Shifts of the time of day, each with the clock at which it was made.
@@ -129,7 +129,7 @@ pub struct Model {
     pub forgotten_mids: usize,
 }
 
-impl Model {
+impl NaiveModel {
     fn append_entry(&mut self, room: u64, what: String, is_message: bool) {
         let members = self.members.iter().filter(|(r, _)| *r == room).map(|(_, user)| *user).collect();
         let (position, lists) = (self.position, self.lists.entry(room).or_default());
@@ -190,7 +190,7 @@ impl Model {
         false
     }
 
-    pub fn is_old(&self, mid: &MidRecord) -> bool {
+    pub fn is_mid_expired(&self, mid: &MidRecord) -> bool {
         // The `mid` may have been stored under any shift that was in force within the window.
         let first = self.shifts.iter().rposition(|(since, _)| since + MID_WINDOW_MS < self.clock);
         let before = if first.is_none() { Some(0) } else { None };
@@ -203,7 +203,7 @@ impl Model {
     pub fn forget_old_mids(&mut self, user: u64, most: usize) {
         while let Some(oldest) = self.mids.iter().position(|mid| mid.user == user) {
             let count = self.mids.iter().filter(|mid| mid.user == user).count();
-            if count <= most && !self.is_old(&self.mids[oldest]) {
+            if count <= most && !self.is_mid_expired(&self.mids[oldest]) {
                 break;
             }
             self.mids.remove(oldest);
@@ -220,7 +220,7 @@ impl Model {
     pub fn publish(&mut self, by: (u64, u64), room: u64, mid: Option<u64>) -> bool {
         let Some(seat) = self.session_mut(&by).cloned() else { return false };
         let known = self.mids.iter().find(|known| known.user == seat.user && Some(known.mid) == mid);
-        if let Some(known) = known.filter(|known| !self.is_old(known)) {
+        if let Some(known) = known.filter(|known| !self.is_mid_expired(known)) {
             return known.room == room;
         }
         if !self.rooms(&seat).contains(&room) {

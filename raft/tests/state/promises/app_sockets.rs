@@ -14,7 +14,7 @@ fn to_strings(names: &[&str]) -> Vec<String> {
 
 impl StateDriver {
     fn change_socket(&mut self, by: &SessionEpoch, change: SocketChange) -> Reply {
-        self.reply(Command::ChangeSocket { by: by.clone(), change })
+        self.reply_to(Command::ChangeSocket { by: by.clone(), change })
     }
 
     fn open_in_rooms(&mut self, name: &str, rooms: &[&str]) -> SessionEpoch {
@@ -30,12 +30,12 @@ impl StateDriver {
             json: json.into(),
             attachments: Vec::new(),
         };
-        self.run(Command::Broadcast { ns: ns(), broadcast: Box::new(broadcast), keep_ms: HOUR_MS }).position
+        self.apply(Command::Broadcast { ns: test_ns(), broadcast: Box::new(broadcast), keep_ms: HOUR_MS }).position
     }
 
     fn events_since(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayFailure> {
         let replay =
-            self.state.replay(&self.state.session(&by.sid).unwrap(), offset, self.state.position(), LARGE_LIMIT)?;
+            self.state.replay(&self.state.session(&by.sid).unwrap(), offset, self.state.position(), LARGE_REPLAY_LIMIT)?;
         Ok(replay.broadcasts.into_iter().map(|(_, broadcast)| broadcast.json).collect())
     }
 }
@@ -47,8 +47,8 @@ fn rooms_and_data_come_back_with_the_session() {
     s.change_socket(&ada, SocketChange::Data("{\"team\":1}".into()));
     s.change_socket(&ada, SocketChange::Leave(to_strings(&["left", "never joined"])));
     s.proposer = 2;
-    let resumed = s.run(Command::Resume { read: ada.clone(), ns: ns(), user: user("ada"), pid: pid("ada") });
-    let rooms = Effect::SocketRooms { sid: sid("ada"), rooms: to_strings(&["", "a\0b"]), joined: true };
+    let resumed = s.apply(Command::Resume { read: ada.clone(), ns: test_ns(), user: test_user("ada"), pid: test_pid("ada") });
+    let rooms = Effect::SocketRooms { sid: test_sid("ada"), rooms: to_strings(&["", "a\0b"]), joined: true };
     assert_eq!(resumed.effects.last(), Some(&rooms));
     assert_eq!(s.change_socket(&ada, SocketChange::Data("{}".into())), Reply::Refused(Refusal::Moved));
     assert_eq!(s.state.socket_data(&ada.sid).unwrap(), "{\"team\":1}");
@@ -106,8 +106,8 @@ fn no_row_outlives_the_sessions() {
     for rooms in [&["oak", "empty"][..], &[], &[ada.sid.as_str()], &[bob.sid.as_str()]] {
         s.emit(rooms, &[], "1");
     }
-    s.run(Command::Close(bob));
+    s.apply(Command::Close(bob));
     s.stamp += HOUR_MS + 1;
-    s.run(Command::Close(ada));
+    s.apply(Command::Close(ada));
     assert_eq!(s.state.pairs().filter(|(key, _)| key[0] >= FIRST_SOCKET_TABLE).count(), 0);
 }

@@ -8,7 +8,7 @@ fn a_batch_takes_effect_once_and_in_sequence() {
     let alice = s.open("a", "alice");
     s.join(&alice, "lobby");
     let publish = |text: &str| {
-        vec![Command::Publish { by: alice.clone(), room: room("lobby"), text: text.to_owned(), mid: None }]
+        vec![Command::Publish { by: alice.clone(), room: test_room("lobby"), text: text.to_owned(), mid: None }]
     };
     let (first, second) = (s.next_batch(1, publish("1")), s.next_batch(1, publish("2")));
     let before = (s.state.position(), s.state.hash());
@@ -26,11 +26,11 @@ fn a_batch_takes_effect_once_and_in_sequence() {
 fn a_batch_of_an_incarnation_that_is_not_live_does_nothing() {
     let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
-    let late = s.next_batch(1, vec![Command::Join { by: alice, room: room("lobby") }]);
+    let late = s.next_batch(1, vec![Command::Join { by: alice, room: test_room("lobby") }]);
     let unknown = Batch { node: 9, ..late.clone() };
     assert_eq!(s.state.apply(&unknown), BatchOutcome::Skipped(SkipReason::NotLive));
     s.proposer = 2;
-    s.run(Command::Down { node: 1, incarnation: 1 });
+    s.apply(Command::Down { node: 1, incarnation: 1 });
     let before = s.state.hash();
     assert_eq!(s.state.apply(&late), BatchOutcome::Skipped(SkipReason::NotLive));
     s.start_node(1);
@@ -53,7 +53,7 @@ fn a_start_takes_effect_once_and_incarnations_never_decrease() {
     assert!(matches!(s.state.apply(&started(4)), BatchOutcome::Applied(_)));
     assert_eq!(s.state.apply(&started(3)), BatchOutcome::Skipped(SkipReason::NotLive));
     s.proposer = 2;
-    s.run(Command::Removed { node: 1 });
+    s.apply(Command::Removed { node: 1 });
     assert_eq!(
         s.state.apply(&started(5)),
         BatchOutcome::Skipped(SkipReason::NotLive),
@@ -65,7 +65,7 @@ fn a_start_takes_effect_once_and_incarnations_never_decrease() {
 #[test]
 fn an_id_that_was_removed_before_its_first_start_is_never_used() {
     let mut s = StateDriver::new();
-    s.run(Command::Removed { node: 77 });
+    s.apply(Command::Removed { node: 77 });
     assert!(s.state.is_removed(77) && s.state.removed_nodes().contains(&77));
     assert!(s.state.nodes().iter().all(|node| node.id != 77));
     let commands = vec![Command::Started(NodeInfo::default())];
@@ -73,7 +73,7 @@ fn an_id_that_was_removed_before_its_first_start_is_never_used() {
     assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(SkipReason::NotLive));
     let (hash, ended) = (s.state.hash(), s.state.node(77).map(|node| node.ended));
     s.proposer += 1;
-    s.run(Command::Removed { node: 77 });
+    s.apply(Command::Removed { node: 77 });
     assert_ne!(s.state.hash(), hash, "the command took a position");
     assert_eq!(s.state.node(77).map(|node| node.ended), ended, "a second time changes nothing");
 }
@@ -83,10 +83,10 @@ fn every_command_adds_one_position_also_a_refused_one() {
     let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
     let p = s.state.position().0;
-    let done = s.run_all(vec![
-        Command::Leave { by: alice.clone(), room: room("nowhere") },
-        Command::Join { by: alice.clone(), room: room("lobby") },
-        Command::Exit { by: at_generation(&alice, 7), room: room("lobby") },
+    let done = s.apply_all(vec![
+        Command::Leave { by: alice.clone(), room: test_room("nowhere") },
+        Command::Join { by: alice.clone(), room: test_room("lobby") },
+        Command::Exit { by: epoch_at_generation(&alice, 7), room: test_room("lobby") },
     ]);
     assert_eq!(done.iter().map(|a| a.position.0).collect::<Vec<_>>(), [p + 1, p + 2, p + 3]);
     assert_eq!(done[0].reply, Reply::Refused(Refusal::NotMember));
@@ -106,7 +106,7 @@ fn without_stored_limits_nothing_is_bounded_whatever_a_versions_defaults_are() {
     for n in 0..=defaults.sessions_per_user {
         s.open(&n.to_string(), "u");
     }
-    s.run(Command::SetLimits(defaults.clone()));
+    s.apply(Command::SetLimits(defaults.clone()));
     assert_eq!(s.open_as("more", "u", false), Err(Refusal::TooManySessions));
     let pairs = s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec()));
     assert_eq!(*State::load(pairs).limits(), defaults, "limits are stored even if they are the defaults");

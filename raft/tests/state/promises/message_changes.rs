@@ -9,15 +9,15 @@ use super::*;
 impl StateDriver {
     pub(super) fn edit(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
         let (text, fields) = (text.to_owned(), String::new());
-        self.reply(Command::Edit { by: by.clone(), room: room(name), message, text, fields })
+        self.reply_to(Command::Edit { by: by.clone(), room: test_room(name), message, text, fields })
     }
 
     pub(super) fn react(&mut self, by: &SessionEpoch, name: &str, message: Position, emoji: &str) -> Reply {
-        self.reply(Command::React { by: by.clone(), room: room(name), message, emoji: emoji.to_owned(), remove: false })
+        self.reply_to(Command::React { by: by.clone(), room: test_room(name), message, emoji: emoji.to_owned(), remove: false })
     }
 
     pub(super) fn delete(&mut self, by: &SessionEpoch, name: &str, message: Position) -> Reply {
-        self.reply(Command::Delete { by: by.clone(), room: room(name), message })
+        self.reply_to(Command::Delete { by: by.clone(), room: test_room(name), message })
     }
 
     /// Opens a session of this user, and joins the room `r`.
@@ -40,7 +40,7 @@ impl ClientCache {
     pub fn update(&mut self, state: &State, of: &Room, limit: usize) -> bool {
         let (mut was_trimmed, mut seen) = (false, Vec::new());
         loop {
-            let page = state.changes_since(&ns(), of, self.since, limit);
+            let page = state.changes_since(&test_ns(), of, self.since, limit);
             if page.trimmed {
                 self.messages.clear();
                 was_trimmed = true;
@@ -61,7 +61,7 @@ impl ClientCache {
 
 /// Formats a message's text and its reactions.
 pub(super) fn format_message(state: &State, of: &Room, message: &RoomEntry) -> String {
-    format!("{} {:?}", summarize_entry(message), state.reactions(&ns(), of, message, None).counts)
+    format!("{} {:?}", summarize_entry(message), state.reactions(&test_ns(), of, message, None).counts)
 }
 
 #[test]
@@ -96,8 +96,8 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
         assert_eq!(s.react(&users[25], "r", *message, "19"), too_many);
     }
     let reactions = |s: &StateDriver, nth: usize| {
-        let message = s.state.message(&ns(), &room("r"), messages[nth]).unwrap();
-        s.state.reactions(&ns(), &room("r"), &message, Some(&user(&"0".repeat(127))))
+        let message = s.state.message(&test_ns(), &test_room("r"), messages[nth]).unwrap();
+        s.state.reactions(&test_ns(), &test_room("r"), &message, Some(&test_user(&"0".repeat(127))))
     };
     assert_eq!(reactions(&s, 0).counts, reactions(&s, 1).counts, "the oldest message keeps its counts");
     assert_eq!([0, 1].map(|nth| reactions(&s, nth).mine.is_some()), [false, true]);
@@ -126,12 +126,12 @@ fn changes_that_cannot_be_replayed_name_their_room() {
     let [first, second, offset] = ["a", "b", "c"].map(|text| s.publish(&ann, "r", text).position);
     [first, second].into_iter().for_each(|id| _ = s.edit(&ann, "r", id, "edited"));
     let replay = |s: &StateDriver, entries| {
-        let (session, limit) = (s.state.session(&ann.sid).unwrap(), ReplayLimit { entries, ..LARGE_LIMIT });
+        let (session, limit) = (s.state.session(&ann.sid).unwrap(), ReplayLimit { entries, ..LARGE_REPLAY_LIMIT });
         s.state.replay(&session, offset, s.state.position(), limit).map(|it| (it.changes.len(), it.missed))
     };
-    assert_eq!((replay(&s, 2), replay(&s, 1)), (Ok((2, vec![])), Ok((0, vec![room("r")]))));
+    assert_eq!((replay(&s, 2), replay(&s, 1)), (Ok((2, vec![])), Ok((0, vec![test_room("r")]))));
     s.publish(&ann, "r", "d");
-    assert_eq!(replay(&s, 9), Ok((0, vec![room("r")])), "an edited message was trimmed");
+    assert_eq!(replay(&s, 9), Ok((0, vec![test_room("r")])), "an edited message was trimmed");
 }
 
 #[test]
@@ -140,40 +140,40 @@ fn deletions_evict_no_message_and_a_client_that_missed_too_many_is_notified() {
     let ann = s.open_member("ann", "ann");
     let kept = s.publish(&ann, "r", "kept").position;
     let mut cache = ClientCache::default();
-    cache.update(&s.state, &room("r"), 10);
+    cache.update(&s.state, &test_room("r"), 10);
     let delete_one = |s: &mut StateDriver| {
         let id = s.publish(&ann, "r", "gone").position;
         assert_eq!(s.delete(&ann, "r", id), Reply::Done);
     };
     (0..1000).for_each(|_| delete_one(&mut s));
     assert_eq!(s.replay("ann", kept).map(|events| events.len()), Ok(1000));
-    assert!(!s.state.changes_since(&ns(), &room("r"), cache.since, 10).trimmed);
+    assert!(!s.state.changes_since(&test_ns(), &test_room("r"), cache.since, 10).trimmed);
     delete_one(&mut s);
     assert_eq!(s.replay("ann", kept), Err(ReplayFailure::Trimmed));
-    assert!(cache.update(&s.state, &room("r"), 10) && !cache.update(&s.state, &room("r"), 10));
+    assert!(cache.update(&s.state, &test_room("r"), 10) && !cache.update(&s.state, &test_room("r"), 10));
     assert_eq!(cache.messages.into_keys().collect::<Vec<_>>(), [kept]);
 }
 
 #[test]
 fn a_cache_learns_of_an_older_deletion_and_of_a_deleted_room() {
     let mut s = StateDriver::new();
-    s.run(Command::SetLevel(3));
+    s.apply(Command::SetLevel(3));
     let ann = s.open_member("ann", "ann");
     let [first, second] = ["a", "b"].map(|text| s.publish(&ann, "r", text).position);
     let mut cache = ClientCache::default();
-    cache.update(&s.state, &room("r"), 10);
-    s.run(Command::DeleteEntries { ns: ns(), room: room("r"), entries: vec![first] });
-    s.run(Command::SetLevel(6));
-    assert!(!cache.update(&s.state, &room("r"), 10));
+    cache.update(&s.state, &test_room("r"), 10);
+    s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![first] });
+    s.apply(Command::SetLevel(6));
+    assert!(!cache.update(&s.state, &test_room("r"), 10));
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&second]);
 
-    s.run(Command::DeleteRoom { ns: ns(), room: room("r") });
+    s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
     s.join(&ann, "r");
     let new = s.publish(&ann, "r", "c").position;
-    assert!(cache.update(&s.state, &room("r"), 10));
+    assert!(cache.update(&s.state, &test_room("r"), 10));
     assert_eq!(cache.messages.keys().collect::<Vec<_>>(), [&new]);
     cache.since = Position(u64::MAX);
-    assert!(cache.update(&s.state, &room("r"), 10), "an id of another cluster");
+    assert!(cache.update(&s.state, &test_room("r"), 10), "an id of another cluster");
 }
 
 #[test]
@@ -184,11 +184,11 @@ fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
         let message = s.publish(&ann, "r", "first").position;
         for n in 0..readers {
             s.open_member(&n.to_string(), &n.to_string());
-            s.run(Command::Read(vec![ReadMark { ns: ns(), user: user(&n.to_string()), room: room("r"), message }]));
+            s.apply(Command::Read(vec![ReadMark { ns: test_ns(), user: test_user(&n.to_string()), room: test_room("r"), message }]));
         }
         s.state.kv_mut().freeze();
         s.publish(&ann, "r", "second");
-        assert_eq!(s.state.unread_count(&ns(), &user("0"), &room("r")), readers.min(1));
+        assert_eq!(s.state.unread_count(&test_ns(), &test_user("0"), &test_room("r")), readers.min(1));
         s.state.kv().changed_keys()
     };
     assert_eq!(written(10_000), written(0));

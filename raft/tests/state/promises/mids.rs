@@ -43,20 +43,20 @@ fn the_mids_of_inactive_users_are_forgotten_after_their_window() {
     assert_eq!(s.state.users_with_old_mids(None, 100), (vec![], None));
     s.stamp += 300_001;
     s.join(&alice, "clock");
-    let both = vec![user("alice"), user("bob")];
+    let both = vec![test_user("alice"), test_user("bob")];
     assert_eq!(s.state.users_with_old_mids(None, 100), (both.clone(), None));
-    assert_eq!(s.state.users_with_old_mids(None, 1), (both[..1].to_vec(), Some(user("alice"))));
-    assert_eq!(s.state.users_with_old_mids(Some(&user("alice")), 1), (both[1..].to_vec(), Some(user("bob"))));
-    assert_eq!(s.state.users_with_old_mids(Some(&user("bob")), 1), (vec![], None));
-    assert_eq!(s.reply(Command::ForgetMids(both.clone())), Reply::Done);
+    assert_eq!(s.state.users_with_old_mids(None, 1), (both[..1].to_vec(), Some(test_user("alice"))));
+    assert_eq!(s.state.users_with_old_mids(Some(&test_user("alice")), 1), (both[1..].to_vec(), Some(test_user("bob"))));
+    assert_eq!(s.state.users_with_old_mids(Some(&test_user("bob")), 1), (vec![], None));
+    assert_eq!(s.reply_to(Command::ForgetMids(both.clone())), Reply::Done);
     assert_eq!(mid_row_counts(&s), [1, 1, 1], "only bob's second one is left");
     assert_eq!(s.publish_with_mid(&bob, "lobby", "2", Some("2")).reply, second.reply, "and it is still recognised");
     // A late command does not forget `mid`s that were stored in the meantime.
     s.publish_with_mid(&alice, "lobby", "3", Some("3"));
-    s.run(Command::ForgetMids(both.clone()));
+    s.apply(Command::ForgetMids(both.clone()));
     assert_eq!(mid_row_counts(&s), [2, 2, 2]);
     s.stamp += 600_001;
-    s.run(Command::ForgetMids([both, vec![user("nobody")]].concat()));
+    s.apply(Command::ForgetMids([both, vec![test_user("nobody")]].concat()));
     assert_eq!(mid_row_counts(&s), [0, 0, 0]);
 }
 
@@ -72,7 +72,7 @@ fn one_command_forgets_a_bounded_number_of_mids_and_the_next_continues() {
     s.stamp += 600_001;
     s.join(&alice, "clock");
     for left in [[400, 400, 1], [0, 0, 0]] {
-        s.run(Command::ForgetMids(vec![user("alice"), user("bob")]));
+        s.apply(Command::ForgetMids(vec![test_user("alice"), test_user("bob")]));
         assert_eq!(mid_row_counts(&s), left);
     }
 }

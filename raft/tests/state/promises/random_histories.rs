@@ -9,20 +9,20 @@ use super::{
     message_changes::{ClientCache, format_message},
     *,
 };
-use crate::{model::Rng, test_size::test_size};
+use crate::{model::HistoryRng, test_size::test_size};
 
 const USER_NAMES: [&str; 4] = ["ann", "bob", "cy", "guest"];
 const STEP_COUNT: usize = 300;
 
-struct RandomRun {
+struct RandomHistoryRun {
     driver: StateDriver,
-    rng: Rng,
+    rng: HistoryRng,
     sessions: Vec<SessionEpoch>,
     /// Ids of all messages, also of those that are gone.
     message_ids: Vec<(Room, Position)>,
 }
 
-impl RandomRun {
+impl RandomHistoryRun {
     fn pick<T: Clone>(&mut self, all: &[T]) -> T {
         all[self.rng.below(all.len() as u64) as usize].clone()
     }
@@ -33,8 +33,8 @@ impl RandomRun {
     }
 
     fn rooms(&self) -> Vec<Room> {
-        let known = self.driver.state.rooms_after(&ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
-        known.into_iter().chain([room("r"), room("q")]).collect()
+        let known = self.driver.state.rooms_after(&test_ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
+        known.into_iter().chain([test_room("r"), test_room("q")]).collect()
     }
 
     fn apply_random_command(&mut self) {
@@ -57,16 +57,16 @@ impl RandomRun {
             19..24 => Command::Edit { by, room: of, message, text, fields: String::new() },
             24..30 => Command::React { by, room: of, message, emoji: self.pick(&["a", "b"]).to_owned(), remove },
             30..32 => Command::Delete { by, room: of, message },
-            32..34 => Command::Read(vec![ReadMark { ns: ns(), user: user(USER_NAMES[nth]), room: of, message }]),
-            34 => Command::Block { by, user: user(other), remove: !remove },
+            32..34 => Command::Read(vec![ReadMark { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: of, message }]),
+            34 => Command::Block { by, user: test_user(other), remove: !remove },
             35 => Command::Describe { by, info: Some(text) },
-            36 => Command::Grant { ns: ns(), user: user(USER_NAMES[nth]), room: any },
-            37 => Command::DeleteReactions { ns: ns(), room: of, messages: vec![message], user: user(other) },
-            38 if remove => Command::DeleteRoom { ns: ns(), room: any },
+            36 => Command::Grant { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: any },
+            37 => Command::DeleteReactions { ns: test_ns(), room: of, messages: vec![message], user: test_user(other) },
+            38 if remove => Command::DeleteRoom { ns: test_ns(), room: any },
             38 => Command::Close(by),
             _ => {
                 self.driver.stamp += 3 * DAY_MS;
-                self.driver.run_all(Vec::new());
+                self.driver.apply_all(Vec::new());
                 Command::Sweep(self.driver.state.stale_rooms(None, 100).0)
             }
         };
@@ -89,13 +89,13 @@ impl RandomRun {
     }
 
     fn kept_messages(&self, of: &Room) -> BTreeMap<Position, String> {
-        let (messages, _) = self.driver.state.history(&ns(), of, None, None, 100, EntryKind::Message);
+        let (messages, _) = self.driver.state.history(&test_ns(), of, None, None, 100, EntryKind::Message);
         messages.iter().map(|message| (message.position, format_message(&self.driver.state, of, message))).collect()
     }
 
     /// Checks that a cache has exactly the kept messages, from its oldest one on.
     fn assert_cache(&self, of: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
-        let floor = self.driver.state.room(&ns(), of).map_or(Position(u64::MAX), |record| record.floor);
+        let floor = self.driver.state.room(&test_ns(), of).map_or(Position(u64::MAX), |record| record.floor);
         let mut kept = self.kept_messages(of);
         kept.retain(|id, _| !may_lack_older || cached.keys().next().is_some_and(|first| first <= id));
         let above: BTreeMap<_, _> = cached.clone().into_iter().filter(|(id, _)| *id > floor).collect();
@@ -113,19 +113,19 @@ impl RandomRun {
         let (state, mut messages) = (&self.driver.state, before.clone());
         let session = state
             .session(&session.sid)
-            .filter(|_| state.joined_at(&ns(), &user("ann"), &room("r")).is_some_and(|at| at < offset))?;
+            .filter(|_| state.joined_at(&test_ns(), &test_user("ann"), &test_room("r")).is_some_and(|at| at < offset))?;
         let replay = state
-            .replay(&session, offset, state.position(), LARGE_LIMIT)
+            .replay(&session, offset, state.position(), LARGE_REPLAY_LIMIT)
             .ok()
             .filter(|replay| replay.missed.is_empty())?;
-        for (_, entry) in replay.entries.iter().filter(|(of, _)| *of == room("r")) {
+        for (_, entry) in replay.entries.iter().filter(|(of, _)| *of == test_room("r")) {
             match entry.what {
                 EntryBody::Deleted { message } => _ = messages.remove(&message),
                 EntryBody::Joined | EntryBody::Left => {}
                 _ => _ = messages.insert(entry.position, format!("{} []", summarize_entry(entry))),
             }
         }
-        for (.., change) in replay.changes.iter().filter(|(of, ..)| *of == room("r")) {
+        for (.., change) in replay.changes.iter().filter(|(of, ..)| *of == test_room("r")) {
             let (id, text, reactions) = match change {
                 MessageChange::Edited { message, reactions } => (message.position, summarize_entry(message), reactions),
                 MessageChange::Reacted { message, reactions, .. } => {
@@ -141,16 +141,16 @@ impl RandomRun {
 /// Runs one history. Returns the numbers of caches that were too old, of those that were not, and of replays.
 fn run_history(seed: u64) -> [usize; 3] {
     let driver = StateDriver::at_newest_level(|limits| limits.history_size = 6);
-    let (rng, ids) = (Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(room("r"), Position(1))]);
-    let mut run = RandomRun { driver, rng, sessions: Vec::new(), message_ids: ids };
+    let (rng, ids) = (HistoryRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(test_room("r"), Position(1))]);
+    let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: ids };
     run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();
     let (mut caches, mut counts) = (BTreeMap::<Room, ClientCache>::new(), [0; 3]);
     for _ in 0..STEP_COUNT / 15 {
         let (session, offset, before) =
-            (run.sessions[0].clone(), run.driver.state.position(), run.kept_messages(&room("r")));
+            (run.sessions[0].clone(), run.driver.state.position(), run.kept_messages(&test_room("r")));
         (0..15).for_each(|_| run.apply_random_command());
         if let Some(messages) = run.messages_after_replay(&session, offset, &before) {
-            run.assert_cache(&room("r"), &messages, false);
+            run.assert_cache(&test_room("r"), &messages, false);
             counts[2] += 1;
         }
         for of in run.rooms() {
@@ -162,9 +162,9 @@ fn run_history(seed: u64) -> [usize; 3] {
             cache.messages.extend(run.kept_messages(&of));
         }
     }
-    USER_NAMES.into_iter().for_each(|name| run.apply_and_compare(Command::DeleteUser { user: user(name) }));
+    USER_NAMES.into_iter().for_each(|name| run.apply_and_compare(Command::DeleteUser { user: test_user(name) }));
     run.driver.stamp += 8 * DAY_MS;
-    run.apply_and_compare(Command::Sweep(run.rooms().into_iter().map(|room| (ns(), room)).collect()));
+    run.apply_and_compare(Command::Sweep(run.rooms().into_iter().map(|room| (test_ns(), room)).collect()));
     let tables: BTreeSet<u8> = run.driver.state.pairs().map(|(key, _)| key[0]).collect();
     assert_eq!(tables, [0x01, 0x02].into(), "seed {seed}: only single values and nodes are left");
     counts

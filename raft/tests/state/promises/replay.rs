@@ -20,9 +20,9 @@ fn a_replay_covers_join_to_leave_inclusive() {
     assert_eq!(s.replay("m", Position(0)), s.replay("m", offset), "nothing from before the session");
     let seam = s.state.position();
     s.publish(&other, "r", "above the seam");
-    assert_eq!(s.replay_at("m", middle, seam, LARGE_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
-    assert_eq!(s.replay_at("m", seam, seam, LARGE_LIMIT).unwrap(), [""; 0]);
-    assert_eq!(s.replay_at("m", Position(seam.0 + 1), seam, LARGE_LIMIT), Err(ReplayFailure::Future));
+    assert_eq!(s.replay_at("m", middle, seam, LARGE_REPLAY_LIMIT).unwrap(), ["r:-me", "r:+me", "r:3"]);
+    assert_eq!(s.replay_at("m", seam, seam, LARGE_REPLAY_LIMIT).unwrap(), [""; 0]);
+    assert_eq!(s.replay_at("m", Position(seam.0 + 1), seam, LARGE_REPLAY_LIMIT), Err(ReplayFailure::Future));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn replay_is_refused_when_the_floor_is_above_the_offset() {
     let me = s.open("m", "me");
     let joined = s.join(&me, "r").position;
     let published: Vec<Position> = (0..4).map(|i| s.publish(&me, "r", &i.to_string()).position).collect();
-    assert_eq!(s.state.room(&ns(), &room("r")).unwrap().floor, published[0]);
+    assert_eq!(s.state.room(&test_ns(), &test_room("r")).unwrap().floor, published[0]);
     assert_eq!(s.replay("m", joined), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("m", published[0]).unwrap(), ["r:1", "r:2", "r:3"]);
 }
@@ -75,14 +75,14 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
     for i in 0..5 {
         s.publish(&other, "r", &i.to_string());
     }
-    assert_eq!(s.state.membership_spans(&ns(), &user("me"), &room("r")), None, "the forgotten stay has no row");
+    assert_eq!(s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("r")), None, "the forgotten stay has no row");
     assert_eq!(s.replay("m", offset), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("m", left).unwrap(), [""; 0], "the client has seen the end of the stay");
     let fresh = s.open("n", "me");
     assert_eq!(s.replay("n", offset).unwrap(), [""; 0], "a later session misses nothing");
     let pairs = s.state.pairs().count();
-    s.run(Command::Close(me));
-    s.run(Command::Close(fresh));
+    s.apply(Command::Close(me));
+    s.apply(Command::Close(fresh));
     assert!(s.state.pairs().count() < pairs - 2 * 4, "the memory of it is deleted with the user's last session");
 }
 

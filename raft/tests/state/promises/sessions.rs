@@ -6,12 +6,12 @@ use super::*;
 fn expire_needs_the_generation_and_a_session_without_a_transport() {
     let mut s = StateDriver::new();
     let alice = s.open("a", "alice");
-    assert!(s.run(Command::Expire(vec![alice.clone()])).effects.is_empty(), "it is attached");
-    s.run(Command::Lost(vec![alice.clone()]));
+    assert!(s.apply(Command::Expire(vec![alice.clone()])).effects.is_empty(), "it is attached");
+    s.apply(Command::Lost(vec![alice.clone()]));
     assert_eq!(s.is_attached("a"), Some(false));
     assert_eq!(s.state.lost_sessions(), std::slice::from_ref(&alice));
-    assert!(s.run(Command::Expire(vec![at_generation(&alice, 2)])).effects.is_empty(), "another generation");
-    let gone = s.run(Command::Expire(vec![alice.clone()]));
+    assert!(s.apply(Command::Expire(vec![epoch_at_generation(&alice, 2)])).effects.is_empty(), "another generation");
+    let gone = s.apply(Command::Expire(vec![alice.clone()]));
     let [Effect::Unseated { holder, why: UnseatReason::Expired, .. }] = &gone.effects[..] else { panic!("{gone:?}") };
     assert_eq!(*holder, alice);
     assert_eq!(s.is_attached("a"), None);
@@ -30,7 +30,7 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
         s.state.kv_mut().freeze();
         match by_start {
             true => s.start_node(1),
-            false => drop(s.run(Command::Down { node: 1, incarnation: 1 })),
+            false => drop(s.apply(Command::Down { node: 1, incarnation: 1 })),
         }
         let changed = s.state.kv().changed_keys();
         assert!(changed <= 5, "{changed} pairs were written");
@@ -45,7 +45,7 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
 fn the_gap_of_a_session_begins_with_the_end_of_its_own_incarnation() {
     let mut s = StateDriver::new();
     let (first, second) = (s.open("a", "alice"), s.open("b", "bob"));
-    s.run(Command::Lost(vec![second.clone()]));
+    s.apply(Command::Lost(vec![second.clone()]));
     s.start_node(1);
     let bob = s.resume(&second, "b", "bob");
     assert!(matches!(bob, Reply::Seated { generation: 2, .. }));
@@ -57,9 +57,9 @@ fn the_gap_of_a_session_begins_with_the_end_of_its_own_incarnation() {
         other => panic!("{other:?}"),
     };
     let resume =
-        |read: SessionEpoch, name: &str, who: &str| Command::Resume { read, ns: ns(), user: user(who), pid: pid(name) };
-    assert_eq!(gap(s.run(resume(first, "a", "alice"))), Some(9000), "lost with the first restart");
-    assert_eq!(gap(s.run(resume(at_generation(&second, 2), "b", "bob"))), Some(2000), "lost with the second");
+        |read: SessionEpoch, name: &str, who: &str| Command::Resume { read, ns: test_ns(), user: test_user(who), pid: test_pid(name) };
+    assert_eq!(gap(s.apply(resume(first, "a", "alice"))), Some(9000), "lost with the first restart");
+    assert_eq!(gap(s.apply(resume(epoch_at_generation(&second, 2), "b", "bob"))), Some(2000), "lost with the second");
 }
 
 #[test]
@@ -73,13 +73,13 @@ fn guests_that_expire_together_leave_one_entry_each() {
         guests.iter().for_each(|guest| drop(s.join(guest, room)));
     }
     let offset = s.state.position();
-    s.run(Command::Lost(guests.clone()));
-    let expired = s.run(Command::Expire(guests));
+    s.apply(Command::Lost(guests.clone()));
+    let expired = s.apply(Command::Expire(guests));
     assert_eq!(expired.position, s.state.position(), "a seat that follows lies above all of it");
     let left = ["x:-g1", "y:-g1", "x:-g2", "y:-g2", "x:-g3", "y:-g3"];
     assert_eq!(s.replay("w", offset).unwrap(), left);
     for name in ["x", "y"] {
-        let record = s.state.room(&ns(), &room(name)).unwrap();
+        let record = s.state.room(&test_ns(), &test_room(name)).unwrap();
         assert_eq!(record.entries, s.history_texts(name).len() as u64);
         assert_eq!(record.members, 1);
     }
@@ -88,7 +88,7 @@ fn guests_that_expire_together_leave_one_entry_each() {
 #[test]
 fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
     let mut s = StateDriver::new();
-    s.run(Command::SetLevel(1));
+    s.apply(Command::SetLevel(1));
     let read = s.open("a", "alice");
     for generation in 1..=3 {
         s.proposer = 1 + generation % 2;
@@ -98,7 +98,7 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
     s.stamp += 7999;
     assert_eq!(s.take_over(&read, 4), Reply::Refused(Refusal::Contested), "the fourth takeover within ten seconds");
     assert!(s.state.is_attached(&s.state.session(&read.sid).unwrap()), "the session stays where it is");
-    s.run(Command::Lost(vec![at_generation(&read, 4)]));
+    s.apply(Command::Lost(vec![epoch_at_generation(&read, 4)]));
     assert!(
         matches!(s.take_over(&read, 4), Reply::Seated { generation: 5, .. }),
         "a lost session can always be resumed"
@@ -110,7 +110,7 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
         "the first takeover does not count any more"
     );
     assert_eq!(s.take_over(&read, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
-    s.run(Command::Close(at_generation(&read, 6)));
+    s.apply(Command::Close(epoch_at_generation(&read, 6)));
     assert!(s.state.pairs().all(|(key, _)| key[0] != 0x15), "its takeovers are deleted with the session");
 }
 
@@ -152,13 +152,13 @@ fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
 #[test]
 fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
     let mut s = StateDriver::new();
-    s.run(Command::SetLevel(1));
+    s.apply(Command::SetLevel(1));
     let read = s.open("a", "alice");
     for generation in 1..=3 {
         s.take_over(&read, generation);
     }
-    let again = Command::Resume { read: at_generation(&read, 4), ns: ns(), user: user("alice"), pid: pid("a") };
-    let done = s.run_all(vec![again.clone(), Command::SetLevel(2), again]);
+    let again = Command::Resume { read: epoch_at_generation(&read, 4), ns: test_ns(), user: test_user("alice"), pid: test_pid("a") };
+    let done = s.apply_all(vec![again.clone(), Command::SetLevel(2), again]);
     assert_eq!(done[0].reply, Reply::Refused(Refusal::Contested));
     assert!(matches!(done[2].reply, Reply::Seated { generation: 5, .. }), "{done:?}");
 }

@@ -15,12 +15,12 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     s.stamp += 10_001;
     s.join(&me, "live");
     let (stale, next) = s.state.stale_rooms(None, 100);
-    assert_eq!((stale.clone(), next), (vec![(ns(), room("left")), (ns(), room("quiet"))], None));
-    assert_eq!(s.state.stale_rooms(None, 1).1, Some((ns(), room("left"))), "the next call continues there");
-    assert!(matches!(s.reply(Command::Sweep(stale)), Reply::Done));
-    assert_eq!(s.state.room(&ns(), &room("left")), None, "an empty room without history is deleted");
-    assert_eq!(s.state.membership_spans(&ns(), &user("me"), &room("left")), None);
-    let quiet = s.state.room(&ns(), &room("quiet")).expect("it has a member");
+    assert_eq!((stale.clone(), next), (vec![(test_ns(), test_room("left")), (test_ns(), test_room("quiet"))], None));
+    assert_eq!(s.state.stale_rooms(None, 1).1, Some((test_ns(), test_room("left"))), "the next call continues there");
+    assert!(matches!(s.reply_to(Command::Sweep(stale)), Reply::Done));
+    assert_eq!(s.state.room(&test_ns(), &test_room("left")), None, "an empty room without history is deleted");
+    assert_eq!(s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("left")), None);
+    let quiet = s.state.room(&test_ns(), &test_room("quiet")).expect("it has a member");
     assert_eq!((quiet.members, quiet.entries, quiet.bytes), (1, 0, 0));
     assert_eq!(s.state.stale_rooms(None, 100), (vec![], None));
     // A room whose only session exits after the last entry was swept is deleted too.
@@ -28,9 +28,9 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     let received = s.publish(&tab, "entered", "hello?").position;
     s.stamp += 10_001;
     s.enter(&tab, "clock");
-    s.run(Command::Sweep(s.state.stale_rooms(None, 100).0));
+    s.apply(Command::Sweep(s.state.stale_rooms(None, 100).0));
     s.exit(&tab, "entered");
-    assert_eq!(s.state.room(&ns(), &room("entered")), None);
+    assert_eq!(s.state.room(&test_ns(), &test_room("entered")), None);
     assert_eq!(s.replay("t", Position(received.0 - 1)), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("t", received).unwrap(), [""; 0]);
     // The client is notified that something is missing, also when the room exists again.
@@ -65,9 +65,9 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     s.stamp += 1;
     s.publish(&me, "r", "8");
     assert_eq!(s.history_texts("r"), ["7", "8"]);
-    let record = s.state.room(&ns(), &room("r")).unwrap();
+    let record = s.state.room(&test_ns(), &test_room("r")).unwrap();
     assert_eq!((record.entries, record.bytes), (2, 2 * 65));
-    let (above, more) = s.state.history(&ns(), &room("r"), Some(record.floor), None, 10, EntryKind::Any);
+    let (above, more) = s.state.history(&test_ns(), &test_room("r"), Some(record.floor), None, 10, EntryKind::Any);
     assert_eq!((above.len(), more), (2, false), "everything above the floor is there");
 }
 
@@ -77,11 +77,11 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
     const WEEK_MS: u64 = 7 * DAY_MS;
     for wrong in [30 * DAY_MS as i64, -30 * DAY_MS as i64] {
         let mut s = StateDriver::new();
-        s.run(Command::SetLevel(4));
+        s.apply(Command::SetLevel(4));
         let alice = s.open("a", "alice");
         s.join(&alice, "lobby");
         let shift = |s: &mut StateDriver, ms| {
-            s.run(Command::Shift { seen: s.state.shifts().last().since, ms });
+            s.apply(Command::Shift { seen: s.state.shifts().last().since, ms });
             s.stamp += 1;
         };
         let published = |s: &mut StateDriver, text: &str| {
@@ -96,7 +96,7 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
         assert_eq!([before, meanwhile, after], [0, wrong, 0]);
         let sweep = |s: &mut StateDriver, stamp| {
             s.stamp = stamp;
-            s.run(Command::Sweep(vec![(ns(), room("lobby"))]));
+            s.apply(Command::Sweep(vec![(test_ns(), test_room("lobby"))]));
             s.history_texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
         };
         assert_eq!(sweep(&mut s, first + WEEK_MS - 2 * HOUR_MS), ["before", "meanwhile", "after"], "{wrong}");
@@ -110,11 +110,11 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
 #[test]
 fn a_late_shift_changes_nothing_and_a_ban_lasts_as_long_as_it_should() {
     let mut s = StateDriver::new();
-    s.run(Command::SetLevel(4));
+    s.apply(Command::SetLevel(4));
     let for_ms = Some(HOUR_MS);
-    s.run(Command::Ban { user: user("eve"), for_ms, reason: String::new() });
-    s.run(Command::Shift { seen: 0, ms: DAY_MS as i64 });
-    s.run(Command::Shift { seen: 0, ms: -5 });
+    s.apply(Command::Ban { user: test_user("eve"), for_ms, reason: String::new() });
+    s.apply(Command::Shift { seen: 0, ms: DAY_MS as i64 });
+    s.apply(Command::Shift { seen: 0, ms: -5 });
     assert_eq!(s.state.time(), s.stamp + DAY_MS);
     assert_eq!(s.open_as("e", "eve", false), Err(Refusal::Banned));
     s.stamp += HOUR_MS;
@@ -127,7 +127,7 @@ fn a_leaders_clock_may_jump_and_the_states_clock_never_goes_back() {
     let alice = s.open("a", "alice");
     let bob = s.open("b", "bob");
     s.join(&alice, "lobby");
-    s.run(Command::Lost(vec![bob]));
+    s.apply(Command::Lost(vec![bob]));
     let mut clock = s.state.clock();
     for stamp in
         [START_TIME + HOUR_MS, START_TIME, START_TIME + DAY_MS, START_TIME - DAY_MS, 0, START_TIME + DAY_MS + 1]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use moim_raft::state::State;
 
 /// Byte and name of each table, and the parts of its keys: `t`ext, `n`umber, the `r`est.
-const TABLES: &[(u8, &str, &str)] = &[
+const TABLE_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x01, "meta", "t"),
     (0x02, "nodes", "n"),
     (0x10, "sessions", "t"),
@@ -53,7 +53,7 @@ const TABLES: &[(u8, &str, &str)] = &[
 /// Formats a key as its table and its parts. The namespace is left out, because it is always the same.
 pub fn format_key(key: &[u8]) -> String {
     let (table, mut rest) = key.split_first().expect("a table");
-    let (_, name, parts) = TABLES.iter().find(|(byte, ..)| byte == table).expect("a table of this list");
+    let (_, name, parts) = TABLE_LAYOUTS.iter().find(|(byte, ..)| byte == table).expect("a table of this list");
     let mut words = vec![(*name).to_owned()];
     for part in parts.chars() {
         let length = match part {
@@ -73,14 +73,14 @@ pub fn format_key(key: &[u8]) -> String {
     words.join(" ")
 }
 
-pub type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+pub type KvPairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-pub fn state_pairs(state: &State) -> Pairs {
+pub fn state_pairs(state: &State) -> KvPairs {
     state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
 }
 
 /// Lists the keys that were added, changed and deleted.
-pub fn changed_keys(before: &Pairs, after: &Pairs) -> Vec<String> {
+pub fn changed_keys(before: &KvPairs, after: &KvPairs) -> Vec<String> {
     let mut changes = Vec::new();
     for (key, value) in after {
         match before.get(key) {

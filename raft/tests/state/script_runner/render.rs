@@ -64,8 +64,8 @@ pub fn format_change(change: &MessageChange) -> String {
 
 pub fn format_effect(effect: &Effect) -> String {
     match effect {
-        Effect::Seated(attached) => format_seated(attached),
-        Effect::Unseated { holder: whose, why, .. } => format!("{} has no seat any more: {why:?}", format_epoch(whose)),
+        Effect::Seated(attached) => format_attached_session(attached),
+        Effect::Unseated { holder: epoch, why, .. } => format!("{} has no seat any more: {why:?}", format_epoch(epoch)),
         Effect::Member { user, room, joined: true, .. } => format!("{user}'s sessions receive in {room}"),
         Effect::Member { user, room, joined: false, .. } => format!("{user}'s sessions receive no longer in {room}"),
         Effect::Granted { user, room, .. } => format!("{user}'s sessions need no right in {room}"),
@@ -100,11 +100,11 @@ pub fn format_effect(effect: &Effect) -> String {
     }
 }
 
-fn format_seated(attached: &AttachedSession) -> String {
-    let AttachedSession { holder: whose, node, incarnation, user, rooms: joined, entered, silenced, granted, .. } =
+fn format_attached_session(attached: &AttachedSession) -> String {
+    let AttachedSession { holder: epoch, node, incarnation, user, rooms: joined, entered, silenced, granted, .. } =
         attached;
     let mut text =
-        format!("{} of {user} gets a seat on n{node}/{incarnation}, in {}", format_epoch(whose), format_rooms(joined));
+        format!("{} of {user} gets a seat on n{node}/{incarnation}, in {}", format_epoch(epoch), format_rooms(joined));
     if !entered.is_empty() {
         text += &format!(", entered {}", format_rooms(entered));
     }

@@ -21,16 +21,16 @@ pub struct SnapshotScript {
     memory: State,
     disk: DiskState,
     sequence: u64,
-    newest: Option<PathBuf>,
+    newest_snapshot: Option<PathBuf>,
 }
 
 impl Default for SnapshotScript {
     fn default() -> Self {
-        Self { memory: State::default(), disk: DiskState::new(), sequence: 0, newest: None }
+        Self { memory: State::default(), disk: DiskState::new(), sequence: 0, newest_snapshot: None }
     }
 }
 
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 
 impl SnapshotScript {
     fn apply(&mut self, command: Command) {
@@ -62,13 +62,13 @@ impl SnapshotScript {
         format!("position {}, hash {:032x}", self.memory.position().0, self.memory.hash())
     }
 
-    fn newest(&self) -> Result<&Path> {
-        Ok(self.newest.as_deref().ok_or("there is no snapshot yet")?)
+    fn newest_snapshot(&self) -> ScriptResult<&Path> {
+        Ok(self.newest_snapshot.as_deref().ok_or("there is no snapshot yet")?)
     }
 }
 
 /// Describes the parts of a snapshot file in order, and the pairs in them.
-fn describe_parts(path: &Path) -> Result<String> {
+fn describe_parts(path: &Path) -> ScriptResult<String> {
     let mut lines = Vec::new();
     let bytes = fs::read(path)?;
     let mut rest = &bytes[..];
@@ -95,9 +95,9 @@ fn describe_snapshot(path: &Path) -> String {
 }
 
 impl Runner for SnapshotScript {
-    fn run(&mut self, line: &Line) -> Result<String> {
+    fn run(&mut self, line: &Line) -> ScriptResult<String> {
         let mut args = line.consume_args();
-        let mut number = || -> Result<usize> { Ok(args.next_pos().ok_or("a number is missing")?.value.parse()?) };
+        let mut number = || -> ScriptResult<usize> { Ok(args.next_pos().ok_or("a number is missing")?.value.parse()?) };
         Ok(match line.name.as_str() {
             "say" => {
                 line.args.iter().for_each(|text| self.publish(&text.value));
@@ -106,16 +106,16 @@ impl Runner for SnapshotScript {
             "snapshot" => {
                 let path = self.disk.snapshot();
                 let name = describe_snapshot(&path);
-                self.newest = Some(path);
+                self.newest_snapshot = Some(path);
                 name
             }
             "files" => {
-                let folder = self.newest()?.parent().expect("its folder");
+                let folder = self.newest_snapshot()?.parent().expect("its folder");
                 let mut files: Vec<PathBuf> = fs::read_dir(folder)?.map(|file| file.unwrap().path()).collect();
                 files.sort();
                 files.iter().map(|path| describe_snapshot(path)).collect::<Vec<_>>().join("\n")
             }
-            "parts" => describe_parts(self.newest()?)?,
+            "parts" => describe_parts(self.newest_snapshot()?)?,
             "install" => {
                 self.disk.install_snapshot();
                 self.compare_states()
@@ -130,7 +130,7 @@ impl Runner for SnapshotScript {
             }
             // Only a copy is damaged; the file itself stays usable.
             "cut" | "flip" => {
-                let path = self.newest()?;
+                let path = self.newest_snapshot()?;
                 let (mut bytes, at) = (fs::read(path)?, number()?);
                 let copy = path.with_extension("damaged");
                 if line.name == "cut" {

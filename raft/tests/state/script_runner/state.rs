@@ -43,30 +43,30 @@ impl Default for StateScript {
     }
 }
 
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// Arguments of a line.
-struct Arguments<'a>(ArgumentConsumer<'a>);
+struct ScriptArguments<'a>(ArgumentConsumer<'a>);
 
-impl Arguments<'_> {
-    fn next(&mut self, what: &str) -> Result<String> {
+impl ScriptArguments<'_> {
+    fn next(&mut self, what: &str) -> ScriptResult<String> {
         Ok(self.0.next_pos().ok_or_else(|| format!("{what} is missing"))?.value.clone())
     }
 
-    fn number(&mut self, what: &str) -> Result<u64> {
+    fn number(&mut self, what: &str) -> ScriptResult<u64> {
         Ok(self.next(what)?.parse()?)
     }
 
-    fn node(&mut self) -> Result<u64> {
+    fn node(&mut self) -> ScriptResult<u64> {
         Ok(self.next("a node")?.trim_start_matches('n').parse()?)
     }
 
-    fn room(&mut self) -> Result<Room> {
+    fn room(&mut self) -> ScriptResult<Room> {
         Ok(Room::new(self.next("a room")?).ok_or("not a room")?)
     }
 
-    fn user(&mut self) -> Result<User> {
-        user(&self.next("a user")?)
+    fn user(&mut self) -> ScriptResult<User> {
+        parse_user(&self.next("a user")?)
     }
 
     fn flag(&mut self, name: &str) -> bool {
@@ -78,19 +78,19 @@ impl Arguments<'_> {
     }
 }
 
-fn ns() -> Namespace {
+fn test_ns() -> Namespace {
     Namespace::new("/").expect("a name")
 }
 
-fn user(name: &str) -> Result<User> {
+fn parse_user(name: &str) -> ScriptResult<User> {
     Ok(User::new(name).ok_or("not a user")?)
 }
 
-fn sid(name: &str) -> Result<Sid> {
+fn parse_sid(name: &str) -> ScriptResult<Sid> {
     Ok(Sid::parse(&format!("{name:_<20}")).ok_or("not a session")?)
 }
 
-fn pid(name: &str) -> [u8; 32] {
+fn test_pid(name: &str) -> [u8; 32] {
     let mut pid = [0; 32];
     pid[..name.len()].copy_from_slice(name.as_bytes());
     pid
@@ -98,14 +98,14 @@ fn pid(name: &str) -> [u8; 32] {
 
 impl StateScript {
     /// Parses a session, at its current generation or at the one given by `generation=`.
-    fn parse_epoch(&self, args: &mut Arguments) -> Result<SessionEpoch> {
-        let sid = sid(&args.next("a session")?)?;
+    fn parse_epoch(&self, args: &mut ScriptArguments) -> ScriptResult<SessionEpoch> {
+        let sid = parse_sid(&args.next("a session")?)?;
         let now = self.state.session(&sid).map_or(1, |session| session.generation);
         let generation: Generation = args.lookup("generation").map_or(Ok(now), |text| text.parse())?;
         Ok(SessionEpoch { sid, generation })
     }
 
-    fn parse_epochs(&self, args: &mut Arguments) -> Result<Vec<SessionEpoch>> {
+    fn parse_epochs(&self, args: &mut ScriptArguments) -> ScriptResult<Vec<SessionEpoch>> {
         let mut epochs = vec![self.parse_epoch(args)?];
         while let Ok(epoch) = self.parse_epoch(args) {
             epochs.push(epoch);
@@ -115,9 +115,9 @@ impl StateScript {
 
     /// Parses the command of a line, and returns it with the node that proposes it unless the line names another.
     /// `None` if the line is a query.
-    fn parse_command(&self, line: &str, args: &mut Arguments) -> Result<Option<(u64, Command)>> {
+    fn parse_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
         let held = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
-        let in_room = |args: &mut Arguments, command: fn(SessionEpoch, Room) -> Command| -> Result<(u64, Command)> {
+        let in_room = |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
             let by = self.parse_epoch(args)?;
             Ok((held(&by), command(by, args.room()?)))
         };
@@ -132,14 +132,14 @@ impl StateScript {
             "open" => {
                 let name = args.next("a session")?;
                 let (user, guest) = (args.user()?, args.flag("guest"));
-                (1, Command::Open { sid: sid(&name)?, ns: ns(), user, guest, pid: pid(&name) })
+                (1, Command::Open { sid: parse_sid(&name)?, ns: test_ns(), user, guest, pid: test_pid(&name) })
             }
             "resume" => {
                 let read = self.parse_epoch(args)?;
-                let whose = self.state.session(&read.sid).map(|session| session.user);
-                let user = args.lookup("user").map_or(whose.ok_or("whose?".into()), |name| user(&name))?;
-                let pid = pid(&args.lookup("pid").unwrap_or_else(|| render::session_name(&read.sid).to_owned()));
-                let ns = args.lookup("ns").map_or(Some(ns()), Namespace::new).ok_or("not a namespace")?;
+                let owner = self.state.session(&read.sid).map(|session| session.user);
+                let user = args.lookup("user").map_or(owner.ok_or("whose?".into()), |name| parse_user(&name))?;
+                let pid = test_pid(&args.lookup("pid").unwrap_or_else(|| render::session_name(&read.sid).to_owned()));
+                let ns = args.lookup("ns").map_or(Some(test_ns()), Namespace::new).ok_or("not a namespace")?;
                 (1, Command::Resume { read, ns, user, pid })
             }
             "keep" => {
@@ -172,8 +172,8 @@ impl StateScript {
                 let by = self.parse_epoch(args)?;
                 (held(&by), Command::AwaitEnd(by))
             }
-            "take" => (1, Command::TakeEnds(vec![sid(&args.next("a session")?)?])),
-            "handled" => (1, Command::ForgetEnds(vec![sid(&args.next("a session")?)?])),
+            "take" => (1, Command::TakeEnds(vec![parse_sid(&args.next("a session")?)?])),
+            "handled" => (1, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
             "disconnect" => (1, Command::Disconnect { user: args.user()? }),
             "ban" => {
                 let (user, reason) = (args.user()?, args.lookup("reason").unwrap_or_default());
@@ -181,13 +181,13 @@ impl StateScript {
                 (1, Command::Ban { user, for_ms, reason })
             }
             "unban" => (1, Command::Unban { user: args.user()? }),
-            "grant" => (1, Command::Grant { ns: ns(), user: args.user()?, room: args.room()? }),
-            "revoke" => (1, Command::Revoke { ns: ns(), user: args.user()?, room: args.room()? }),
+            "grant" => (1, Command::Grant { ns: test_ns(), user: args.user()?, room: args.room()? }),
+            "revoke" => (1, Command::Revoke { ns: test_ns(), user: args.user()?, room: args.room()? }),
             "post" => {
                 let (room, text) = (args.room()?, args.next("a text")?);
-                let user = args.lookup("user").map_or(Ok(User::SERVER), |name| user(&name))?;
+                let user = args.lookup("user").map_or(Ok(User::SERVER), |name| parse_user(&name))?;
                 let (fields, mid) = (args.lookup("fields").unwrap_or_default(), args.lookup("mid"));
-                (1, Command::Post { ns: ns(), room, user, text, fields, mid })
+                (1, Command::Post { ns: test_ns(), room, user, text, fields, mid })
             }
             "delete" => {
                 let room = args.room()?;
@@ -195,9 +195,9 @@ impl StateScript {
                 while let Ok(position) = args.number("a position") {
                     entries.push(Position(position));
                 }
-                (1, Command::DeleteEntries { ns: ns(), room, entries })
+                (1, Command::DeleteEntries { ns: test_ns(), room, entries })
             }
-            "delete_room" => (1, Command::DeleteRoom { ns: ns(), room: args.room()? }),
+            "delete_room" => (1, Command::DeleteRoom { ns: test_ns(), room: args.room()? }),
             "delete_user" => (1, Command::DeleteUser { user: args.user()? }),
             "limits" => (1, Command::SetLimits(parse_limits(args)?)),
             "level" => (1, Command::SetLevel(args.number("a level")? as u16)),
@@ -217,7 +217,7 @@ impl StateScript {
         }))
     }
 
-    fn propose(&mut self, name: &str, node: u64, command: Command) -> Result<String> {
+    fn propose(&mut self, name: &str, node: u64, command: Command) -> ScriptResult<String> {
         let (incarnation, sequence) = self.nodes.get_mut(&node).ok_or("that node was not started")?;
         *sequence += 1;
         let (incarnation, sequence) = (*incarnation, *sequence);
@@ -250,25 +250,25 @@ impl StateScript {
         lines.join("\n")
     }
 
-    fn run_query(&self, line: &str, args: &mut Arguments) -> Result<String> {
+    fn run_query(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
         Ok(match line {
             "rooms" => {
-                let session = self.state.session(&sid(&args.next("a session")?)?).ok_or("no such session")?;
+                let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
                 render::format_rooms(&self.state.rooms_of_session(&session))
             }
             "sids" => {
-                let sids = self.state.sids_in_room(&ns(), &args.room()?);
+                let sids = self.state.sids_in_room(&test_ns(), &args.room()?);
                 format!("[{}]", sids.iter().map(render::session_name).collect::<Vec<_>>().join(" "))
             }
             "members" => join_lines(
-                self.state.members(&ns(), &args.room()?, None, 100).iter().map(ToString::to_string).collect(),
+                self.state.members(&test_ns(), &args.room()?, None, 100).iter().map(ToString::to_string).collect(),
             ),
             "history" => {
-                let (found, _) = self.state.history(&ns(), &args.room()?, None, None, 100, EntryKind::Any);
+                let (found, _) = self.state.history(&test_ns(), &args.room()?, None, None, 100, EntryKind::Any);
                 join_lines(found.iter().map(render::format_entry).collect())
             }
             "replay" => {
-                let session = self.state.session(&sid(&args.next("a session")?)?).ok_or("no such session")?;
+                let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
                 let (offset, all) = (args.number("an offset")?, ReplayLimit { entries: 100, bytes: 1 << 20 });
                 match self.state.replay(&session, Position(offset), self.state.position(), all) {
                     Ok(replay) => {
@@ -305,7 +305,7 @@ impl StateScript {
                 )
             }
             "noted" => {
-                let note = self.state.session_note(&sid(&args.next("a session")?)?);
+                let note = self.state.session_note(&parse_sid(&args.next("a session")?)?);
                 note.map_or("nothing".to_owned(), |note| String::from_utf8_lossy(&note).into_owned())
             }
             "ends" => {
@@ -331,7 +331,7 @@ impl StateScript {
                 )
             }
             "lost" => join_lines(self.state.lost_sessions().iter().map(render::format_epoch).collect()),
-            "online" => self.state.is_online(&ns(), &args.user()?).to_string(),
+            "online" => self.state.is_online(&test_ns(), &args.user()?).to_string(),
             "hash" => format!("{:032x}", self.state.hash()),
             _ => self.run_chat_query(line, args)?,
         })
@@ -342,7 +342,7 @@ fn join_lines(names: Vec<String>) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join("\n") }
 }
 
-fn parse_limits(args: &mut Arguments) -> Result<Limits> {
+fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
     let mut limits = Limits::default();
     for argument in args.0.rest_key() {
         let value = argument.parse()?;
@@ -361,8 +361,8 @@ fn parse_limits(args: &mut Arguments) -> Result<Limits> {
 }
 
 impl Runner for StateScript {
-    fn run(&mut self, line: &Line) -> Result<String> {
-        let mut args = Arguments(line.consume_args());
+    fn run(&mut self, line: &Line) -> ScriptResult<String> {
+        let mut args = ScriptArguments(line.consume_args());
         match line.name.as_str() {
             "start" => {
                 let node = args.node()?;

@@ -15,7 +15,7 @@ use tokio_tungstenite::{
     tungstenite::{Message, Utf8Bytes, protocol::WebSocketConfig},
 };
 
-use crate::cli::Failure;
+use crate::cli::CliError;
 
 /// Timeout for an expected packet. The server counts as broken if the packet takes longer.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,12 +25,12 @@ const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// Address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Url {
+pub struct ServerUrl {
     pub host: String,
     pub port: u16,
 }
 
-impl Url {
+impl ServerUrl {
     pub fn is_local(&self) -> bool {
         self.host == "localhost" || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
@@ -40,18 +40,18 @@ impl Url {
 ///
 /// # Errors
 /// Returns a message for the user that explains what is wrong.
-pub fn parse_url(text: &str) -> Result<Url, String> {
+pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("ws://")).unwrap_or(text);
     let wrong = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not spoken here)");
     let (host, port) = rest.trim_end_matches('/').rsplit_once(':').ok_or_else(wrong)?;
     let port = port.parse().map_err(|_| wrong())?;
-    if host.is_empty() || host.contains('/') { Err(wrong()) } else { Ok(Url { host: host.to_owned(), port }) }
+    if host.is_empty() || host.contains('/') { Err(wrong()) } else { Ok(ServerUrl { host: host.to_owned(), port }) }
 }
 
 /// Server, namespace and user of a connection.
 #[derive(Clone)]
 pub struct ConnectTarget {
-    pub url: Url,
+    pub url: ServerUrl,
     pub ns: String,
     pub user: String,
     /// Token, for a server that requires one.
@@ -130,9 +130,9 @@ impl BenchClient {
     pub async fn connect(
         target: ConnectTarget,
         recovery: Option<RecoveryState>,
-    ) -> Result<(Self, ConnectTiming), Failure> {
+    ) -> Result<(Self, ConnectTiming), CliError> {
         let wrong = |what: &str, error: &dyn std::fmt::Display| {
-            Failure::failed(format!(
+            CliError::failed(format!(
                 "{}:{}: {what}: {error}; is the server running, and are there enough open files (`ulimit -n`)?",
                 target.url.host, target.url.port
             ))
@@ -155,7 +155,7 @@ impl BenchClient {
         Ok((client, timing))
     }
 
-    async fn connect_namespace(&mut self, recovery: Option<RecoveryState>) -> Result<bool, Failure> {
+    async fn connect_namespace(&mut self, recovery: Option<RecoveryState>) -> Result<bool, CliError> {
         let mut auth = json!({ "user": self.target.user });
         if let Some(token) = &self.target.token {
             auth["token"] = token.as_str().into();
@@ -181,7 +181,7 @@ impl BenchClient {
     ///
     /// # Errors
     /// Fails if the connection is gone.
-    pub async fn emit(&mut self, event: &str, payload: &str) -> Result<u64, Failure> {
+    pub async fn emit(&mut self, event: &str, payload: &str) -> Result<u64, CliError> {
         self.last_ack_id += 1;
         let id = self.last_ack_id;
         self.send(format!("42{}{id}[\"{event}\",{payload}]", self.prefix)).await?;
@@ -192,14 +192,14 @@ impl BenchClient {
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server does not respond or refuses.
-    pub async fn request(&mut self, event: &str, payload: &str) -> Result<(), Failure> {
+    pub async fn request(&mut self, event: &str, payload: &str) -> Result<(), CliError> {
         let wanted = self.emit(event, payload).await?;
         let response = async {
             loop {
                 if let BenchPacket::Ack { id, body } = self.next_packet().await?
                     && id == wanted
                 {
-                    return Ok::<_, Failure>(body);
+                    return Ok::<_, CliError>(body);
                 }
             }
         };
@@ -207,14 +207,14 @@ impl BenchClient {
         if body.contains("\"ok\":true") {
             return Ok(());
         }
-        Err(Failure::failed(format!("the server refused {event} {payload}: {body}")))
+        Err(CliError::failed(format!("the server refused {event} {payload}: {body}")))
     }
 
     /// Returns the next packet. Responds to pings itself. Safe to cancel.
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server ends the session.
-    pub async fn next_packet(&mut self) -> Result<BenchPacket, Failure> {
+    pub async fn next_packet(&mut self) -> Result<BenchPacket, CliError> {
         loop {
             let message = match self.stream.next().await {
                 Some(Ok(message)) => message,
@@ -230,7 +230,7 @@ impl BenchClient {
         }
     }
 
-    fn parse_packet(&mut self, text: Utf8Bytes) -> Result<Option<BenchPacket>, Failure> {
+    fn parse_packet(&mut self, text: Utf8Bytes) -> Result<Option<BenchPacket>, CliError> {
         let (kind, rest) = text.split_at_checked(2).unwrap_or((&text, ""));
         let body = rest.strip_prefix(self.prefix.as_str()).unwrap_or(rest);
         match kind {
@@ -251,18 +251,18 @@ impl BenchClient {
 
     /// Returns the data to resume the session, if the server supports that. `offset` is that of the last event that had
     /// one.
-    pub fn recovery(&self, offset: Option<String>) -> Option<RecoveryState> {
+    pub fn recovery_state(&self, offset: Option<String>) -> Option<RecoveryState> {
         Some(RecoveryState { pid: self.pid.clone()?, offset })
     }
 
-    async fn send(&mut self, text: String) -> Result<(), Failure> {
+    async fn send(&mut self, text: String) -> Result<(), CliError> {
         let sent = self.stream.send(Message::text(text)).await;
         sent.map_err(|error| self.connection_error(&error))
     }
 
-    fn connection_error(&self, why: &dyn std::fmt::Display) -> Failure {
-        let Url { host, port } = &self.target.url;
-        Failure::failed(format!("{host}:{port}: a connection ended: {why}; see the server's log"))
+    fn connection_error(&self, why: &dyn std::fmt::Display) -> CliError {
+        let ServerUrl { host, port } = &self.target.url;
+        CliError::failed(format!("{host}:{port}: a connection ended: {why}; see the server's log"))
     }
 }
 
@@ -291,8 +291,8 @@ pub fn event_offset(body: &str) -> Option<String> {
     args.pop()?.as_str().map(str::to_owned)
 }
 
-async fn with_timeout<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
-    let late = || Failure::failed(format!("a server sent nothing for {} s; see its log", RESPONSE_TIMEOUT.as_secs()));
+async fn with_timeout<T>(work: impl Future<Output = T>) -> Result<T, CliError> {
+    let late = || CliError::failed(format!("a server sent nothing for {} s; see its log", RESPONSE_TIMEOUT.as_secs()));
     timeout(RESPONSE_TIMEOUT, work).await.map_err(|_| late())
 }
 
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn url_scheme_and_trailing_slash_are_optional() {
-        let right = Url { host: "127.0.0.1".into(), port: 3001 };
+        let right = ServerUrl { host: "127.0.0.1".into(), port: 3001 };
         for text in ["http://127.0.0.1:3001", "127.0.0.1:3001", "ws://127.0.0.1:3001/"] {
             assert_eq!(parse_url(text).unwrap(), right);
         }

@@ -10,17 +10,17 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep_until;
 
-use super::figures::{Figures, LatencyHistogram};
-use super::{BenchClient, CommonArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
-use crate::cli::Failure;
+use super::figures::{BenchFigures, LatencyHistogram};
+use super::{BenchClient, CommonBenchArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
+use crate::cli::CliError;
 
 /// Time for a server's memory to settle, while it frees and refills its own buffers.
-const SETTLE_DELAY: Duration = Duration::from_secs(2);
+const MEMORY_SETTLE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub struct ConnectBench {
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: CommonBenchArgs,
     /// Connections, all of them kept open to the end
     #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
     sockets: usize,
@@ -30,11 +30,11 @@ pub struct ConnectBench {
 }
 
 impl ConnectBench {
-    pub async fn run(&self) -> Result<Figures, Failure> {
-        let servers = self.common.servers();
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
+        let servers = self.common.server_processes();
         // The first connection of a process is not measured, because it also sets up what all later ones share.
-        drop(BenchClient::connect(self.common.target(self.sockets), None).await?);
-        tokio::time::sleep(SETTLE_DELAY).await;
+        drop(BenchClient::connect(self.common.connect_target(self.sockets), None).await?);
+        tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
         let (resident, cpu) = (servers.resident_kib(), servers.cpu_seconds());
         let (total, tcp, upgrade, ready) =
             (LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new());
@@ -46,7 +46,7 @@ impl ConnectBench {
             }
             number
         });
-        let connects = due.map(|number| BenchClient::connect(self.common.target(number), None));
+        let connects = due.map(|number| BenchClient::connect(self.common.connect_target(number), None));
         let mut connected = pin!(connects.buffer_unordered(self.rate.map_or(1, |_| self.sockets)));
         while let Some((client, timing)) = connected.try_next().await? {
             held.push(client);
@@ -60,8 +60,8 @@ impl ConnectBench {
             }
         }
         let (took, cpu) = (begun.elapsed(), servers.cpu_seconds() - cpu);
-        tokio::time::sleep(SETTLE_DELAY).await;
-        let mut report = Figures::new("connect");
+        tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
+        let mut report = BenchFigures::new("connect");
         report.add("sockets", self.sockets as f64);
         report.add("connects_per_second", self.sockets as f64 / took.as_secs_f64());
         report.add_latency("", &total);

@@ -18,21 +18,21 @@ use tokio::{
 };
 
 use super::client::BenchPacket;
-use super::figures::{Figures, LatencyHistogram, LatencyRecorder};
-use super::{BenchClient, CommonArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
-use crate::cli::Failure;
+use super::figures::{BenchFigures, LatencyHistogram, LatencyRecorder};
+use super::{BenchClient, CommonBenchArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
+use crate::cli::CliError;
 
 /// Number of sockets that send. The others only receive.
 const SENDER_COUNT: usize = 10;
 /// Time after the end of the run in which the last messages can still arrive.
-const GRACE_PERIOD: Duration = Duration::from_secs(2);
+const DELIVERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Character before and after the time in a message's text.
-const STAMP_DELIMITER: char = '~';
+const TIMESTAMP_DELIMITER: char = '~';
 
 #[derive(Args)]
 pub struct FanoutBench {
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: CommonBenchArgs,
     /// Members of the room
     #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
@@ -59,12 +59,12 @@ struct FanoutRun {
 }
 
 impl FanoutBench {
-    pub async fn run(&self) -> Result<Figures, Failure> {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let room = format!("bench-{}", std::process::id());
         let begun = Instant::now();
         let clients = self.common.connect_and_join(self.sockets, |_| room.clone()).await?;
         let entered = begun.elapsed();
-        let servers = self.common.servers();
+        let servers = self.common.server_processes();
         let start = Instant::now();
         let run = Arc::new(FanoutRun {
             room,
@@ -87,11 +87,11 @@ impl FanoutBench {
         let (received, cpu) = (run.received.load(Ordering::Relaxed), servers.cpu_seconds() - cpu);
         let in_time = received as f64 / start.elapsed().as_secs_f64();
         while let Some(done) = tasks.join_next().await {
-            done.map_err(Failure::failed)??;
+            done.map_err(CliError::failed)??;
         }
         let sent = run.sent.load(Ordering::Relaxed);
         let arrived = run.received.load(Ordering::Relaxed);
-        let mut report = Figures::new("fanout");
+        let mut report = BenchFigures::new("fanout");
         report.add("sockets", self.sockets as f64);
         report.add("entered_after_s", entered.as_secs_f64());
         report.add("messages_per_second", sent as f64 / self.seconds as f64);
@@ -117,9 +117,9 @@ impl FanoutBench {
 }
 
 impl FanoutRun {
-    async fn run_socket(self: Arc<Self>, mut client: BenchClient, mut timer: Option<Interval>) -> Result<(), Failure> {
+    async fn run_socket(self: Arc<Self>, mut client: BenchClient, mut timer: Option<Interval>) -> Result<(), CliError> {
         let mut latency = self.latency.recorder();
-        let over = sleep_until((self.end + GRACE_PERIOD).into());
+        let over = sleep_until((self.end + DELIVERY_GRACE_PERIOD).into());
         tokio::pin!(over);
         loop {
             tokio::select! {
@@ -129,7 +129,7 @@ impl FanoutRun {
                         timer = None;
                         continue;
                     }
-                    client.emit("message", &self.message(due)).await?;
+                    client.emit("message", &self.message_json(due)).await?;
                     self.sent.fetch_add(1, Ordering::Relaxed);
                 }
                 () = &mut over => return Ok(()),
@@ -137,9 +137,9 @@ impl FanoutRun {
         }
     }
 
-    fn message(&self, due: At) -> String {
+    fn message_json(&self, due: At) -> String {
         let stamp =
-            format!("{STAMP_DELIMITER}{}{STAMP_DELIMITER}", due.into_std().duration_since(self.start).as_micros());
+            format!("{TIMESTAMP_DELIMITER}{}{TIMESTAMP_DELIMITER}", due.into_std().duration_since(self.start).as_micros());
         format!("{{\"room\":\"{}\",\"text\":\"{stamp:x<width$}\"}}", self.room, width = self.text_length)
     }
 
@@ -179,8 +179,8 @@ async fn next_tick(timer: &mut Option<Interval>) -> At {
 /// Returns the time at which a message was due, measured from the start of the run. `None` if the event is not a
 /// message of this bench.
 fn parse_due_time(body: &str) -> Option<Duration> {
-    let (_, rest) = body.split_once(STAMP_DELIMITER)?;
-    Some(Duration::from_micros(rest.split_once(STAMP_DELIMITER)?.0.parse().ok()?))
+    let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
+    Some(Duration::from_micros(rest.split_once(TIMESTAMP_DELIMITER)?.0.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -202,7 +202,7 @@ mod tests {
             acked: zero(),
             received: zero(),
         };
-        let message = run.message((start + Duration::from_micros(1_234_567)).into());
+        let message = run.message_json((start + Duration::from_micros(1_234_567)).into());
         assert_eq!(parse_due_time(&message), Some(Duration::from_micros(1_234_567)));
         let text = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
         assert_eq!(text, 40);

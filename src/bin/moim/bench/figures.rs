@@ -6,20 +6,20 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
-use crate::cli::Failure;
+use crate::cli::CliError;
 
 /// Largest latency in the histogram, in microseconds. A longer one is counted as this.
 const LATENCY_MAX_US: u64 = 120_000_000;
 /// Number of latencies that a task collects before it locks the shared histogram.
-const RECORDER_BATCH: usize = 512;
+const LATENCY_BATCH_SIZE: usize = 512;
 
 /// Figures, in the order in which they are shown. Each name contains its unit, if there is one.
-pub struct Figures {
+pub struct BenchFigures {
     bench: &'static str,
     figures: Vec<(String, f64)>,
 }
 
-impl Figures {
+impl BenchFigures {
     pub fn new(bench: &'static str) -> Self {
         Self { bench, figures: Vec::new() }
     }
@@ -62,11 +62,11 @@ impl Figures {
     ///
     /// # Errors
     /// `Usage` for a limit on a figure that this bench does not have. `Failed` with the name of each broken limit.
-    pub fn check_limits(&self, max: &[FigureLimit], min: &[FigureLimit]) -> Result<(), Failure> {
+    pub fn check_limits(&self, max: &[FigureLimit], min: &[FigureLimit]) -> Result<(), CliError> {
         let mut broken = Vec::new();
         for (limits, word) in [(max, "above"), (min, "below")] {
             for limit in limits {
-                let value = self.figure(&limit.figure)?;
+                let value = self.value_of(&limit.figure)?;
                 if (word == "above" && value > limit.value) || (word == "below" && value < limit.value) {
                     broken.push(format!(
                         "{} is {}, {word} {}",
@@ -77,14 +77,14 @@ impl Figures {
                 }
             }
         }
-        if broken.is_empty() { Ok(()) } else { Err(Failure::failed(broken.join("; "))) }
+        if broken.is_empty() { Ok(()) } else { Err(CliError::failed(broken.join("; "))) }
     }
 
-    fn figure(&self, name: &str) -> Result<f64, Failure> {
+    fn value_of(&self, name: &str) -> Result<f64, CliError> {
         let found = self.figures.iter().find(|(known, _)| known == name).map(|(_, value)| *value);
         found.ok_or_else(|| {
             let names: Vec<&str> = self.figures.iter().map(|(name, _)| name.as_str()).collect();
-            Failure::Usage(format!("there is no figure {name} here; there are {}", names.join(", ")))
+            CliError::Usage(format!("there is no figure {name} here; there are {}", names.join(", ")))
         })
     }
 }
@@ -133,12 +133,12 @@ impl LatencyHistogram {
     }
 
     pub fn record(&self, latency: Duration) {
-        self.0.lock().saturating_record(micros(latency));
+        self.0.lock().saturating_record(to_micros(latency));
     }
 
     /// Makes a recorder for one task.
     pub fn recorder(&self) -> LatencyRecorder {
-        LatencyRecorder { shared: self.clone(), batch: Vec::with_capacity(RECORDER_BATCH) }
+        LatencyRecorder { shared: self.clone(), batch: Vec::with_capacity(LATENCY_BATCH_SIZE) }
     }
 }
 
@@ -151,8 +151,8 @@ pub struct LatencyRecorder {
 
 impl LatencyRecorder {
     pub fn record(&mut self, latency: Duration) {
-        self.batch.push(micros(latency));
-        if self.batch.len() == RECORDER_BATCH {
+        self.batch.push(to_micros(latency));
+        if self.batch.len() == LATENCY_BATCH_SIZE {
             self.flush();
         }
     }
@@ -169,7 +169,7 @@ impl Drop for LatencyRecorder {
     }
 }
 
-fn micros(latency: Duration) -> u64 {
+fn to_micros(latency: Duration) -> u64 {
     u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -177,12 +177,12 @@ fn micros(latency: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn sample_figures() -> Figures {
+    fn sample_figures() -> BenchFigures {
         let latency = LatencyHistogram::new();
         let mut recorder = latency.recorder();
         (1..=1000).for_each(|ms| recorder.record(Duration::from_millis(ms)));
         drop(recorder);
-        let mut report = Figures::new("test");
+        let mut report = BenchFigures::new("test");
         report.add("rate", 120_034.4);
         report.add_latency("", &latency);
         report
@@ -203,11 +203,11 @@ mod tests {
         let limit = |text: &str| vec![text.parse::<FigureLimit>().unwrap()];
         assert!(sample_figures().check_limits(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
         assert!(
-            matches!(sample_figures().check_limits(&limit("p99_ms=10"), &[]), Err(Failure::Failed(why)) if why.contains("p99_ms"))
+            matches!(sample_figures().check_limits(&limit("p99_ms=10"), &[]), Err(CliError::Failed(why)) if why.contains("p99_ms"))
         );
-        assert!(matches!(sample_figures().check_limits(&[], &limit("rate=1e9")), Err(Failure::Failed(_))));
+        assert!(matches!(sample_figures().check_limits(&[], &limit("rate=1e9")), Err(CliError::Failed(_))));
         assert!(
-            matches!(sample_figures().check_limits(&limit("p98_ms=10"), &[]), Err(Failure::Usage(why)) if why.contains("p99_ms"))
+            matches!(sample_figures().check_limits(&limit("p98_ms=10"), &[]), Err(CliError::Usage(why)) if why.contains("p99_ms"))
         );
         assert!("p99_ms".parse::<FigureLimit>().is_err() && "p99_ms=fast".parse::<FigureLimit>().is_err());
     }

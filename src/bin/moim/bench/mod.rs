@@ -20,13 +20,13 @@ use std::{num::ParseIntError, str::FromStr, time::Duration};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::cli::{Failure, print, print_progress};
+use crate::cli::{CliError, print_stdout, print_progress};
 use client::{BenchClient, ConnectTarget};
-use figures::{FigureLimit, Figures};
+use figures::{FigureLimit, BenchFigures};
 use server_usage::ServerProcesses;
 
 /// Largest number of connections that are opened at the same time during setup.
-const CONNECTING_MAX: usize = 64;
+const CONCURRENT_CONNECTS_MAX: usize = 64;
 /// Interval between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,17 +51,17 @@ enum BenchKind {
     /// Join and leave, one request at a time on each socket
     Rooms(rooms::RoomsBench),
     /// Cut all connections at once and come back at once
-    Storm(reconnect_storm::StormBench),
+    Storm(reconnect_storm::ReconnectStormBench),
     /// Clients that come back again and again while node after node is restarted
     RollingRestart(rolling_restart::RollingRestartBench),
 }
 
 /// Options that every kind of bench has.
 #[derive(Args)]
-struct CommonArgs {
+struct CommonBenchArgs {
     /// Servers to connect to; sockets are assigned to them round-robin
     #[arg(long, value_name = "URL,…", value_delimiter = ',', default_value = "http://127.0.0.1:3000", value_parser = client::parse_url)]
-    url: Vec<client::Url>,
+    url: Vec<client::ServerUrl>,
     /// The namespace
     #[arg(long, default_value = "/")]
     ns: String,
@@ -89,42 +89,42 @@ struct CommonArgs {
 }
 
 impl BenchCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         match self.kind {
-            BenchKind::Connect(kind) => print_and_check(kind.run().await?, &kind.common),
-            BenchKind::Fanout(kind) => print_and_check(kind.run().await?, &kind.common),
-            BenchKind::Rooms(kind) => print_and_check(kind.run().await?, &kind.common),
-            BenchKind::Storm(kind) => print_and_check(kind.run().await?, &kind.common),
-            BenchKind::RollingRestart(kind) => print_and_check(kind.run().await?, &kind.common),
+            BenchKind::Connect(kind) => print_and_check_limits(kind.run().await?, &kind.common),
+            BenchKind::Fanout(kind) => print_and_check_limits(kind.run().await?, &kind.common),
+            BenchKind::Rooms(kind) => print_and_check_limits(kind.run().await?, &kind.common),
+            BenchKind::Storm(kind) => print_and_check_limits(kind.run().await?, &kind.common),
+            BenchKind::RollingRestart(kind) => print_and_check_limits(kind.run().await?, &kind.common),
         }
     }
 }
 
-fn print_and_check(report: Figures, common: &CommonArgs) -> Result<(), Failure> {
-    print(&if common.json { report.to_json() } else { report.to_table() });
+fn print_and_check_limits(report: BenchFigures, common: &CommonBenchArgs) -> Result<(), CliError> {
+    print_stdout(&if common.json { report.to_json() } else { report.to_table() });
     report.check_limits(&common.max, &common.min)
 }
 
-impl CommonArgs {
-    fn servers(&self) -> ServerProcesses {
+impl CommonBenchArgs {
+    fn server_processes(&self) -> ServerProcesses {
         ServerProcesses::find(self.url.iter().filter(|url| url.is_local()).map(|url| url.port), &self.pid)
     }
 
     /// Returns the target of the socket with this number. Each socket has a user of its own.
-    fn target(&self, number: usize) -> ConnectTarget {
+    fn connect_target(&self, number: usize) -> ConnectTarget {
         let user = format!("bench-{}-{number}", std::process::id());
         let token = self.token_key.as_ref();
-        let token = token.map(|key| key.token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
+        let token = token.map(|key| key.sign_token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
         ConnectTarget { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
     }
 
     /// Opens `count` sockets and waits until each is `ready`.
-    async fn connect(&self, count: usize) -> Result<Vec<BenchClient>, Failure> {
+    async fn connect(&self, count: usize) -> Result<Vec<BenchClient>, CliError> {
         let each = stream::iter(0..count).map(|number| async move {
-            let (client, _) = BenchClient::connect(self.target(number), None).await?;
-            Ok::<_, Failure>(client)
+            let (client, _) = BenchClient::connect(self.connect_target(number), None).await?;
+            Ok::<_, CliError>(client)
         });
-        each.buffered(CONNECTING_MAX).try_collect().await
+        each.buffered(CONCURRENT_CONNECTS_MAX).try_collect().await
     }
 
     /// Opens `count` sockets and makes each a member of the room that `room` returns for its number. They join
@@ -133,15 +133,15 @@ impl CommonArgs {
         &self,
         count: usize,
         room: impl Fn(usize) -> String,
-    ) -> Result<Vec<BenchClient>, Failure> {
+    ) -> Result<Vec<BenchClient>, CliError> {
         let clients = stream::iter(self.connect(count).await?.into_iter().enumerate());
         let joined = clients.map(|(number, mut client)| {
             let room = serde_json::json!(room(number)).to_string();
             async move {
                 client.request("join", &room).await?;
-                Ok::<_, Failure>(client)
+                Ok::<_, CliError>(client)
             }
         });
-        joined.buffered(CONNECTING_MAX).try_collect().await
+        joined.buffered(CONCURRENT_CONNECTS_MAX).try_collect().await
     }
 }

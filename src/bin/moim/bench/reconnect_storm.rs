@@ -7,17 +7,17 @@ use futures_util::{FutureExt, future::join_all};
 use tokio::task::unconstrained;
 
 use super::client::{BenchPacket, RecoveryState, event_offset};
-use super::figures::{Figures, LatencyHistogram};
-use super::{BenchClient, CommonArgs, ConnectTarget, parse_positive, print_progress};
-use crate::cli::Failure;
+use super::figures::{BenchFigures, LatencyHistogram};
+use super::{BenchClient, CommonBenchArgs, ConnectTarget, parse_positive, print_progress};
+use crate::cli::CliError;
 
 /// Number of members of a room. Each join is announced to all of them.
 const ROOM_SIZE: usize = 20;
 
 #[derive(Args)]
-pub struct StormBench {
+pub struct ReconnectStormBench {
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: CommonBenchArgs,
     #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
     sockets: usize,
     /// Number of rounds; the figures are of all rounds together
@@ -31,20 +31,20 @@ struct DisconnectedClient {
     recovery: Option<RecoveryState>,
 }
 
-impl StormBench {
-    pub async fn run(&self) -> Result<Figures, Failure> {
+impl ReconnectStormBench {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let room = |number| format!("bench-{}-{}", std::process::id(), number / ROOM_SIZE);
         let mut clients = self.common.connect_and_join(self.sockets, room).await?;
-        let servers = self.common.servers();
+        let servers = self.common.server_processes();
         let cpu = servers.cpu_seconds();
         let (latency, last, mut recovered) = (LatencyHistogram::new(), LatencyHistogram::new(), 0);
         let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
         for round in 1..=self.rounds {
             let away = cut_connections(std::mem::take(&mut clients), &mut offsets).await;
             let begun = Instant::now();
-            let back = away.into_iter().map(|away| tokio::spawn(reconnect(away, begun, latency.clone())));
+            let back = away.into_iter().map(|away| tokio::spawn(reconnect_client(away, begun, latency.clone())));
             for client in join_all(back).await {
-                let (client, again) = client.map_err(Failure::failed)??;
+                let (client, again) = client.map_err(CliError::failed)??;
                 recovered += usize::from(again);
                 clients.push(client);
             }
@@ -52,7 +52,7 @@ impl StormBench {
             print_progress(&format!("round {round}: all back after {} ms", begun.elapsed().as_millis()));
         }
         let connects = (self.sockets * self.rounds) as f64;
-        let mut report = Figures::new("storm");
+        let mut report = BenchFigures::new("storm");
         report.add("sockets", self.sockets as f64);
         report.add_latency("", &latency);
         report.add_latency("all_", &last);
@@ -75,18 +75,18 @@ async fn cut_connections(clients: Vec<BenchClient>, offsets: &mut [Option<String
                 *seen = event_offset(&body).or(seen.take());
             }
         }
-        away.push(DisconnectedClient { target: client.target.clone(), recovery: client.recovery(seen.clone()) });
+        away.push(DisconnectedClient { target: client.target.clone(), recovery: client.recovery_state(seen.clone()) });
         // The client sends no disconnect packet, so the server sees a cut connection.
         drop(client);
     }
     away
 }
 
-async fn reconnect(
+async fn reconnect_client(
     away: DisconnectedClient,
     begun: Instant,
     latency: LatencyHistogram,
-) -> Result<(BenchClient, bool), Failure> {
+) -> Result<(BenchClient, bool), CliError> {
     let (client, timing) = BenchClient::connect(away.target, away.recovery).await?;
     latency.record(begun.elapsed());
     Ok((client, timing.recovered))

@@ -18,21 +18,21 @@ use std::{
 use clap::Args;
 use tokio::{task::JoinSet, time::sleep};
 
-use self::reconnecting_client::{ReconnectingClient, RestartRun};
+use self::reconnecting_client::{ReconnectingClient, RestartBenchState};
 use super::{
-    CommonArgs, ConnectTarget,
-    figures::{Figures, LatencyHistogram},
+    CommonBenchArgs, ConnectTarget,
+    figures::{BenchFigures, LatencyHistogram},
     parse_positive, print_progress,
 };
-use crate::cli::{AdminArgs, Failure, RestartMethods, restart_all};
+use crate::cli::{AdminArgs, CliError, RestartMethods, restart_all_nodes};
 
 /// Time with traffic before the restart and after it. The last messages then get the same time to arrive.
-const TRAFFIC_MARGIN: Duration = Duration::from_secs(2);
+const EXTRA_TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub struct RollingRestartBench {
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: CommonBenchArgs,
     #[command(flatten)]
     admin: AdminArgs,
     /// Shell command that restarts one node; {name} stands for its name [default: you restart them yourself meanwhile]
@@ -52,7 +52,7 @@ pub struct RollingRestartBench {
 }
 
 impl RollingRestartBench {
-    pub async fn run(&self) -> Result<Figures, Failure> {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let command = self.restart.clone().map(|command| RestartMethods { in_place: false, command: Some(command) });
         let in_place = self.in_place.then_some(RestartMethods { in_place: true, command: None });
         let (first, second) = if command.is_some() { (command, in_place) } else { (in_place, None) };
@@ -64,8 +64,8 @@ impl RollingRestartBench {
     }
 
     /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
-    async fn run_round(&self, methods: Option<RestartMethods>) -> Result<Figures, Failure> {
-        let (run, gaps) = (Arc::new(RestartRun::default()), LatencyHistogram::new());
+    async fn run_round(&self, methods: Option<RestartMethods>) -> Result<BenchFigures, CliError> {
+        let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
         let mut members = JoinSet::new();
         // All clients join before the first message is sent, because each message must reach all members.
         let mut ready = Vec::new();
@@ -77,24 +77,24 @@ impl RollingRestartBench {
         for (member, client) in ready {
             members.spawn(member.run(client));
         }
-        sleep(TRAFFIC_MARGIN).await;
+        sleep(EXTRA_TRAFFIC_DURATION).await;
         let restarted = match methods {
-            Some(methods) => restart_all(self.admin.clone(), methods, print_progress).await,
+            Some(methods) => restart_all_nodes(self.admin.clone(), methods, print_progress).await,
             None => self.wait_for_manual_restart(&gaps).await,
         };
-        sleep(TRAFFIC_MARGIN).await;
+        sleep(EXTRA_TRAFFIC_DURATION).await;
         run.stop_sending.cancel();
-        sleep(TRAFFIC_MARGIN).await;
+        sleep(EXTRA_TRAFFIC_DURATION).await;
         run.finished.cancel();
         let members: Vec<ReconnectingClient> = members.join_all().await;
         restarted?;
-        Ok(self.report(&run, &gaps, &members))
+        Ok(self.collect_figures(&run, &gaps, &members))
     }
 
-    fn new_client(&self, run: Arc<RestartRun>, number: usize, gaps: LatencyHistogram) -> ReconnectingClient {
+    fn new_client(&self, run: Arc<RestartBenchState>, number: usize, gaps: LatencyHistogram) -> ReconnectingClient {
         let targets = (0..self.common.url.len()).map(|shift| {
             let url = self.common.url[(number + shift) % self.common.url.len()].clone();
-            ConnectTarget { url, ..self.common.target(number) }
+            ConnectTarget { url, ..self.common.connect_target(number) }
         });
         let send_interval = Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64);
         let (targets, received) = (targets.collect(), Vec::new());
@@ -111,7 +111,7 @@ impl RollingRestartBench {
     }
 
     /// Prints progress while somebody else restarts the nodes.
-    async fn wait_for_manual_restart(&self, gaps: &LatencyHistogram) -> Result<(), Failure> {
+    async fn wait_for_manual_restart(&self, gaps: &LatencyHistogram) -> Result<(), CliError> {
         for second in 1..=self.seconds {
             sleep(Duration::from_secs(1)).await;
             if second % 5 == 0 {
@@ -121,7 +121,7 @@ impl RollingRestartBench {
         Ok(())
     }
 
-    fn report(&self, run: &RestartRun, gaps: &LatencyHistogram, members: &[ReconnectingClient]) -> Figures {
+    fn collect_figures(&self, run: &RestartBenchState, gaps: &LatencyHistogram, members: &[ReconnectingClient]) -> BenchFigures {
         let acked = run.acked.lock();
         let (mut due, mut lost, mut doubled) = (0_u64, 0_u64, 0_u64);
         for member in members {
@@ -134,7 +134,7 @@ impl RollingRestartBench {
             doubled += times.values().map(|times| times - 1).sum::<u64>();
         }
         let (back, fresh) = (gaps.count() as f64, run.new_sessions.load(Ordering::Relaxed) as f64);
-        let mut report = Figures::new("rolling-restart");
+        let mut report = BenchFigures::new("rolling-restart");
         let away = members.iter().filter(|member| member.disconnected_at.is_some()).count() as f64;
         report.add("sockets", self.sockets as f64);
         report.add("disconnects", back + away);
@@ -159,23 +159,23 @@ mod tests {
     use super::{reconnecting_client::ROOM_SIZE, *};
 
     #[derive(clap::Parser)]
-    struct Cli {
+    struct TestCli {
         #[command(flatten)]
         bench: RollingRestartBench,
     }
 
     #[test]
     fn lost_and_duplicate_messages_are_counted() {
-        let bench = <Cli as clap::Parser>::parse_from(["bench"]).bench;
-        let (run, gaps) = (Arc::new(RestartRun::default()), LatencyHistogram::new());
+        let bench = <TestCli as clap::Parser>::parse_from(["bench"]).bench;
+        let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
         run.acked.lock().extend([(1, 0), (2, 0), (3, 1)]);
         run.new_sessions.store(1, Ordering::Relaxed);
-        (0..4).for_each(|_| gaps.record(TRAFFIC_MARGIN));
+        (0..4).for_each(|_| gaps.record(EXTRA_TRAFFIC_DURATION));
         let members = [(0, vec![1, 2, 2]), (1, vec![1]), (ROOM_SIZE, vec![3, 4])].map(|(number, received)| {
             let member = bench.new_client(run.clone(), number, gaps.clone());
             ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
         });
-        let report: serde_json::Value = serde_json::from_str(&bench.report(&run, &gaps, &members).to_json()).unwrap();
+        let report: serde_json::Value = serde_json::from_str(&bench.collect_figures(&run, &gaps, &members).to_json()).unwrap();
         let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];
         // Message 2 did not reach the second member of the first room. Message 4 was never acknowledged, so it is due
         // to nobody.

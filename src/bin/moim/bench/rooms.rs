@@ -8,9 +8,9 @@ use std::{
 use clap::Args;
 use futures_util::future::{join, try_join_all};
 
-use super::figures::{Figures, LatencyHistogram};
-use super::{BenchClient, CommonArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
-use crate::cli::Failure;
+use super::figures::{BenchFigures, LatencyHistogram};
+use super::{BenchClient, CommonBenchArgs, PROGRESS_INTERVAL, parse_positive, print_progress};
+use crate::cli::CliError;
 
 /// Number of rooms that each socket joins and leaves, one after another.
 const ROOMS_PER_SOCKET: usize = 16;
@@ -18,7 +18,7 @@ const ROOMS_PER_SOCKET: usize = 16;
 #[derive(Args)]
 pub struct RoomsBench {
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: CommonBenchArgs,
     #[arg(long, default_value_t = 32, value_parser = parse_positive::<usize>)]
     sockets: usize,
     #[arg(long, default_value_t = 10, value_parser = parse_positive::<u64>)]
@@ -26,9 +26,9 @@ pub struct RoomsBench {
 }
 
 impl RoomsBench {
-    pub async fn run(&self) -> Result<Figures, Failure> {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let clients = self.common.connect(self.sockets).await?;
-        let servers = self.common.servers();
+        let servers = self.common.server_processes();
         let (latency, done) = (LatencyHistogram::new(), AtomicU64::new(0));
         let (begun, cpu) = (Instant::now(), servers.cpu_seconds());
         let end = begun + Duration::from_secs(self.seconds);
@@ -37,7 +37,7 @@ impl RoomsBench {
         worked?;
         let (took, cpu) = (begun.elapsed().as_secs_f64(), servers.cpu_seconds() - cpu);
         let requests = done.into_inner() as f64;
-        let mut report = Figures::new("rooms");
+        let mut report = BenchFigures::new("rooms");
         report.add("sockets", self.sockets as f64);
         report.add("requests_per_second", requests / took);
         report.add_latency("", &latency);
@@ -54,7 +54,7 @@ async fn join_and_leave(
     end: Instant,
     latency: &LatencyHistogram,
     done: &AtomicU64,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let mut latency = latency.recorder();
     for room in (0..ROOMS_PER_SOCKET).cycle() {
         // Each user has rooms of its own, so that the bench measures the requests and not the events that other members

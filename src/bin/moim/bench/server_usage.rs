@@ -6,7 +6,7 @@ use std::{
 };
 
 /// Unit of the times in `/proc/PID/stat`. Linux fixes it at 100 a second for user space.
-const TICKS_PER_SECOND: f64 = 100.0;
+const CPU_TICKS_PER_SECOND: f64 = 100.0;
 /// State of a listening socket in `/proc/net/tcp`.
 const TCP_STATE_LISTEN: &str = "0A";
 
@@ -36,7 +36,7 @@ impl ServerProcesses {
     pub fn cpu_seconds(&self) -> f64 {
         self.0.iter().filter_map(|pid| cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).sum::<u64>()
             as f64
-            / TICKS_PER_SECOND
+            / CPU_TICKS_PER_SECOND
     }
 
     /// Resident memory of all processes together, in KiB.

@@ -23,7 +23,7 @@ impl TokenSigner {
         key.map(|key| Self(Arc::new(key))).ok_or_else(|| "it takes a secret, or a private key as PEM".to_owned())
     }
 
-    pub fn token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {
+    pub fn sign_token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {
         let now = auth::now().as_secs();
         let mut claims = json!({ "sub": user, "iat": now, "exp": now + TOKEN_TTL.as_secs() });
         for (name, value) in [("aud", audience), ("iss", issuer)] {

@@ -15,21 +15,21 @@ use serde_json::Value;
 pub use self::{
     args::AdminArgs,
     cluster_status::{
-        ClusterStatus, NO_LEADER_TEXT, NodeStatus, Outcome, describe_upgrade, is_unique_address, no_quorum_reason,
-        readiness,
+        ClusterStatus, NO_LEADER_TEXT, NodeStatus, UpgradeOutcome, describe_upgrade, is_unique_address, no_quorum_reason,
+        node_readiness,
     },
 };
-use super::Failure;
-use crate::fetch::{
-    DownloadTimeouts, RequestOptions, download,
+use super::CliError;
+use crate::http_request::{
+    DownloadTimeouts, RequestOptions, download_body,
     events::{self, ServerSentEvent},
-    request, send,
+    start_request, fetch_with_options,
 };
 
 /// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Error code of a node that permanently refuses an upgrade in place.
 const NEEDS_RESTART_CODE: &str = "needs_restart";
@@ -72,30 +72,30 @@ impl AdminClient {
         self.addresses.len() == 1
     }
 
-    pub async fn cluster_status(&self) -> Result<ClusterStatus, Failure> {
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
         self.get_json("/v1/cluster").await
     }
 
     /// Reads JSON from the first node that responds.
-    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
         let (status, body, address) = self.request(Method::GET, path).await?;
         if !status.is_success() {
-            return Err(Failure::failed(format!(
+            return Err(CliError::failed(format!(
                 "{address} responds to GET {path} with {}",
                 describe_error(status, &body)
             )));
         }
         serde_json::from_slice(&body).map_err(|error| {
-            Failure::failed(format!(
+            CliError::failed(format!(
                 "{address} responds to GET {path} with something that moim's admin port would not send: {error}"
             ))
         })
     }
 
     /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
-    pub async fn post(&self, path: &str) -> Result<(), Failure> {
+    pub async fn post(&self, path: &str) -> Result<(), CliError> {
         let (status, body, address) = self.request(Method::POST, path).await?;
-        check_status(status, &body, || format!("{address} responds to POST {path}"))
+        check_http_status(status, &body, || format!("{address} responds to POST {path}"))
     }
 
     /// Sends a change with the longer timeout and an optional body, and returns the response. Status 404 means that
@@ -105,24 +105,24 @@ impl AdminClient {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, CliError> {
         let sent = body.map(|body| body.to_string()).unwrap_or_default();
         let (status, body, address) =
-            self.send_with_failover(method.clone(), path, sent.into(), CHANGE_TIMEOUT).await?;
+            self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
         if status == StatusCode::NOT_FOUND {
-            return Err(Failure::Usage(
+            return Err(CliError::Usage(
                 error_field(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),
             ));
         }
-        check_status(status, &body, || format!("{address} responds to {method} {path}"))?;
+        check_http_status(status, &body, || format!("{address} responds to {method} {path}"))?;
         serde_json::from_slice(&body).map_err(|error| {
-            Failure::failed(format!("{address} responds to {method} {path} with an unexpected body: {error}"))
+            CliError::failed(format!("{address} responds to {method} {path} with an unexpected body: {error}"))
         })
     }
 
     /// Returns the first response. The next node is tried only if the previous one did not respond, never after a
     /// refusal.
-    async fn request(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), Failure> {
+    async fn request(&self, method: Method, path: &str) -> Result<(StatusCode, bytes::Bytes, &str), CliError> {
         self.send_with_failover(method, path, Bytes::new(), REQUEST_TIMEOUT).await
     }
 
@@ -132,11 +132,11 @@ impl AdminClient {
         path: &str,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<(StatusCode, Bytes, &str), Failure> {
+    ) -> Result<(StatusCode, Bytes, &str), CliError> {
         let mut tried = Vec::new();
         let extra = RequestOptions { body, authorization: self.authorization.clone() };
         for address in &self.addresses {
-            match send(method.clone(), address, path, extra.clone(), timeout).await {
+            match fetch_with_options(method.clone(), address, path, extra.clone(), timeout).await {
                 Ok((status, body)) => return Ok((status, body, address)),
                 Err(why) => tried.push(why),
             }
@@ -151,15 +151,15 @@ impl AdminClient {
         first: usize,
         path: &str,
         mut on_event: impl FnMut(&ServerSentEvent),
-    ) -> Result<usize, Failure> {
+    ) -> Result<usize, CliError> {
         let mut tried = Vec::new();
         for number in (first..).take(self.addresses.len()) {
             let address = &self.addresses[number % self.addresses.len()];
             let extra = RequestOptions { authorization: self.authorization.clone(), ..RequestOptions::default() };
             let read = async {
-                let response = request(Method::GET, address, path, extra).await?;
+                let response = start_request(Method::GET, address, path, extra).await?;
                 match response.status() {
-                    StatusCode::OK => events::read(response, &mut on_event).await.map(|()| None),
+                    StatusCode::OK => events::read_event_stream(response, &mut on_event).await.map(|()| None),
                     status => {
                         let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
                         Ok(Some((status, describe_error(status, &body))))
@@ -169,7 +169,7 @@ impl AdminClient {
             match read.await {
                 Ok(None) => return Ok(number),
                 Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => tried.push(format!("{address}: {why}")),
-                Ok(Some((_, refused))) => return Err(Failure::Usage(format!("{address} responds with {refused}"))),
+                Ok(Some((_, refused))) => return Err(CliError::Usage(format!("{address} responds with {refused}"))),
                 Err(why) => tried.push(format!("{address}: {why}")),
             }
         }
@@ -189,24 +189,24 @@ impl AdminClient {
         path: &str,
         timeouts: DownloadTimeouts,
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
-    ) -> Result<&str, Failure> {
+    ) -> Result<&str, CliError> {
         let (mut begun, mut tried) = (false, Vec::new());
         for address in &self.addresses {
             let write_chunk = |bytes: &[u8]| {
                 begun = true;
                 on_chunk(bytes)
             };
-            match download(address, path, self.authorization.clone(), timeouts, write_chunk).await {
+            match download_body(address, path, self.authorization.clone(), timeouts, write_chunk).await {
                 Ok((StatusCode::OK, _)) => return Ok(address),
                 // Another node may have a quorum, or more capacity.
                 Ok((status, body)) => {
                     tried.push(format!("{address} responds to GET {path} with {}", describe_error(status, &body)))
                 }
-                Err(why) if begun => return Err(Failure::Failed(why)),
+                Err(why) if begun => return Err(CliError::Failed(why)),
                 Err(why) => tried.push(why),
             }
         }
-        Err(Failure::Failed(tried.join("; ")))
+        Err(CliError::Failed(tried.join("; ")))
     }
 
     /// Returns a client for the same cluster that prefers the addresses reported by its nodes to those that were given.
@@ -232,24 +232,24 @@ impl AdminClient {
     }
 }
 
-fn no_response_error(tried: &[String]) -> Failure {
-    Failure::failed(format!(
+fn no_response_error(tried: &[String]) -> CliError {
+    CliError::failed(format!(
         "no node responds ({}). Give a node's address with --admin HOST:PORT; a cluster of \"moim dev\" has 127.0.0.1:3101",
         tried.join("; ")
     ))
 }
 
 /// Turns the status of a response into a result. Status 409 means that the cluster refuses.
-fn check_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), Failure> {
+fn check_http_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), CliError> {
     let why = || error_field(body, "message").unwrap_or("the cluster gives no reason".into());
     match status {
         status if status.is_success() => Ok(()),
         StatusCode::CONFLICT if error_field(body, "code").is_some_and(|code| code == NEEDS_RESTART_CODE) => {
-            Err(Failure::NeedsRestart(why()))
+            Err(CliError::NeedsRestart(why()))
         }
-        StatusCode::CONFLICT => Err(Failure::Unsafe(why())),
-        StatusCode::BAD_REQUEST => Err(Failure::Usage(why())),
-        status => Err(Failure::failed(format!("{} with {}", context(), describe_error(status, body)))),
+        StatusCode::CONFLICT => Err(CliError::Unsafe(why())),
+        StatusCode::BAD_REQUEST => Err(CliError::Usage(why())),
+        status => Err(CliError::failed(format!("{} with {}", context(), describe_error(status, body)))),
     }
 }
 
@@ -272,10 +272,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_request_is_wrong_usage_and_a_wrong_port_is_named() {
+    fn bad_request_is_a_usage_error_and_a_wrong_port_is_named() {
         let body = br#"{ "error": { "code": "bad_request", "message": "for must be longer than 0s" } }"#;
-        let refused = check_status(StatusCode::BAD_REQUEST, body, String::new);
-        assert!(matches!(refused, Err(Failure::Usage(why)) if why == "for must be longer than 0s"));
+        let refused = check_http_status(StatusCode::BAD_REQUEST, body, String::new);
+        assert!(matches!(refused, Err(CliError::Usage(why)) if why == "for must be longer than 0s"));
         assert!(describe_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
     }
 

@@ -12,11 +12,11 @@ use clap::Args;
 use moim_raft::backup::{self, BackupCounts, BackupHeader};
 
 use super::{
-    Failure,
+    CliError,
     admin::{AdminArgs, AdminClient},
-    pluralize, print,
+    pluralize, print_stdout,
 };
-use crate::fetch::DownloadTimeouts;
+use crate::http_request::DownloadTimeouts;
 
 /// Timeouts of the download. The first one is long, because a node writes a snapshot before it responds.
 const DOWNLOAD_TIMEOUTS: DownloadTimeouts =
@@ -42,42 +42,42 @@ pub struct BackupCommand {
 }
 
 impl BackupCommand {
-    pub async fn run(self) -> Result<(), Failure> {
-        let (admin, file) = (self.admin.open()?, self.file);
+    pub async fn run(self) -> Result<(), CliError> {
+        let (admin, file) = (self.admin.open_client()?, self.file);
         check_overwrite(&file)?;
         let unfinished = PartialFile::create(&file)?;
         let from = download_backup(&admin, self.stale, &unfinished).await?;
         let about = unfinished.verify()?;
         unfinished.persist(&file)?;
         let size = fs::metadata(&file).map_or(0, |file| file.len());
-        print(&format!(
+        print_stdout(&format!(
             "{} has {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
             file.display(),
-            describe_contents(&about.counts),
+            describe_backup_contents(&about.counts),
             about.position,
             about.cluster,
             format_size(size),
             omitted_sessions_text(&about.counts),
-            stale_warning(&about),
+            stale_backup_warning(&about),
         ));
         Ok(())
     }
 }
 
 /// Refuses to replace a file that is no backup.
-fn check_overwrite(file: &Path) -> Result<(), Failure> {
+fn check_overwrite(file: &Path) -> Result<(), CliError> {
     match file.exists() && backup::Backup::open(file).is_err() {
-        true => Err(Failure::Usage(format!("{} exists and is no backup: name another file", file.display()))),
+        true => Err(CliError::Usage(format!("{} exists and is no backup: name another file", file.display()))),
         false => Ok(()),
     }
 }
 
-async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialFile) -> Result<String, Failure> {
+async fn download_backup(admin: &AdminClient, stale: bool, to: &PartialFile) -> Result<String, CliError> {
     let (mut progress, mut out) = (ProgressLine::begin(), &to.file);
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
     let from = admin.download(path, DOWNLOAD_TIMEOUTS, |chunk| {
-        progress.add(chunk.len());
+        progress.add_bytes(chunk.len());
         out.write_all(chunk).map_err(|error| format!("cannot write {}: {error}", to.path.display()))
     });
     let from = from.await.map(str::to_owned);
@@ -92,30 +92,30 @@ struct PartialFile {
 }
 
 impl PartialFile {
-    fn create(named: &Path) -> Result<Self, Failure> {
+    fn create(named: &Path) -> Result<Self, CliError> {
         let mut path = named.as_os_str().to_owned();
         path.push(".unfinished");
         let path = PathBuf::from(path);
         let file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&path);
-        let file = file.map_err(|error| Failure::Usage(format!("cannot write {}: {error}", path.display())))?;
+        let file = file.map_err(|error| CliError::Usage(format!("cannot write {}: {error}", path.display())))?;
         Ok(Self { path, file })
     }
 
     /// Reads the whole file as a restore would.
-    fn verify(&self) -> Result<BackupHeader, Failure> {
+    fn verify(&self) -> Result<BackupHeader, CliError> {
         self.file
             .sync_all()
-            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", self.path.display())))?;
+            .map_err(|error| CliError::failed(format!("cannot write {}: {error}", self.path.display())))?;
         let checked = backup::Backup::open(&self.path).and_then(|backup| backup.check().map(|()| backup.about));
         checked.map_err(|error| {
-            Failure::failed(format!("the download is not a complete backup, take it again: {}", error.why()))
+            CliError::failed(format!("the download is not a complete backup, take it again: {}", error.why()))
         })
     }
 
-    fn persist(&self, named: &Path) -> Result<(), Failure> {
+    fn persist(&self, named: &Path) -> Result<(), CliError> {
         let folder = named.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let renamed = fs::rename(&self.path, named).and_then(|()| File::open(folder)?.sync_all());
-        renamed.map_err(|error| Failure::failed(format!("cannot write {}: {error}", named.display())))
+        renamed.map_err(|error| CliError::failed(format!("cannot write {}: {error}", named.display())))
     }
 }
 
@@ -140,7 +140,7 @@ impl ProgressLine {
         progress
     }
 
-    fn add(&mut self, bytes: usize) {
+    fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if self.last_update.elapsed() >= PROGRESS_INTERVAL {
             self.last_update = Instant::now();
@@ -160,14 +160,14 @@ impl ProgressLine {
 }
 
 /// Describes the contents of a backup.
-pub fn describe_contents(counts: &BackupCounts) -> String {
+pub fn describe_backup_contents(counts: &BackupCounts) -> String {
     let BackupCounts { rooms, members, messages, bans, .. } = *counts;
     let all = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
     all.map(|(number, noun)| pluralize(number, noun)).join(", ")
 }
 
 /// Warning for a backup that lacks the newest data; empty for any other.
-pub fn stale_warning(about: &BackupHeader) -> &'static str {
+pub fn stale_backup_warning(about: &BackupHeader) -> &'static str {
     match about.is_stale() {
         true => "It was taken without a quorum: messages that only the other nodes have are missing.\n",
         false => "",
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn counts_and_sizes_are_formatted() {
         let counts = BackupCounts { rooms: 1, members: 2, messages: 0, bans: 1, sessions: 1 };
-        assert_eq!(describe_contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
+        assert_eq!(describe_backup_contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
         assert!(omitted_sessions_text(&counts).starts_with("1 session is"));
         assert_eq!((format_size(1), format_size(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
     }

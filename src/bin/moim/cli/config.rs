@@ -8,7 +8,7 @@ use moim::config::{
 };
 use moim_raft::user_file;
 
-use super::{Failure, print, print_wrapped, settings::SettingsArgs};
+use super::{CliError, print_stdout, print_wrapped, settings::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  moim config init > moim.toml\n  moim config check --config moim.toml")]
@@ -28,7 +28,7 @@ enum ConfigAction {
 }
 
 impl ConfigCommand {
-    pub fn run(self) -> Result<(), Failure> {
+    pub fn run(self) -> Result<(), CliError> {
         match self.what {
             ConfigAction::Check(settings) => {
                 settings
@@ -41,18 +41,18 @@ impl ConfigCommand {
             ConfigAction::Show(settings) => {
                 let (config, origins) = settings.read()?.explain()?;
                 let line = |(key, origin): &(&Key, Origin)| {
-                    format!("{:26} {:28} {origin}\n", key.name, display_value(key, &config))
+                    format!("{:26} {:28} {origin}\n", key.name, format_setting_value(key, &config))
                 };
-                print(&origins.iter().map(line).collect::<String>());
+                print_stdout(&origins.iter().map(line).collect::<String>());
             }
-            ConfigAction::Init => print(&default_config_file()),
+            ConfigAction::Init => print_stdout(&default_config_file()),
         }
         Ok(())
     }
 }
 
 /// Formats the value of a setting. A secret that was given instead of its file's name is not shown.
-fn display_value(key: &Key, config: &Config) -> String {
+fn format_setting_value(key: &Key, config: &Config) -> String {
     let value = (key.show)(config);
     let is_file = |name: &str| key.kind.starts_with("FILE") && !name.is_empty() && !name.contains("://");
     let names = value

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::{
-    Failure,
+    CliError,
     admin::{AdminArgs, AdminClient, ClusterStatus},
     node::parse_node_name,
     print_wrapped,
@@ -30,10 +30,10 @@ pub struct UndrainCommand {
 }
 
 impl DrainCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_for_change()?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
-        drain(&admin, &self.node).await?;
+        request_drain(&admin, &self.node).await?;
         print_wrapped(&format!(
             "{0} is draining: its clients move to the others. \"moim undrain {0}\" takes it back.\n",
             self.node
@@ -43,7 +43,7 @@ impl DrainCommand {
 }
 
 impl UndrainCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_for_change()?;
         check_node_exists(&admin.cluster_status().await?, &self.node)?;
         // Only the node itself can accept clients again. Any other node forwards the request to it.
@@ -54,14 +54,14 @@ impl UndrainCommand {
 }
 
 /// Requests a drain of `node`. The cluster refuses if another node is draining or the quorum would be lost.
-pub async fn drain(admin: &AdminClient, node: &str) -> Result<(), Failure> {
+pub async fn request_drain(admin: &AdminClient, node: &str) -> Result<(), CliError> {
     admin.post(&format!("/v1/nodes/{node}/drain")).await
 }
 
-fn check_node_exists(cluster: &ClusterStatus, name: &str) -> Result<(), Failure> {
+fn check_node_exists(cluster: &ClusterStatus, name: &str) -> Result<(), CliError> {
     if cluster.nodes.iter().any(|node| node.name == name) {
         return Ok(());
     }
     let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
-    Err(Failure::Usage(format!("there is no node \"{name}\"; there are {}", names.join(", "))))
+    Err(CliError::Usage(format!("there is no node \"{name}\"; there are {}", names.join(", "))))
 }

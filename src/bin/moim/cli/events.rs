@@ -8,12 +8,12 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
-    Failure,
+    CliError,
     admin::{AdminArgs, AdminClient},
-    output::{print_or_exit, sanitize},
+    output::{print_or_exit, sanitize_text},
     print_error,
 };
-use crate::fetch::events::ServerSentEvent;
+use crate::http_request::events::ServerSentEvent;
 
 /// Delay before the next node is tried when a node is gone.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -39,11 +39,11 @@ pub struct EventsCommand {
 }
 
 impl EventsCommand {
-    pub async fn run(self) -> Result<(), Failure> {
-        let admin = self.admin.open()?;
+    pub async fn run(self) -> Result<(), CliError> {
+        let admin = self.admin.open_client()?;
         let show = match self.json {
-            true => format_json as fn(&ServerSentEvent) -> String,
-            false => format_line,
+            true => format_event_json as fn(&ServerSentEvent) -> String,
+            false => format_event_line,
         };
         let types = self.types.join(",");
         let mut last = String::new();
@@ -60,13 +60,13 @@ impl EventsCommand {
             match print_events(&all_nodes, first, &path(&last, true), &mut last, show).await {
                 // The others have been up for longer than a restarted node, so they have more events.
                 Ok(ended) => (is_silent, first) = (false, ended + 1),
-                Err(Failure::Failed(why)) if !is_silent => {
+                Err(CliError::Failed(why)) if !is_silent => {
                     is_silent = true;
                     if std::io::stderr().is_terminal() {
                         print_error(&format!("{why}; retrying"));
                     }
                 }
-                Err(Failure::Failed(_)) => {}
+                Err(CliError::Failed(_)) => {}
                 Err(other) => return Err(other),
             }
             sleep(RECONNECT_DELAY).await;
@@ -81,7 +81,7 @@ async fn print_events(
     path: &str,
     last: &mut String,
     show: fn(&ServerSentEvent) -> String,
-) -> Result<usize, Failure> {
+) -> Result<usize, CliError> {
     admin
         .stream_events(first, path, |event| {
             if !event.id.is_empty() {
@@ -94,24 +94,24 @@ async fn print_events(
         .await
 }
 
-fn format_json(event: &ServerSentEvent) -> String {
-    let mut data = parse_data(event);
+fn format_event_json(event: &ServerSentEvent) -> String {
+    let mut data = parse_event_data(event);
     data["type"] = Value::from(&*event.name);
     format!("{data}\n")
 }
 
-fn parse_data(event: &ServerSentEvent) -> Value {
+fn parse_event_data(event: &ServerSentEvent) -> Value {
     serde_json::from_str(&json::replace_lone_surrogates(&event.data)).unwrap_or_default()
 }
 
 /// Formats an event as one line: time, type and subject.
-fn format_line(event: &ServerSentEvent) -> String {
-    let data = parse_data(event);
-    let text = |name: &str| data[name].as_str().map(sanitize).unwrap_or_default();
+fn format_event_line(event: &ServerSentEvent) -> String {
+    let data = parse_event_data(event);
+    let text = |name: &str| data[name].as_str().map(sanitize_text).unwrap_or_default();
     let what = match &*event.name {
         "message" | "edited" => {
             let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
-            format!("{user} in {}: {}", text("room"), sanitize(message_text(&data["text"])))
+            format!("{user} in {}: {}", text("room"), sanitize_text(message_text(&data["text"])))
         }
         "deleted" | "reacted" => format!("a message in {}", text("room")),
         "joined" | "left" => format!("{} {} {}", text("user"), event.name, text("room")),
@@ -143,18 +143,18 @@ fn format_time(at: Option<u64>) -> String {
 mod tests {
     use super::*;
 
-    fn event(name: &str, data: &str) -> ServerSentEvent {
+    fn sample_event(name: &str, data: &str) -> ServerSentEvent {
         ServerSentEvent { id: String::new(), name: name.to_owned(), data: data.to_owned() }
     }
 
     #[test]
     fn each_event_is_one_line_that_cannot_move_the_cursor() {
         let message =
-            event("message", r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#);
-        assert_eq!(format_line(&message), "22:13:20Z  message    a [2J in lobby: two lines\n");
-        assert_eq!(format_line(&event("draining", r#"{"at":0,"node":"n2"}"#)), "00:00:00Z  draining   n2\n");
+            sample_event("message", r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#);
+        assert_eq!(format_event_line(&message), "22:13:20Z  message    a [2J in lobby: two lines\n");
+        assert_eq!(format_event_line(&sample_event("draining", r#"{"at":0,"node":"n2"}"#)), "00:00:00Z  draining   n2\n");
         assert_eq!(
-            format_json(&event("up", r#"{"at":0,"node":"n2"}"#)),
+            format_event_json(&sample_event("up", r#"{"at":0,"node":"n2"}"#)),
             "{\"at\":0,\"node\":\"n2\",\"type\":\"up\"}\n"
         );
     }

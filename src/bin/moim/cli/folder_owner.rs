@@ -7,17 +7,17 @@ use std::{
     path::Path,
 };
 
-use moim_raft::disk::{identity, marker};
+use moim_raft::disk::{identity, folder_marker};
 
-use super::Failure;
+use super::CliError;
 
 /// Changes the owner of a node's folder, its contents and its marker to the owner of the folder, or of its parent if
 /// the folder is root's. Changes nothing if this process is not root, or there is no node in the folder.
-pub fn chown_data_folder(data: &Path) -> Result<(), Failure> {
+pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
     if !rustix::process::geteuid().is_root() || !data.join(identity::IDENTITY_FILE).exists() {
         return Ok(());
     }
-    let marker = marker::path(data);
+    let marker = folder_marker::path(data);
     let changed = find_owner(data).and_then(|owner| match owner {
         Some(owner) => {
             [data, &marker].into_iter().filter(|path| path.exists()).try_for_each(|path| chown_recursive(path, owner))
@@ -26,7 +26,7 @@ pub fn chown_data_folder(data: &Path) -> Result<(), Failure> {
     });
     changed.map_err(|error| {
         let (data, marker) = (data.display(), marker.display());
-        Failure::failed(format!("cannot give {data} to the user of the node ({error}): chown it and {marker}"))
+        CliError::failed(format!("cannot give {data} to the user of the node ({error}): chown it and {marker}"))
     })
 }
 

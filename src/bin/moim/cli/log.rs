@@ -16,18 +16,18 @@ use moim::{
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::Failure;
+use super::CliError;
 
 /// Largest number of buffered lines. Further ones are dropped.
 const BUFFERED_LINES_MAX: usize = 16_384;
 
 /// Starts the log. When the guard is dropped, buffered lines are flushed, for at most a second.
-pub fn start(config: &Log) -> Result<WorkerGuard, Failure> {
+pub fn start_logging(config: &Log) -> Result<WorkerGuard, CliError> {
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(BUFFERED_LINES_MAX)
         .thread_name("log writer")
         .finish(InfallibleWriter(io::stderr()));
-    let started = subscriber(config, writer).map_err(Failure::Usage)?.try_init();
+    let started = subscriber(config, writer).map_err(CliError::Usage)?.try_init();
     // An error means that the log was started before.
     if started.is_ok() && config.format == LogFormat::Json {
         report_panics();
@@ -42,13 +42,13 @@ fn report_panics() {
 
 /// Writes the reason why a node ended as the last line of its log, if the format is JSON. The log may not have been
 /// started yet.
-pub fn log_final_error(failure: Failure, format: LogFormat) -> Failure {
+pub fn log_final_error(failure: CliError, format: LogFormat) -> CliError {
     if format == LogFormat::Text {
         return failure;
     }
-    let _log = start(&Log { filter: "error".to_owned(), format });
+    let _log = start_logging(&Log { filter: "error".to_owned(), format });
     tracing::error!("{failure}");
-    Failure::Reported(failure.exit_code())
+    CliError::Reported(failure.exit_code())
 }
 
 /// A writer that ignores all errors.

@@ -25,9 +25,9 @@ mod upgrade;
 mod user;
 
 pub use admin::AdminArgs;
-pub use output::{print, print_progress};
-pub use rolling_restart::{RestartMethods, restart_all};
-pub use upgrade::upgrade_at;
+pub use output::{print_stdout, print_progress};
+pub use rolling_restart::{RestartMethods, restart_all_nodes};
+pub use upgrade::upgrade_at_address;
 
 use std::{fmt, process::ExitCode};
 
@@ -37,13 +37,13 @@ use moim::config::Problem;
 use output::{check_stdout, format_table, pluralize, print_bytes, print_error, print_wrapped};
 
 #[derive(Parser)]
-#[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server that is deployed without downtime", after_help = EXAMPLES, max_term_width = 100)]
+#[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server that is deployed without downtime", after_help = HELP_EXAMPLES, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: MoimCommand,
 }
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   moim serve --auth open              one node, alone
   moim status --admin 127.0.0.1:3101  how a cluster is
@@ -88,7 +88,7 @@ enum MoimCommand {
 
 /// Reasons why a command failed. Each has an exit code.
 #[derive(Debug)]
-pub enum Failure {
+pub enum CliError {
     /// The command was tried and failed.
     Failed(String),
     /// The command cannot work as it was given.
@@ -103,7 +103,7 @@ pub enum Failure {
     Reported(u8),
 }
 
-impl Failure {
+impl CliError {
     pub fn failed(why: impl fmt::Display) -> Self {
         Self::Failed(why.to_string())
     }
@@ -126,7 +126,7 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(why) | Self::Usage(why) | Self::FileMissing(why) => f.write_str(why),
@@ -137,7 +137,7 @@ impl fmt::Display for Failure {
     }
 }
 
-impl From<moim_raft::Error> for Failure {
+impl From<moim_raft::Error> for CliError {
     fn from(error: moim_raft::Error) -> Self {
         match error {
             moim_raft::Error::Refused(why) => Self::Unsafe(why),
@@ -146,7 +146,7 @@ impl From<moim_raft::Error> for Failure {
     }
 }
 
-impl From<Problem> for Failure {
+impl From<Problem> for CliError {
     fn from(problem: Problem) -> Self {
         Self::Usage(problem.to_string())
     }
@@ -162,13 +162,13 @@ pub fn main() -> ExitCode {
             return ExitCode::from(1);
         }
     };
-    match runtime.block_on(run(cli.command)).and_then(|()| check_stdout()) {
+    match runtime.block_on(run_command(cli.command)).and_then(|()| check_stdout()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => ExitCode::from(failure.report()),
     }
 }
 
-async fn run(command: MoimCommand) -> Result<(), Failure> {
+async fn run_command(command: MoimCommand) -> Result<(), CliError> {
     match command {
         MoimCommand::Dev(dev) => dev.run().await,
         MoimCommand::Serve(serve) => serve.run().await,

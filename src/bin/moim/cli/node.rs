@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Failure,
+    CliError,
     admin::{AdminArgs, AdminClient, NO_LEADER_TEXT},
-    drain::drain,
-    format_table, print, print_wrapped,
+    drain::request_drain,
+    format_table, print_stdout, print_wrapped,
     recover::RecoverCommand,
 };
 
@@ -102,15 +102,15 @@ enum NodeAction {
 
 /// Node that was changed.
 #[derive(Deserialize)]
-struct ChangedNode {
+struct NodeChangeResponse {
     id: String,
     name: String,
 }
 
 impl NodeCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         match self.what {
-            NodeAction::List { admin, json } => list_nodes(&admin.open()?, json).await,
+            NodeAction::List { admin, json } => list_nodes(&admin.open_client()?, json).await,
             NodeAction::Add { name, admin, voter, wait } => {
                 add_node(&admin.open_for_change()?, &name, voter, Duration::from_secs(wait)).await
             }
@@ -124,14 +124,14 @@ impl NodeCommand {
     }
 }
 
-async fn fetch_nodes(admin: &AdminClient) -> Result<NodeList, Failure> {
+async fn fetch_nodes(admin: &AdminClient) -> Result<NodeList, CliError> {
     admin.get_json("/v1/nodes").await
 }
 
-async fn list_nodes(admin: &AdminClient, json: bool) -> Result<(), Failure> {
+async fn list_nodes(admin: &AdminClient, json: bool) -> Result<(), CliError> {
     if json {
         let response: Value = admin.get_json("/v1/nodes").await?;
-        print(&format!("{response:#}\n"));
+        print_stdout(&format!("{response:#}\n"));
     } else {
         print_wrapped(&render_nodes(&fetch_nodes(admin).await?));
     }
@@ -192,24 +192,24 @@ fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known: &[String]) -> Opt
 }
 
 /// Returns the list without a removed node. The responding node may be that one, and would not know of its removal.
-fn without_node(mut nodes: NodeList, id: &str) -> NodeList {
+fn list_without_node(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.retain(|node| node.id != id);
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
     nodes
 }
 
 /// Returns the list with this node as a voter.
-fn with_voter(mut nodes: NodeList, id: &str) -> NodeList {
+fn list_with_voter(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = VOTER_ROLE.into());
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
     nodes
 }
 
-async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) -> Result<(), Failure> {
+async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) -> Result<(), CliError> {
     let before = fetch_nodes(admin).await?;
     let known: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
     if before.nodes.iter().any(|node| node.name == name && node.up == Some(true)) {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "there is a node {name} already, and it is up; \"moim node promote {name}\" gives a learner a vote"
         )));
     }
@@ -243,12 +243,12 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
             match request_promotion(admin, json!({ "id": node.id })).await {
                 Ok(_) => continue,
                 // The node is usually still catching up. The last refusal is the one to report.
-                Err(Failure::Unsafe(refused)) => why = refused,
+                Err(CliError::Unsafe(refused)) => why = refused,
                 Err(e) => return Err(e),
             }
         }
         if Instant::now() >= deadline {
-            return Err(Failure::failed(format!("{why}. \"moim node list\" shows where it stands")));
+            return Err(CliError::failed(format!("{why}. \"moim node list\" shows where it stands")));
         }
         if reported.elapsed() >= PROGRESS_INTERVAL {
             reported = Instant::now();
@@ -258,14 +258,14 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
     }
 }
 
-async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), Failure> {
+async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     let before = fetch_nodes(admin).await?;
     let changed = request_promotion(admin, json!({ "name": name })).await?;
-    print_wrapped(&format!("{} votes: {}.\n", changed.name, voter_summary(&with_voter(before, &changed.id))));
+    print_wrapped(&format!("{} votes: {}.\n", changed.name, voter_summary(&list_with_voter(before, &changed.id))));
     Ok(())
 }
 
-async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Failure> {
+async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), CliError> {
     let before = fetch_nodes(admin).await?;
     let changed = request_promotion(admin, json!({ "name": by, "replace": old })).await?;
     let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
@@ -274,19 +274,19 @@ async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Fa
         "{} (id {}) votes instead of {old}, which is removed for good: {}.\n",
         changed.name,
         changed.id,
-        voter_summary(&with_voter(without_node(before, &gone), &changed.id))
+        voter_summary(&list_with_voter(list_without_node(before, &gone), &changed.id))
     ));
     Ok(())
 }
 
-async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<ChangedNode, Failure> {
+async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<NodeChangeResponse, CliError> {
     admin.send_change(Method::POST, "/v1/nodes", Some(&wanted)).await
 }
 
-async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), Failure> {
+async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     let before = fetch_nodes(admin).await?;
     let drained = drain_and_wait(admin, name).await;
-    let removed = admin.send_change::<ChangedNode>(Method::DELETE, &format!("/v1/nodes/{name}"), None).await;
+    let removed = admin.send_change::<NodeChangeResponse>(Method::DELETE, &format!("/v1/nodes/{name}"), None).await;
     if removed.is_err() && drained {
         // The node stays, so it takes clients again. If that fails too, `moim status` shows that it is drained.
         _ = admin.post(&format!("/v1/nodes/{name}/undrain")).await;
@@ -297,7 +297,7 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), Failure> {
          machine can come back as a new node.\n",
         removed.name,
         removed.id,
-        voter_summary(&without_node(before, &removed.id))
+        voter_summary(&list_without_node(before, &removed.id))
     ));
     Ok(())
 }
@@ -310,7 +310,7 @@ async fn drain_and_wait(admin: &AdminClient, name: &str) -> bool {
         cluster.nodes.into_iter().find(|node| node.name == name)?.sockets.filter(|sockets| *sockets > 0)
     };
     let Some(first) = sockets().await else { return false };
-    if let Err(why) = drain(admin, name).await {
+    if let Err(why) = request_drain(admin, name).await {
         print_wrapped(&format!("The {first} clients of {name} are not moved first: {why}\n"));
         return false;
     }
@@ -370,9 +370,9 @@ b (learner): it waits
 3 voters; without b, none of the others may fail
 ";
         assert_eq!(render_nodes(&nodes), expected);
-        let left = without_node(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
+        let left = list_without_node(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
         assert_eq!(super::voter_summary(&left), "1 voter, 3 were expected; none of them may fail");
-        assert_eq!(super::voter_summary(&with_voter(left, "33")), "2 voters, 3 were expected; none of them may fail");
+        assert_eq!(super::voter_summary(&list_with_voter(left, "33")), "2 voters, 3 were expected; none of them may fail");
         let unled = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
         let text = render_nodes(&NodeList { nodes: unled, ..nodes });
         assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("may fail"), "{text}");

@@ -12,7 +12,7 @@ use std::{
 
 use terminal_size::terminal_size;
 
-use super::Failure;
+use super::CliError;
 
 /// Width of the narrowest usual terminal. Lines of text are no longer than this, as long lines are hard to read.
 const LINE_WIDTH_MAX: usize = 80;
@@ -21,7 +21,7 @@ const LINE_WIDTH_MAX: usize = 80;
 static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 /// Writes to standard output, unchanged.
-pub fn print(text: &str) {
+pub fn print_stdout(text: &str) {
     print_bytes(text.as_bytes());
 }
 
@@ -36,8 +36,8 @@ pub fn print_bytes(bytes: &[u8]) -> bool {
 
 /// # Errors
 /// Fails if a write to standard output has failed.
-pub fn check_stdout() -> Result<(), Failure> {
-    let lacks = |error| Failure::failed(format!("standard output cannot be written: {error}"));
+pub fn check_stdout() -> Result<(), CliError> {
+    let lacks = |error| CliError::failed(format!("standard output cannot be written: {error}"));
     STDOUT_ERROR.get().map_or(Ok(()), |error| Err(lacks(error)))
 }
 
@@ -57,8 +57,8 @@ pub fn line_width() -> usize {
 /// sentence in one line, which it can search.
 pub fn print_wrapped(text: &str) {
     match stdout().is_terminal() {
-        true => print(&wrap_lines(text, line_width())),
-        false => print(text),
+        true => print_stdout(&wrap_lines(text, line_width())),
+        false => print_stdout(text),
     }
 }
 
@@ -117,7 +117,7 @@ pub fn pluralize(number: u64, noun: &str) -> String {
 
 /// Sanitises users' text for a terminal. Control characters could change what is shown there, and bidirectional marks
 /// could reverse it.
-pub fn sanitize(text: impl AsRef<str>) -> String {
+pub fn sanitize_text(text: impl AsRef<str>) -> String {
     let is_mark = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()
 }
@@ -125,7 +125,7 @@ pub fn sanitize(text: impl AsRef<str>) -> String {
 /// Formats a table. Each column is as wide as its widest cell.
 pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> String {
     let headings = headings.map(str::to_string);
-    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize)).collect();
+    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize_text)).collect();
     let all = || std::iter::once(&headings).chain(&rows);
     let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
     let mut text = String::new();

@@ -8,7 +8,7 @@ use moim_raft::{
     cluster::clock::wall_clock,
 };
 
-use super::{Failure, backup::describe_contents, folder_owner, format_table, print, status::format_duration};
+use super::{CliError, backup::describe_backup_contents, folder_owner, format_table, print_stdout, status::format_duration};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -27,7 +27,7 @@ pub struct RecoverCommand {
 }
 
 impl RecoverCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let data = self.data.clone();
         let done = self.recover().await;
         // The owner is set after a refusal too, because a folder is written to when it is opened.
@@ -35,27 +35,27 @@ impl RecoverCommand {
         done
     }
 
-    async fn recover(self) -> Result<(), Failure> {
+    async fn recover(self) -> Result<(), CliError> {
         let node = SurvivingNode::open(&self.data).await?;
         if node.others.is_empty() {
-            print(&format!(
+            print_stdout(&format!(
                 "{} is the only node of cluster {}, so it needs no recovery. Nothing was changed: start it.\n",
                 node.me.name, node.cluster
             ));
             return Ok(());
         }
         let up = node.reachable_nodes().await;
-        print(&describe_survivor(&node, &up));
+        print_stdout(&describe_surviving_node(&node, &up));
         let voters: Vec<&OtherNode> = up.iter().filter(|other| other.voter).collect();
         if !voters.is_empty() {
-            return Err(Failure::Unsafe(format!(
+            return Err(CliError::Unsafe(format!(
                 "{} is up, and votes. If most voters can come back, start them: nothing is lost then. If not, choose the node \
                  with the newest entry, and stop the others permanently first",
                 join_names(&voters)
             )));
         }
         if !self.force {
-            return Err(Failure::Unsafe(
+            return Err(CliError::Unsafe(
                 "nothing was changed. If a majority of the voters can ever come back, start them instead: nothing is lost then. \
                  If their disks are gone, repeat the command with --force"
                     .to_owned(),
@@ -63,19 +63,19 @@ impl RecoverCommand {
         }
         let others = join_names(&node.others.iter().collect::<Vec<_>>());
         let recovered = node.recover().await?;
-        print(&format!(
+        print_stdout(&format!(
             "This node alone is the new cluster {} now, with {}.\n\
              Start it as before. Clients get new sessions, in the same rooms.\n",
             recovered.cluster,
-            describe_contents(&recovered.counts),
+            describe_backup_contents(&recovered.counts),
         ));
-        print(&format!("Empty the data folders of {others} before you start them: then they join this cluster.\n"));
+        print_stdout(&format!("Empty the data folders of {others} before you start them: then they join this cluster.\n"));
         Ok(())
     }
 }
 
 /// Describes the node that was found, and the messages that may be lost.
-fn describe_survivor(node: &SurvivingNode, up: &[OtherNode]) -> String {
+fn describe_surviving_node(node: &SurvivingNode, up: &[OtherNode]) -> String {
     let (index, at) = node.last;
     let age = format_duration(wall_clock().saturating_sub(at) / 1000);
     let row = |other: &OtherNode| {

@@ -6,9 +6,9 @@ use clap::Args;
 use moim_raft::{backup, cluster::clock::wall_clock};
 
 use super::{
-    Failure,
-    backup::{describe_contents, stale_warning},
-    folder_owner, output, print,
+    CliError,
+    backup::{describe_backup_contents, stale_backup_warning},
+    folder_owner, output, print_stdout,
     status::format_duration,
 };
 
@@ -30,26 +30,26 @@ pub struct RestoreCommand {
 }
 
 impl RestoreCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let restored =
             backup::restore(&self.file, &self.data, &self.join).await.map_err(|error| match error.into() {
-                Failure::Unsafe(why) => Failure::Unsafe(format!("{why}. Nothing was written")),
+                CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. Nothing was written")),
                 failure => failure,
             })?;
         folder_owner::chown_data_folder(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
         let argument = output::shell_quote(&data.to_string());
         let age = wall_clock().saturating_sub(about.made_at) / 1000;
-        print(&format!(
+        print_stdout(&format!(
             "{data} has {} of cluster {}, as they were {} ago.\n\
              It is the first node of the new cluster {}. Start it with\n\n  \
              moim serve --data {argument} …\n\n\
              and the others with empty folders, so that they join it. Clients get new sessions, in the same rooms.\n{}",
-            describe_contents(&about.counts),
+            describe_backup_contents(&about.counts),
             about.cluster,
             format_duration(age),
             restored.cluster,
-            stale_warning(about),
+            stale_backup_warning(about),
         ));
         Ok(())
     }

@@ -15,16 +15,16 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::{NodeRestart, print_report};
 use super::{
-    Failure,
-    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, readiness},
-    print, print_error, print_progress,
+    CliError,
+    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, node_readiness},
+    print_stdout, print_error, print_progress,
     upgrade::warn_if_irreversible,
 };
 
 /// A node counts as caught up if it is fewer log entries behind than this.
-const LAG_MAX: u64 = 100;
+const LAG_ENTRIES_MAX: u64 = 100;
 /// Default timeout for a node to drain, and again to come back.
-const TIMEOUT_SECONDS: u64 = 90;
+const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -42,7 +42,7 @@ pub struct RollingRestartCommand {
     #[arg(long)]
     in_place: bool,
     /// Seconds that each node may take to drain, and again to come back
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_TIMEOUT_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
     timeout: u64,
     /// Print the report as JSON, and the progress to standard error
     #[arg(long)]
@@ -50,14 +50,14 @@ pub struct RollingRestartCommand {
 }
 
 impl RollingRestartCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let methods = match (self.restart, self.in_place) {
-            (None, false) => return Err(Failure::Usage(RESTART_USAGE.into())),
+            (None, false) => return Err(CliError::Usage(RESTART_USAGE.into())),
             (command, in_place) => RestartMethods { command, in_place },
         };
-        let report_progress: fn(&str) = if self.json { print_progress } else { |text| print(&format!("{text}\n")) };
+        let report_progress: fn(&str) = if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) };
         let run = Restarter {
-            admin: self.admin.open()?,
+            admin: self.admin.open_client()?,
             methods,
             timeout: Duration::from_secs(self.timeout),
             report_progress,
@@ -79,9 +79,9 @@ pub struct RestartMethods {
 ///
 /// # Errors
 /// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
-pub async fn restart_all(admin: AdminArgs, methods: RestartMethods, report_progress: fn(&str)) -> Result<(), Failure> {
-    let timeout = Duration::from_secs(TIMEOUT_SECONDS);
-    Restarter { admin: admin.open()?, methods, timeout, report_progress }.restart_nodes().await.map(|_| ())
+pub async fn restart_all_nodes(admin: AdminArgs, methods: RestartMethods, report_progress: fn(&str)) -> Result<(), CliError> {
+    let timeout = Duration::from_secs(DEFAULT_TIMEOUT_SECONDS);
+    Restarter { admin: admin.open_client()?, methods, timeout, report_progress }.restart_nodes().await.map(|_| ())
 }
 
 const VOTER_ROLE: &str = "voter";
@@ -97,7 +97,7 @@ or --in-place, where the new program has replaced the old one on disk already";
 
 /// Chooses the next node to restart: followers first, the leader last. Each transfer of leadership makes writers wait,
 /// and this order needs only one.
-fn next_node<'a>(cluster: &'a ClusterStatus, remaining: &[String]) -> Option<&'a NodeStatus> {
+fn next_node_to_restart<'a>(cluster: &'a ClusterStatus, remaining: &[String]) -> Option<&'a NodeStatus> {
     let candidates = || cluster.nodes.iter().filter(|node| remaining.contains(&node.name));
     candidates().find(|node| !node.leader).or_else(|| candidates().next())
 }
@@ -114,9 +114,9 @@ impl Restarter {
         (self.report_progress)(text);
     }
 
-    async fn restart_nodes(&self) -> Result<Vec<NodeRestart>, Failure> {
+    async fn restart_nodes(&self) -> Result<Vec<NodeRestart>, CliError> {
         match &self.methods.command {
-            Some(command) if command.trim().is_empty() => return Err(Failure::Usage(RESTART_USAGE.into())),
+            Some(command) if command.trim().is_empty() => return Err(CliError::Usage(RESTART_USAGE.into())),
             Some(command) if !command.contains("{name}") => print_error(
                 "--restart has no {name}, so the same command runs for each node: it has to find out itself which node \
                  is drained",
@@ -124,15 +124,15 @@ impl Restarter {
             _ => {}
         }
         // Registered here, so that an interrupt between two steps is remembered until the next step sees it.
-        let mut interrupts = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
+        let mut interrupts = signal(SignalKind::interrupt()).map_err(CliError::failed)?;
         let mut remaining: Vec<String> =
             self.healthy_cluster().await?.nodes.into_iter().map(|node| node.name).collect();
         self.check_settings(&remaining).await?;
         let mut steps = Vec::new();
         while !remaining.is_empty() {
             let cluster = self.healthy_cluster().await?;
-            let next = next_node(&cluster, &remaining).ok_or_else(|| {
-                Failure::failed(format!(
+            let next = next_node_to_restart(&cluster, &remaining).ok_or_else(|| {
+                CliError::failed(format!(
                     "stopped: {} left the cluster in the meantime; see moim status",
                     remaining.join(", ")
                 ))
@@ -141,13 +141,13 @@ impl Restarter {
             let others = self.admin.without_node(&cluster, &next.name);
             let done = tokio::select! {
                 biased;
-                _ = interrupts.recv() => Err(stopped_error(&next.name, "it was interrupted")),
+                _ = interrupts.recv() => Err(restart_stopped_error(&next.name, "it was interrupted")),
                 done = self.upgrade_or_restart(&cluster, next, &others) => done,
             };
             let step = match done {
                 // Only a failed step needs a description of the node's condition, because an unsafe one was not started.
-                Err(Failure::Failed(why)) => {
-                    return Err(Failure::Failed(format!("{why}. {}", self.recovery_advice(&others, &next.name).await)));
+                Err(CliError::Failed(why)) => {
+                    return Err(CliError::Failed(format!("{why}. {}", self.recovery_advice(&others, &next.name).await)));
                 }
                 done => done?,
             };
@@ -158,37 +158,37 @@ impl Restarter {
     }
 
     /// Returns the cluster's status if every node is ready and caught up, and there is a leader.
-    async fn healthy_cluster(&self) -> Result<ClusterStatus, Failure> {
+    async fn healthy_cluster(&self) -> Result<ClusterStatus, CliError> {
         let cluster = self.admin.cluster_status().await?;
         let problems: Vec<String> = cluster
             .nodes
             .iter()
-            .filter_map(|node| match readiness(node) {
-                Ok(()) if node.lag.unwrap_or(0) < LAG_MAX => None,
+            .filter_map(|node| match node_readiness(node) {
+                Ok(()) if node.lag.unwrap_or(0) < LAG_ENTRIES_MAX => None,
                 Ok(()) => Some(format!("{} is behind", node.name)),
                 Err(why) => Some(format!("{}: {why}", node.name)),
             })
             .collect();
         if !problems.is_empty() {
-            return Err(Failure::Unsafe(format!(
+            return Err(CliError::Unsafe(format!(
                 "not every node is ready ({}); fix that first, then run the command again",
                 problems.join("; ")
             )));
         }
         if !cluster.nodes.iter().any(|node| node.leader) {
-            return Err(Failure::Unsafe("the cluster has no leader just now; try again in a moment".into()));
+            return Err(CliError::Unsafe("the cluster has no leader just now; try again in a moment".into()));
         }
         Ok(cluster)
     }
 
     /// Refuses if a node would not start with its current settings.
-    async fn check_settings(&self, names: &[String]) -> Result<(), Failure> {
+    async fn check_settings(&self, names: &[String]) -> Result<(), CliError> {
         for name in names {
             match self.admin.send_change::<Value>(Method::POST, &format!("/v1/nodes/{name}/check"), None).await {
                 // `Usage` is the 404 of an earlier version, which cannot check its settings.
-                Ok(_) | Err(Failure::Usage(_)) => {}
-                Err(Failure::Unsafe(why)) => {
-                    return Err(Failure::Unsafe(format!("{name}: {why}. No node was restarted")));
+                Ok(_) | Err(CliError::Usage(_)) => {}
+                Err(CliError::Unsafe(why)) => {
+                    return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
                 }
                 Err(failure) => return Err(failure),
             }
@@ -202,7 +202,7 @@ impl Restarter {
         cluster: &ClusterStatus,
         node: &NodeStatus,
         others: &AdminClient,
-    ) -> Result<NodeRestart, Failure> {
+    ) -> Result<NodeRestart, CliError> {
         if !self.methods.in_place {
             check_spare_voter(cluster)?;
         }
@@ -210,11 +210,11 @@ impl Restarter {
         if self.methods.in_place {
             match self.upgrade(node, others).await {
                 Ok(step) => return Ok(step),
-                Err(Failure::NeedsRestart(why)) if self.methods.command.is_some() => {
+                Err(CliError::NeedsRestart(why)) if self.methods.command.is_some() => {
                     self.report_progress(&format!("{why}; it is restarted instead"));
                     check_spare_voter(cluster)?;
                 }
-                Err(Failure::Failed(why)) => return Err(stopped_error(&node.name, &why)),
+                Err(CliError::Failed(why)) => return Err(restart_stopped_error(&node.name, &why)),
                 Err(failure) => return Err(failure),
             }
         }
@@ -240,19 +240,19 @@ impl Restarter {
 
 /// Refuses if the others have no majority while one node restarts. An upgrade in place takes only a moment, in which they
 /// can wait.
-fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), Failure> {
+fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     let voters = cluster.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
     if voters >= VOTERS_MIN {
         return Ok(());
     }
-    Err(Failure::Unsafe(format!(
+    Err(CliError::Unsafe(format!(
         "of {voters} voters none can be spared, not even for a moment; upgrade them with --in-place, or restart them by hand: \
          their clients come back when they are there"
     )))
 }
 
-fn stopped_error(name: &str, why: &str) -> Failure {
-    Failure::failed(format!("stopped at {name}: {why}. The nodes after it were not touched"))
+fn restart_stopped_error(name: &str, why: &str) -> CliError {
+    CliError::failed(format!("stopped at {name}: {why}. The nodes after it were not touched"))
 }
 
 #[cfg(test)]
@@ -268,9 +268,9 @@ mod tests {
     #[test]
     fn the_leader_is_last_wherever_leadership_goes() {
         let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-        assert_eq!(next_node(&cluster_led_by("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()), Some("b"));
-        assert_eq!(next_node(&cluster_led_by("c"), &names(&["a", "c"])).map(|n| n.name.as_str()), Some("a"));
-        assert_eq!(next_node(&cluster_led_by("a"), &names(&["a"])).map(|n| n.name.as_str()), Some("a"));
-        assert!(next_node(&cluster_led_by("a"), &names(&["d"])).is_none());
+        assert_eq!(next_node_to_restart(&cluster_led_by("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()), Some("b"));
+        assert_eq!(next_node_to_restart(&cluster_led_by("c"), &names(&["a", "c"])).map(|n| n.name.as_str()), Some("a"));
+        assert_eq!(next_node_to_restart(&cluster_led_by("a"), &names(&["a"])).map(|n| n.name.as_str()), Some("a"));
+        assert!(next_node_to_restart(&cluster_led_by("a"), &names(&["d"])).is_none());
     }
 }

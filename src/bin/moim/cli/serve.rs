@@ -7,8 +7,8 @@ use moim::{
     config::LogFormat,
     handlers::Handlers,
     node::upgrade::{
-        Inheritance, UpgradeContext,
-        program::{Capabilities, Program},
+        InheritedState, UpgradeContext,
+        program::{ProgramCapabilities, Program},
         record::predecessor_settings,
     },
     server,
@@ -18,7 +18,7 @@ use moim_raft::Error;
 use tokio::sync::oneshot;
 use tracing_appender::non_blocking::WorkerGuard;
 
-use super::{Failure, log, print, settings::SettingsArgs};
+use super::{CliError, log, print_stdout, settings::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -47,47 +47,47 @@ pub struct ServeCommand {
 }
 
 impl ServeCommand {
-    pub async fn run(mut self) -> Result<(), Failure> {
+    pub async fn run(mut self) -> Result<(), CliError> {
         if self.take_over_check {
             let config = self.settings.node_config()?;
-            print(&serde_json::to_string(&Capabilities::from_config(&config)).map_err(Failure::failed)?);
+            print_stdout(&serde_json::to_string(&ProgramCapabilities::from_config(&config)).map_err(CliError::failed)?);
             return Ok(());
         }
-        let legacy = self.take_over.map(Inheritance::open).transpose().map_err(Failure::failed)?;
+        let legacy = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;
         let (mut format, mut log) = (self.settings.log_format(), None);
         let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
-        let Some(legacy) = legacy.filter(Inheritance::can_roll_back) else {
+        let Some(legacy) = legacy.filter(InheritedState::can_roll_back) else {
             return Err(log::log_final_error(failure, format));
         };
         // Flushes the buffered log lines before the former program replaces this one.
         drop(log);
         let error = legacy.roll_back(&failure.to_string());
-        Err(Failure::failed(format!("{failure}; the former program could not resume: {error}")))
+        Err(CliError::failed(format!("{failure}; the former program could not resume: {error}")))
     }
 
     /// Runs the node. Sets `format` and `log` as soon as the settings are known.
     async fn serve(
         &mut self,
-        legacy: Option<Inheritance>,
+        legacy: Option<InheritedState>,
         format: &mut LogFormat,
         log: &mut Option<WorkerGuard>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let config = match self.take_over_settings {
-            Some(fd) => predecessor_settings(fd).map_err(Failure::failed)?,
+            Some(fd) => predecessor_settings(fd).map_err(CliError::failed)?,
             None => std::mem::take(&mut self.settings).node_config().map_err(mark_transient)?,
         };
         *format = config.log.format;
         let in_place =
-            UpgradeContext { program: Program::of_this_process().map_err(Failure::failed)?, inheritance: legacy };
+            UpgradeContext { program: Program::of_this_process().map_err(CliError::failed)?, inheritance: legacy };
         let Signals { stop, hurry } = catch_signals(self.parent_stdin)
-            .map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")))?;
-        *log = Some(log::start(&config.log)?);
+            .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
+        *log = Some(log::start_logging(&config.log)?);
         let ended = server::run_in_place(config, Handlers::default(), stop, hurry, Some(in_place)).await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
                 // Flushes the buffered log lines before the new program replaces this one.
                 drop(log.take());
-                return Err(Failure::failed(format!("the new program could not be started: {}", leaving.replace())));
+                return Err(CliError::failed(format!("the new program could not be started: {}", leaving.exec_successor())));
             }
             Ok(Ended::Exit(reason)) => Ok(reason),
             Err(error) => Err(error),
@@ -97,21 +97,21 @@ impl ServeCommand {
 }
 
 /// Gives a transient failure the exit code 1, after which a supervisor restarts the node.
-fn mark_transient(failure: Failure) -> Failure {
+fn mark_transient(failure: CliError) -> CliError {
     match failure {
-        Failure::FileMissing(why) => Failure::Failed(why),
+        CliError::FileMissing(why) => CliError::Failed(why),
         other => other,
     }
 }
 
-fn exit_result(exit: moim_raft::Result<ExitReason>) -> Result<(), Failure> {
+fn exit_result(exit: moim_raft::Result<ExitReason>) -> Result<(), CliError> {
     match exit {
         Ok(ExitReason::Shutdown) => Ok(()),
-        Ok(ExitReason::Removed) => Err(Failure::Unsafe(server::REMOVED.to_owned())),
-        Ok(ExitReason::Unsafe(why)) => Err(Failure::Unsafe(why)),
-        Err(Error::Refused(why)) => Err(Failure::Usage(why)),
-        Err(Error::Unavailable(why)) => Err(Failure::Failed(why)),
-        Err(error) => Err(Failure::failed(error)),
+        Ok(ExitReason::Removed) => Err(CliError::Unsafe(server::REMOVED.to_owned())),
+        Ok(ExitReason::Unsafe(why)) => Err(CliError::Unsafe(why)),
+        Err(Error::Refused(why)) => Err(CliError::Usage(why)),
+        Err(Error::Unavailable(why)) => Err(CliError::Failed(why)),
+        Err(error) => Err(CliError::failed(error)),
     }
 }
 

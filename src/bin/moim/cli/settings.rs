@@ -9,7 +9,7 @@ use moim::config::{
     value::log_format,
 };
 
-use super::Failure;
+use super::CliError;
 
 /// `--config` and one flag for each setting.
 #[derive(Default)]
@@ -26,11 +26,11 @@ impl SettingsArgs {
     }
 
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
-    pub fn node_config(self) -> Result<Config, Failure> {
+    pub fn node_config(self) -> Result<Config, CliError> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
         let config = self.read().and_then(Settings::finish).map_err(|problem| settings_failure(problem, is_missing))?;
         if config.auth.is_none() {
-            return Err(Failure::Usage(
+            return Err(CliError::Usage(
                 "choose how users are known: --auth open believes every client (for development), \
                  --auth jwt checks signed tokens, --auth hook calls your backend"
                     .into(),
@@ -48,8 +48,8 @@ impl SettingsArgs {
     }
 }
 
-fn settings_failure(problem: Problem, is_file_missing: bool) -> Failure {
-    if is_file_missing { Failure::FileMissing(problem.to_string()) } else { problem.into() }
+fn settings_failure(problem: Problem, is_file_missing: bool) -> CliError {
+    if is_file_missing { CliError::FileMissing(problem.to_string()) } else { problem.into() }
 }
 
 impl Args for SettingsArgs {

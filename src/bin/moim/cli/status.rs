@@ -10,11 +10,11 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
-    Failure,
-    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, no_quorum_reason, readiness},
+    CliError,
+    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, no_quorum_reason, node_readiness},
     format_table,
     output::{line_width, print_or_exit, wrap_lines},
-    print,
+    print_stdout,
     terminal_screen::{AlternateScreen, Colour, colour_lines, wait_for_stop_signal},
 };
 
@@ -42,24 +42,24 @@ pub struct StatusCommand {
 }
 
 impl StatusCommand {
-    pub async fn run(self) -> Result<(), Failure> {
-        let admin = self.admin.open()?;
+    pub async fn run(self) -> Result<(), CliError> {
+        let admin = self.admin.open_client()?;
         if self.watch {
-            return watch(admin).await;
+            return watch_status(admin).await;
         }
         let response: Value = admin.get_json("/v1/cluster").await?;
         if self.json {
-            print(&format!("{response:#}\n"));
+            print_stdout(&format!("{response:#}\n"));
         }
-        let cluster: ClusterStatus = serde_json::from_value(response).map_err(Failure::failed)?;
+        let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
         let no_quorum = no_quorum_reason(&cluster);
         match (self.json, self.check, no_quorum) {
             (true, ..) | (false, true, None) => {}
-            (false, true, Some(why)) => return Err(Failure::failed(why.trim_end())),
+            (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
             (false, false, _) => print_status(&cluster),
         }
         // The table already shows the reason.
-        if no_quorum.is_some() { Err(Failure::Reported(1)) } else { Ok(()) }
+        if no_quorum.is_some() { Err(CliError::Reported(1)) } else { Ok(()) }
     }
 }
 
@@ -67,14 +67,14 @@ impl StatusCommand {
 fn print_status(cluster: &ClusterStatus) {
     match stdout().is_terminal() {
         true => {
-            print(&colour_lines(&wrap_lines(&render_status(cluster), line_width()), |line| line_colour(cluster, line)))
+            print_stdout(&colour_lines(&wrap_lines(&render_status(cluster), line_width()), |line| line_colour(cluster, line)))
         }
-        false => print(&render_status(cluster)),
+        false => print_stdout(&render_status(cluster)),
     }
 }
 
 /// Polls the cluster's status and redraws it in the terminal. Fails over to the other nodes when one is down.
-async fn watch(admin: AdminClient) -> Result<(), Failure> {
+async fn watch_status(admin: AdminClient) -> Result<(), CliError> {
     let mut admin = admin.with_all_nodes(&admin.cluster_status().await?);
     let screen = AlternateScreen::open();
     let polling = async {
@@ -111,14 +111,14 @@ fn line_colour(cluster: &ClusterStatus, line: usize) -> Option<Colour> {
 }
 
 /// Headings of the table. It fits into 80 columns if names have up to 6 characters, and the version names its commit.
-const HEADINGS: [&str; 9] = ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
+const TABLE_HEADINGS: [&str; 9] = ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
 
 fn render_status(cluster: &ClusterStatus) -> String {
     let rows: Vec<_> = cluster.nodes.iter().map(node_row).collect();
-    let mut text = format_table(HEADINGS, &rows);
+    let mut text = format_table(TABLE_HEADINGS, &rows);
     // Reasons are whole sentences, so they get lines of their own.
     for node in &cluster.nodes {
-        if let Err(why) = readiness(node) {
+        if let Err(why) = node_readiness(node) {
             text += &format!("{} is not ready: {why}\n", node.name);
         }
         if let Some(note) = &node.note {
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_states_are_an_alarm() {
+    fn diverged_states_are_shown_as_an_alarm() {
         let cluster = serde_json::json!({
             "term": 3, "applied": 90, "nodes": [],
             "diverged": { "index": 88, "wrong": ["n3"], "hashes": { "n1": "0a", "n3": "0b" } },

@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    Failure,
-    output::{line_width, print, print_or_exit, wrap_lines},
+    CliError,
+    output::{line_width, print_stdout, print_or_exit, wrap_lines},
 };
 
 /// Colours of a line.
@@ -25,7 +25,7 @@ impl AlternateScreen {
     pub fn open() -> Option<Self> {
         let can = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
         can.then(|| {
-            print("\x1b[?1049h\x1b[?25l");
+            print_stdout("\x1b[?1049h\x1b[?25l");
             Self(())
         })
     }
@@ -34,7 +34,7 @@ impl AlternateScreen {
     pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<Colour>) {
         let (columns, rows) = terminal_size::terminal_size().map_or((80, 24), |(columns, rows)| (columns.0, rows.0));
         print_or_exit(&redraw_sequence(&colour_lines(
-            &crop(&wrap_lines(text, line_width()), columns.into(), rows.into()),
+            &crop_to_terminal(&wrap_lines(text, line_width()), columns.into(), rows.into()),
             colour,
         )));
     }
@@ -42,12 +42,12 @@ impl AlternateScreen {
 
 impl Drop for AlternateScreen {
     fn drop(&mut self) {
-        print("\x1b[?25h\x1b[?1049l");
+        print_stdout("\x1b[?25h\x1b[?1049l");
     }
 }
 
 /// Cuts the text to the size of the terminal.
-fn crop(text: &str, columns: usize, rows: usize) -> String {
+fn crop_to_terminal(text: &str, columns: usize, rows: usize) -> String {
     let lines: Vec<String> = text.lines().take(rows).map(|line| line.chars().take(columns).collect()).collect();
     lines.join("\n")
 }
@@ -71,9 +71,9 @@ pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<Colour>) -> Str
 }
 
 /// Waits for SIGINT or SIGTERM.
-pub async fn wait_for_stop_signal() -> Result<(), Failure> {
+pub async fn wait_for_stop_signal() -> Result<(), CliError> {
     use tokio::signal::unix::{SignalKind, signal};
-    let listen = |kind| signal(kind).map_err(Failure::failed);
+    let listen = |kind| signal(kind).map_err(CliError::failed);
     let (mut interrupt, mut term) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     tokio::select! {
         _ = interrupt.recv() => {}
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn frame_is_cropped_and_overwrites_the_previous_one() {
-        assert_eq!(crop("NAME  ROLE\nnode1  voter\nterm 1\n", 6, 2), "NAME  \nnode1 ");
+        assert_eq!(crop_to_terminal("NAME  ROLE\nnode1  voter\nterm 1\n", 6, 2), "NAME  \nnode1 ");
         assert_eq!(redraw_sequence("a\nb"), "\x1b[Ha\x1b[K\r\nb\x1b[K\x1b[J");
     }
 }

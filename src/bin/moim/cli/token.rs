@@ -15,7 +15,7 @@ use moim::{
 use moim_raft::{command::User, user_file};
 use serde_json::json;
 
-use super::{Failure, node::parse_node_name, print};
+use super::{CliError, node::parse_node_name, print_stdout};
 
 /// Longest time for which a token is made: 36,500 days.
 const TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
@@ -35,17 +35,17 @@ pub struct TokenCommand {
 #[derive(Subcommand)]
 enum TokenAction {
     /// Write a token for a user to standard output
-    Create(CreateToken),
+    Create(CreateTokenCommand),
     /// Show the user of a token, or the reason why it is refused
-    Check(CheckToken),
+    Check(CheckTokenCommand),
     /// Write a new token for the admin port to standard output, and beneath it its line for admin-tokens-file
-    Admin(AdminToken),
+    Admin(AdminTokenCommand),
     /// Write a new secret to standard output: for tokens, or for --cluster-secret-file
     Secret,
 }
 
 #[derive(Args)]
-struct CreateToken {
+struct CreateTokenCommand {
     /// The secret that nodes have in jwt.keys, or the private key to a public one there, as PEM
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
@@ -73,7 +73,7 @@ struct CreateToken {
 }
 
 #[derive(Args)]
-struct CheckToken {
+struct CheckTokenCommand {
     /// A file with the key, as nodes have it in jwt.keys
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
@@ -88,7 +88,7 @@ struct CheckToken {
 }
 
 #[derive(Args)]
-struct AdminToken {
+struct AdminTokenCommand {
     /// Rights of the token: read /metrics alone, read everything, or change things too
     #[arg(long, value_name = "metrics|read|operate")]
     role: Role,
@@ -98,21 +98,21 @@ struct AdminToken {
 }
 
 impl TokenCommand {
-    pub fn run(self) -> Result<(), Failure> {
+    pub fn run(self) -> Result<(), CliError> {
         match self.what {
             TokenAction::Create(create) => create.run(),
             TokenAction::Check(check) => check.run(),
             TokenAction::Admin(admin) => admin.run(),
             TokenAction::Secret => {
-                print(&format!("{}\n", random_secret()?));
+                print_stdout(&format!("{}\n", random_secret()?));
                 Ok(())
             }
         }
     }
 }
 
-impl CreateToken {
-    fn run(self) -> Result<(), Failure> {
+impl CreateTokenCommand {
+    fn run(self) -> Result<(), CliError> {
         let now = auth::now().as_secs();
         let mut claims =
             json!({ "sub": self.user.as_str(), "iat": now, "exp": now.saturating_add(self.ttl.as_secs()) });
@@ -127,54 +127,54 @@ impl CreateToken {
                 claims[name] = patterns.into_iter().filter(|pattern| !pattern.is_empty()).collect();
             }
         }
-        let token = read_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
-            Failure::Usage(format!(
+        let token = read_token_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
+            CliError::Usage(format!(
                 "--key {} holds no key that can sign: it takes the private half, as PEM, or a secret",
                 self.key.display()
             ))
         })?;
-        print(&format!("{token}\n"));
+        print_stdout(&format!("{token}\n"));
         Ok(())
     }
 }
 
-impl CheckToken {
-    fn run(self) -> Result<(), Failure> {
+impl CheckTokenCommand {
+    fn run(self) -> Result<(), CliError> {
         let token = match self.token.as_str() {
-            "-" => std::io::read_to_string(std::io::stdin()).map_err(Failure::failed)?,
+            "-" => std::io::read_to_string(std::io::stdin()).map_err(CliError::failed)?,
             _ => self.token,
         };
-        let keys = read_keys(&self.key)?;
+        let keys = read_token_keys(&self.key)?;
         let rules = ClaimRules { issuers: self.issuer, audiences: self.audience, ..ClaimRules::default() };
         let now = auth::now();
         let identity =
             token::verify(user_file::secret_value(&token), keys.iter()).and_then(|claims| rules.check(&claims, now));
-        let identity = identity.map_err(|why| Failure::failed(format!("refused: {why}")))?;
+        let identity = identity.map_err(|why| CliError::failed(format!("refused: {why}")))?;
         let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
-        print(&format!("The token lets {} in for another {}.\n", identity.user.as_str(), value::duration::show(&left)));
+        print_stdout(&format!("The token lets {} in for another {}.\n", identity.user.as_str(), value::duration::show(&left)));
         Ok(())
     }
 }
 
-impl AdminToken {
-    fn run(self) -> Result<(), Failure> {
+impl AdminTokenCommand {
+    fn run(self) -> Result<(), CliError> {
         let token = random_secret()?;
         let name = self.name.unwrap_or_else(|| self.role.to_string());
-        print(&format!("{token}\n{}\n", Operator::new(&name, self.role, &token)));
+        print_stdout(&format!("{token}\n{}\n", Operator::new(&name, self.role, &token)));
         Ok(())
     }
 }
 
 /// Makes 32 random bytes, as hexadecimal text.
-fn random_secret() -> Result<String, Failure> {
+fn random_secret() -> Result<String, CliError> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|error| Failure::failed(format!("no random numbers: {error}")))?;
+    getrandom::fill(&mut bytes).map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
     Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
 }
 
-fn read_keys(path: &Path) -> Result<Vec<TokenKey>, Failure> {
+fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
     let keys = user_file::read(path).and_then(|content| key_file::read(&content));
-    keys.map_err(|why| Failure::Usage(format!("--key {}: {why}", user_file::redacted_path(path))))
+    keys.map_err(|why| CliError::Usage(format!("--key {}: {why}", user_file::redacted_path(path))))
 }
 
 /// Parses a token's lifetime. The expiry is in whole seconds, and must be small enough that nodes do not take it for

@@ -8,19 +8,19 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
-    Failure,
-    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, Outcome, describe_upgrade, readiness},
+    CliError,
+    admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, UpgradeOutcome, describe_upgrade, node_readiness},
     node::parse_node_name,
-    print, print_error,
+    print_stdout, print_error,
 };
 
 /// Timeout for the new process to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a ready node to report the effect on its clients.
-const OUTCOME_TIMEOUT: Duration = Duration::from_secs(8);
+const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
-const WARNING_DELAY: Duration = Duration::from_secs(3);
+const DELAY_AFTER_WARNING: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -38,25 +38,25 @@ pub struct UpgradeCommand {
 }
 
 impl UpgradeCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_for_change()?;
         let cluster = admin.cluster_status().await?;
         let node = choose_node(&cluster, self.node.as_deref(), admin.has_one_address())?;
         warn_if_irreversible(&admin.without_node(&cluster, &node.name), &node.name, print_error).await;
-        print(&format!("{}\n", upgrade_and_describe(&admin, node).await?));
+        print_stdout(&format!("{}\n", upgrade_and_describe(&admin, node).await?));
         Ok(())
     }
 }
 
 /// Upgrades the node whose admin port is at this address, as `moim upgrade` does. Returns the same line.
-pub async fn upgrade_at(address: String) -> Result<String, Failure> {
+pub async fn upgrade_at_address(address: String) -> Result<String, CliError> {
     let admin = AdminClient::for_address(address);
     let cluster = admin.cluster_status().await?;
     upgrade_and_describe(&admin, choose_node(&cluster, None, true)?).await
 }
 
-async fn upgrade_and_describe(admin: &AdminClient, node: &NodeStatus) -> Result<String, Failure> {
-    let (version, upgraded) = upgrade(admin, node).await?;
+async fn upgrade_and_describe(admin: &AdminClient, node: &NodeStatus) -> Result<String, CliError> {
+    let (version, upgraded) = upgrade_node(admin, node).await?;
     Ok(format!("{} runs {version}: {}", node.name, describe_upgrade(&upgraded)))
 }
 
@@ -65,16 +65,16 @@ fn choose_node<'a>(
     cluster: &'a ClusterStatus,
     name: Option<&str>,
     has_one_address: bool,
-) -> Result<&'a NodeStatus, Failure> {
+) -> Result<&'a NodeStatus, CliError> {
     let named = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
     let names = || cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
     match (name, &cluster.nodes[..]) {
         (None, [node]) => Ok(node),
         (None, _) => named(&cluster.node)
             .filter(|_| has_one_address)
-            .ok_or_else(|| Failure::Usage(format!("name the node: moim upgrade NAME; there are {}", names()))),
+            .ok_or_else(|| CliError::Usage(format!("name the node: moim upgrade NAME; there are {}", names()))),
         (Some(name), _) => {
-            named(name).ok_or_else(|| Failure::Usage(format!("there is no node \"{name}\"; there are {}", names())))
+            named(name).ok_or_else(|| CliError::Usage(format!("there is no node \"{name}\"; there are {}", names())))
         }
     }
 }
@@ -84,10 +84,10 @@ fn choose_node<'a>(
 /// # Errors
 /// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
 /// continues as before.
-pub async fn upgrade(admin: &AdminClient, node: &NodeStatus) -> Result<(String, Outcome), Failure> {
+pub async fn upgrade_node(admin: &AdminClient, node: &NodeStatus) -> Result<(String, UpgradeOutcome), CliError> {
     let name = &node.name;
     if node.ready.is_none() {
-        return Err(Failure::failed(format!("{name} does not respond: see its log, and start it if it is down")));
+        return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
     let mut moved = None;
     let no_response = match admin.send_change::<Value>(Method::POST, &format!("/v1/nodes/{name}/upgrade"), None).await {
@@ -96,13 +96,13 @@ pub async fn upgrade(admin: &AdminClient, node: &NodeStatus) -> Result<(String, 
             None
         }
         // The response may be lost with the process.
-        Err(Failure::Failed(why)) => Some(why),
+        Err(CliError::Failed(why)) => Some(why),
         // The node's name is known, so the 404 means that its version does not know the route.
-        Err(Failure::Usage(_)) => {
-            return Err(Failure::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
+        Err(CliError::Usage(_)) => {
+            return Err(CliError::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
         }
-        Err(Failure::NeedsRestart(why)) => return Err(Failure::NeedsRestart(format!("{name}: {why}"))),
-        Err(Failure::Unsafe(why)) => return Err(Failure::Unsafe(format!("{name}: {why}"))),
+        Err(CliError::NeedsRestart(why)) => return Err(CliError::NeedsRestart(format!("{name}: {why}"))),
+        Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
         Err(failure) => return Err(failure),
     };
     let (admin, requested_at, mut ready_since) = (moved.as_ref().unwrap_or(admin), Instant::now(), None);
@@ -110,12 +110,12 @@ pub async fn upgrade(admin: &AdminClient, node: &NodeStatus) -> Result<(String, 
         // A missing response is normal for a moment, because the polled node may be the one that is replaced.
         let nodes = admin.cluster_status().await.map_or(Vec::new(), |cluster| cluster.nodes);
         // Its name may have changed with its settings.
-        let ready = nodes.into_iter().find(|now| now.id == node.id && readiness(now).is_ok());
+        let ready = nodes.into_iter().find(|now| now.id == node.id && node_readiness(now).is_ok());
         match (ready, &no_response) {
             (Some(now), _) if now.incarnation > node.incarnation => {
                 if let Some(upgraded) = now.upgraded {
                     if let Some(why) = upgraded.failed {
-                        return Err(Failure::Unsafe(format!(
+                        return Err(CliError::Unsafe(format!(
                             "{name}: the new program could not start, and the former one goes on with its settings: {why}"
                         )));
                     }
@@ -124,16 +124,16 @@ pub async fn upgrade(admin: &AdminClient, node: &NodeStatus) -> Result<(String, 
                 ready_since.get_or_insert_with(Instant::now);
             }
             // The old process is still there, so it is not being replaced.
-            (Some(_), Some(why)) => return Err(Failure::failed(why)),
+            (Some(_), Some(why)) => return Err(CliError::failed(why)),
             _ => {}
         }
-        if ready_since.is_some_and(|since: Instant| since.elapsed() > OUTCOME_TIMEOUT) {
-            return Err(Failure::failed(format!(
+        if ready_since.is_some_and(|since: Instant| since.elapsed() > UPGRADE_OUTCOME_TIMEOUT) {
+            return Err(CliError::failed(format!(
                 "{name} is ready again, but its process was started anew: its clients have reconnected. See its log for the reason"
             )));
         }
         if requested_at.elapsed() > READY_TIMEOUT {
-            return Err(Failure::failed(format!(
+            return Err(CliError::failed(format!(
                 "{name} is not ready {} s after its process was replaced: see its log, and start it if it is down",
                 READY_TIMEOUT.as_secs()
             )));
@@ -149,7 +149,7 @@ pub async fn warn_if_irreversible(others: &AdminClient, name: &str, warn: impl F
     let cluster = others.cluster_status().await.ok();
     if let Some(warning) = cluster.and_then(|cluster| irreversibility_warning(&cluster, name)) {
         warn(&warning);
-        sleep(WARNING_DELAY).await;
+        sleep(DELAY_AFTER_WARNING).await;
     }
 }
 

@@ -7,10 +7,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Failure,
+    CliError,
     admin::{AdminArgs, AdminClient},
-    output::sanitize,
-    pluralize, print,
+    output::sanitize_text,
+    pluralize, print_stdout,
 };
 
 #[derive(Args)]
@@ -77,7 +77,7 @@ struct MembershipArgs {
 
 /// Response to a change of a user: only the fields that are printed.
 #[derive(Deserialize)]
-struct ChangedUser {
+struct UserChangeResponse {
     #[serde(default)]
     sessions: u64,
     #[serde(default)]
@@ -86,14 +86,14 @@ struct ChangedUser {
 }
 
 impl UserCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let summary: String = match self.what {
             UserAction::Ban { name, time, reason, admin } => {
                 let mut body = json!({ "reason": reason });
                 if let Some(time) = &time {
                     body["for"] = json!(time);
                 }
-                let ChangedUser { sessions, warning, .. } =
+                let UserChangeResponse { sessions, warning, .. } =
                     change_user(&admin.open_for_change()?, &name, "ban", &body).await?;
                 let time = time.map_or_else(|| "until \"moim user unban\"".to_owned(), |time| format!("for {time}"));
                 let warning = warning.map(|warning| format!("\nNote: {warning}.")).unwrap_or_default();
@@ -123,7 +123,7 @@ impl UserCommand {
                 format!("{name} is not in {room} any more.")
             }
         };
-        summary.lines().for_each(|line| print(&format!("{}\n", sanitize(line))));
+        summary.lines().for_each(|line| print_stdout(&format!("{}\n", sanitize_text(line))));
         Ok(())
     }
 }
@@ -134,13 +134,13 @@ async fn change_membership(
     what: &str,
     room: &str,
     ns: &str,
-) -> Result<ChangedUser, Failure> {
+) -> Result<UserChangeResponse, CliError> {
     change_user(admin, name, &format!("{what}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
 }
 
-async fn change_user(admin: &AdminClient, name: &str, what: &str, body: &Value) -> Result<ChangedUser, Failure> {
+async fn change_user(admin: &AdminClient, name: &str, what: &str, body: &Value) -> Result<UserChangeResponse, CliError> {
     if name.is_empty() {
-        return Err(Failure::Usage("the user's name is empty".to_owned()));
+        return Err(CliError::Usage("the user's name is empty".to_owned()));
     }
     admin.send_change(Method::POST, &format!("/v1/users/{}/{what}", percent_encode(name)), Some(body)).await
 }

@@ -29,16 +29,16 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::fetch::fetch;
+use crate::http_request::fetch_response;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of a readiness check. A backend that takes longer is not ready.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it.
-const VIA_VALUE: HeaderValue = HeaderValue::from_static("1.1 moim-dev");
+const VIA_HEADER_VALUE: HeaderValue = HeaderValue::from_static("1.1 moim-dev");
 
-struct Backend {
+struct BalancerBackend {
     address: SocketAddr,
     is_ready: AtomicBool,
     websockets: AtomicUsize,
@@ -46,7 +46,7 @@ struct Backend {
 
 #[derive(Clone)]
 struct Balancer {
-    backends: Arc<[Backend]>,
+    backends: Arc<[BalancerBackend]>,
     round_robin: Arc<AtomicUsize>,
     /// Connections to the nodes, and WebSockets.
     tasks: TaskTracker,
@@ -54,14 +54,14 @@ struct Balancer {
 }
 
 /// Serves `listener` until `shutdown`; then every connection is cut. Requests to `local_routes` are not proxied.
-pub async fn run(listener: TcpListener, backends: Vec<SocketAddr>, local_routes: Router, shutdown: CancellationToken) {
+pub async fn run_balancer(listener: TcpListener, backends: Vec<SocketAddr>, local_routes: Router, shutdown: CancellationToken) {
     let balancer = Balancer::new(backends, shutdown.clone());
     for index in 0..balancer.backends.len() {
         let (backends, shutdown) = (balancer.backends.clone(), shutdown.clone());
         balancer.tasks.spawn(async move { shutdown.run_until_cancelled(poll_readiness(&backends[index])).await });
     }
     let tasks = balancer.tasks.clone();
-    let app = local_routes.fallback_service(Router::new().fallback(forward).with_state(balancer));
+    let app = local_routes.fallback_service(Router::new().fallback(forward_request).with_state(balancer));
     let listener = listener.tap_io(|client| _ = client.set_nodelay(true));
     // `serve` only returns an error if the listener fails permanently.
     _ = axum::serve(listener, app).with_graceful_shutdown(shutdown.cancelled_owned()).await;
@@ -69,30 +69,30 @@ pub async fn run(listener: TcpListener, backends: Vec<SocketAddr>, local_routes:
     tasks.wait().await;
 }
 
-async fn poll_readiness(backend: &Backend) {
+async fn poll_readiness(backend: &BalancerBackend) {
     let address = backend.address.to_string();
-    let mut tick = interval(CHECK_INTERVAL);
+    let mut tick = interval(READY_CHECK_INTERVAL);
     loop {
         tick.tick().await;
-        let response = fetch(Method::GET, &address, "/readyz", CHECK_TIMEOUT).await;
+        let response = fetch_response(Method::GET, &address, "/readyz", READY_CHECK_TIMEOUT).await;
         backend.is_ready.store(matches!(response, Ok((StatusCode::OK, _))), Ordering::Relaxed);
     }
 }
 
-async fn forward(State(balancer): State<Balancer>, request: Request) -> Response {
+async fn forward_request(State(balancer): State<Balancer>, request: Request) -> Response {
     let mut response = match balancer.connect().await {
         Some((index, node)) => balancer.proxy_request(index, node, request).await.unwrap_or_else(|error| {
             (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
     };
-    response.headers_mut().append(VIA, VIA_VALUE);
+    response.headers_mut().append(VIA, VIA_HEADER_VALUE);
     response
 }
 
 impl Balancer {
     fn new(backends: Vec<SocketAddr>, shutdown: CancellationToken) -> Self {
-        let backend = |address| Backend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
+        let backend = |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
         let backends = backends.into_iter().map(backend).collect();
         Self { backends, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
     }
@@ -178,14 +178,14 @@ mod tests {
         address
     }
 
-    struct Fixture {
+    struct BalancerFixture {
         address: String,
         ready: Vec<Arc<AtomicBool>>,
         tasks: TaskTracker,
         stop: CancellationToken,
     }
 
-    impl Fixture {
+    impl BalancerFixture {
         async fn new(words: &[&'static str], extra: &[SocketAddr]) -> Self {
             let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
             let ready: Vec<_> = words.iter().map(|_| Arc::new(AtomicBool::new(true))).collect();
@@ -195,13 +195,13 @@ mod tests {
             }
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("bound").to_string();
-            tasks.spawn(run(listener, backends, Router::new(), stop.clone()));
+            tasks.spawn(run_balancer(listener, backends, Router::new(), stop.clone()));
             Self { address, ready, tasks, stop }
         }
 
         async fn get(&self) -> (u16, String) {
             let (status, body) =
-                fetch(Method::GET, &self.address, "/", Duration::from_secs(5)).await.expect("the balancer responds");
+                fetch_response(Method::GET, &self.address, "/", Duration::from_secs(5)).await.expect("the balancer responds");
             (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
         }
 
@@ -220,7 +220,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_go_round_robin_to_ready_nodes_only() {
-        let fixture = Fixture::new(&["a", "b", "c"], &[]).await;
+        let fixture = BalancerFixture::new(&["a", "b", "c"], &[]).await;
         for word in ["a", "b", "c"] {
             fixture.poll_until(|(_, body)| body == word).await;
         }
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(seen, ["a", "b", "c"]);
 
         fixture.ready[1].store(false, Ordering::Relaxed);
-        sleep(CHECK_INTERVAL * 3).await; // The balancer checks at least twice in this time.
+        sleep(READY_CHECK_INTERVAL * 3).await; // The balancer checks at least twice in this time.
         for _ in 0..9 {
             assert_ne!(fixture.get().await.1, "b");
         }
@@ -241,7 +241,7 @@ mod tests {
 
     #[tokio::test]
     async fn status_is_503_until_a_node_is_ready() {
-        let fixture = Fixture::new(&["a"], &[]).await;
+        let fixture = BalancerFixture::new(&["a"], &[]).await;
         fixture.ready[0].store(false, Ordering::Relaxed);
         fixture.poll_until(|(status, body)| *status == 503 && body == "no node is ready yet").await;
         fixture.ready[0].store(true, Ordering::Relaxed);
@@ -257,7 +257,7 @@ mod tests {
         assert!(balancer.connect().await.is_none());
         assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");
 
-        let fixture = Fixture::new(&["a"], &[gone]).await;
+        let fixture = BalancerFixture::new(&["a"], &[gone]).await;
         fixture.poll_until(|(status, _)| *status == 200).await;
         for _ in 0..4 {
             assert_eq!(fixture.get().await, (200, "a".into()));

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 ///
 /// The thread that reads ends with the process: the runtime would wait for its own read to return before the process could
 /// end.
-pub fn enter_presses() -> Option<mpsc::Receiver<()>> {
+pub fn watch_enter_key() -> Option<mpsc::Receiver<()>> {
     if !stdin().is_terminal() || !is_in_foreground() {
         return None;
     }

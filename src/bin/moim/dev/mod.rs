@@ -27,8 +27,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::node::{DevNode, StopTriggers};
 use crate::{
-    cli::{Failure, print, upgrade_at},
-    fetch::fetch,
+    cli::{CliError, print_stdout, upgrade_at_address},
+    http_request::fetch_response,
 };
 
 /// Largest number of nodes with which the three ranges of ports do not overlap.
@@ -50,20 +50,20 @@ pub struct DevCommand {
 }
 
 impl DevCommand {
-    pub async fn run(self) -> Result<(), Failure> {
+    pub async fn run(self) -> Result<(), CliError> {
         let mut stop = StopSignals::new()?;
         let dashboards = (1..=self.nodes).map(|n| self.port + 100 + n);
         for port in iter::once(self.port).chain(dashboards).filter(|port| is_refused_by_browsers(*port)) {
-            print(&format!("Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"));
+            print_stdout(&format!("Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"));
         }
         let listener = bind_port(self.port).await?;
         for port in (1..=self.nodes).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
             bind_port(port).await?;
         }
         let folder = tempfile::Builder::new().prefix("moim-dev-").tempdir();
-        let folder = folder.map_err(|error| Failure::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
+        let folder = folder.map_err(|error| CliError::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
         let program =
-            std::env::current_exe().map_err(|error| Failure::failed(format!("this program is gone: {error}")))?;
+            std::env::current_exe().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
         let nodes = self.plan_nodes(folder.path(), &program);
 
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -73,14 +73,14 @@ impl DevCommand {
         }
         let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
-        let buttons = page_buttons::routes(nodes.clone(), self.port);
-        let balancer_task = tokio::spawn(balancer::run(listener, backends, buttons, balancer.clone()));
+        let buttons = page_buttons::button_routes(nodes.clone(), self.port);
+        let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
             outcome = run_until_stopped(&nodes, started, self.port, folder.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
-        print(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
+        print_stdout(&format!("Stopping {} nodes; once more Ctrl-C kills them.\n", nodes.len()));
         shutdown.cancel();
         tasks.close();
         tokio::select! {
@@ -116,9 +116,9 @@ struct StopSignals {
 }
 
 impl StopSignals {
-    fn new() -> Result<Self, Failure> {
+    fn new() -> Result<Self, CliError> {
         let listen =
-            |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")));
+            |kind| signal(kind).map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")));
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             term: listen(SignalKind::terminate())?,
@@ -136,58 +136,58 @@ impl StopSignals {
 }
 
 /// Binds `port` on loopback. All ports are tried before anything is started, so a failure leaves nothing behind.
-async fn bind_port(port: u16) -> Result<TcpListener, Failure> {
+async fn bind_port(port: u16) -> Result<TcpListener, CliError> {
     TcpListener::bind(("127.0.0.1", port)).await.map_err(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => Failure::failed(format!(
+        io::ErrorKind::AddrInUse => CliError::failed(format!(
             "port {port} is in use; stop what listens there (another \"moim dev\"?) or choose others with --port"
         )),
-        _ => Failure::failed(format!("cannot listen on 127.0.0.1:{port}: {error}")),
+        _ => CliError::failed(format!("cannot listen on 127.0.0.1:{port}: {error}")),
     })
 }
 
 /// Prints instructions once all nodes are ready. Then waits until the user ends the cluster.
-async fn run_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), Failure> {
+async fn run_until_stopped(nodes: &[DevNode], started: Instant, port: u16, folder: &Path) -> Result<(), CliError> {
     let ready = async {
         for node in nodes {
-            while !is_ready(node.client_port).await {
+            while !is_node_ready(node.client_port).await {
                 sleep(Duration::from_millis(20)).await;
             }
         }
     };
     if timeout(READY_TIMEOUT, ready).await.is_err() {
         let logs: Vec<String> = nodes.iter().map(|node| node.log_path().display().to_string()).collect();
-        return Err(Failure::failed(format!(
+        return Err(CliError::failed(format!(
             "the nodes are not ready after {} s; their logs are kept: {}",
             READY_TIMEOUT.as_secs(),
             logs.join(", ")
         )));
     }
-    let enter = keyboard::enter_presses();
-    print(&instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
+    let enter = keyboard::watch_enter_key();
+    print_stdout(&usage_instructions(nodes, started.elapsed(), port, folder, enter.is_some()));
     if let Some(mut enter) = enter {
         while enter.recv().await.is_some() {
-            upgrade_all(nodes).await;
+            upgrade_all_nodes(nodes).await;
         }
     }
     std::future::pending().await
 }
 
 /// Upgrades node after node in place. Stops at the first that refuses, because the others would too.
-async fn upgrade_all(nodes: &[DevNode]) {
+async fn upgrade_all_nodes(nodes: &[DevNode]) {
     for node in nodes {
-        match upgrade_at(format!("127.0.0.1:{}", node.admin_port)).await {
-            Ok(upgraded) => print(&format!("{upgraded}\n")),
-            Err(failure) => return print(&format!("{failure}\n")),
+        match upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await {
+            Ok(upgraded) => print_stdout(&format!("{upgraded}\n")),
+            Err(failure) => return print_stdout(&format!("{failure}\n")),
         }
     }
 }
 
-async fn is_ready(port: u16) -> bool {
-    let response = fetch(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
+async fn is_node_ready(port: u16) -> bool {
+    let response = fetch_response(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
     matches!(response, Ok((StatusCode::OK, _)))
 }
 
-fn instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
+fn usage_instructions(nodes: &[DevNode], took: Duration, port: u16, folder: &Path, has_enter: bool) -> String {
     let admin: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect();
     let admin = admin.join(",");
     let binary = std::env::current_exe().map_or("moim".into(), |path| path.display().to_string());
@@ -225,6 +225,6 @@ fn remove_folder(folder: TempDir, keep: bool) {
     if keep {
         let _ = folder.keep();
     } else if let Err(error) = folder.close() {
-        print(&format!("The temporary folder could not be removed: {error}\n"));
+        print_stdout(&format!("The temporary folder could not be removed: {error}\n"));
     }
 }

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::print;
+use crate::cli::print_stdout;
 
 /// Settings for quick drains: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
 const SERVE_FLAGS: [&str; 5] =
@@ -89,17 +89,17 @@ impl DevNode {
                 Err(error) => Err(error),
             };
             if matches!(&ended, Ok(status) if status.success()) && started.elapsed() > CLEAN_UPTIME_MIN {
-                print(&format!("{} stopped cleanly; starting it again\n", self.name));
+                print_stdout(&format!("{} stopped cleanly; starting it again\n", self.name));
                 continue;
             }
-            print(&format!(
+            print_stdout(&format!(
                 "{} {}; starting it again in {} s\n",
                 self.name,
                 describe_exit(&ended),
                 CRASH_RESTART_DELAY.as_secs()
             ));
             if let Some(line) = last_line(&self.log_path()) {
-                print(&format!("  its log ends: {line}\n"));
+                print_stdout(&format!("  its log ends: {line}\n"));
             }
             shutdown.run_until_cancelled(sleep(CRASH_RESTART_DELAY)).await;
         }

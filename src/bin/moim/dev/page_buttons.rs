@@ -13,8 +13,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{is_ready, node::DevNode};
-use crate::cli::upgrade_at;
+use super::{is_node_ready, node::DevNode};
+use crate::cli::upgrade_at_address;
 
 /// Timeout of a button's wait for the previously stopped node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,7 +31,7 @@ struct PageButtons {
 }
 
 /// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, for pages that came from this `port`.
-pub fn routes(nodes: Vec<DevNode>, port: u16) -> Router {
+pub fn button_routes(nodes: Vec<DevNode>, port: u16) -> Router {
     let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
     let buttons = PageButtons { nodes: nodes.into(), origins: origins.into(), action_lock: Arc::default() };
     Router::new().route("/dev/nodes/{name}/{what}", post(handle_button)).with_state(buttons)
@@ -66,7 +66,7 @@ async fn handle_button(
         return error(StatusCode::SERVICE_UNAVAILABLE, "another node is not back yet; its log says why");
     }
     let Some(end) = end else {
-        let upgraded = upgrade_at(format!("127.0.0.1:{}", node.admin_port)).await;
+        let upgraded = upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await;
         return upgraded.map_err(|failure| (StatusCode::CONFLICT, failure.to_string()));
     };
     end.notify_waiters();
@@ -76,7 +76,7 @@ async fn handle_button(
 }
 
 async fn wait_for_readiness(node: &DevNode, ready: bool) {
-    while is_ready(node.client_port).await != ready {
+    while is_node_ready(node.client_port).await != ready {
         sleep(Duration::from_millis(20)).await;
     }
 }

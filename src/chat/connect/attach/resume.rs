@@ -5,14 +5,14 @@ use moim_raft::{
     state::{AppliedCommand, Session, replay::Replay},
 };
 
-use super::{AttachError, Attachment, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, pid_hash};
+use super::{AttachError, SessionAttachment, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, pid_hash};
 use crate::{
     chat::{Chat, connect::identity::IdentifiedClient},
     client::Transport,
 };
 
 /// Reason why there is no replay: another connection has the session now and gets the replay.
-const MOVED_REASON: &str = "moved";
+const SESSION_MOVED_REASON: &str = "moved";
 
 impl Chat {
     pub(super) async fn resume_session(
@@ -86,7 +86,7 @@ impl Chat {
                 let transport_loss = Some(self.transport_loss(&seat, before, client.arrived_at));
                 let pid = pid.to_owned();
                 let (is_inherited, former) = (false, FormerSession::None);
-                let attachment = Attachment {
+                let attachment = SessionAttachment {
                     seat,
                     pid,
                     received_up_to,
@@ -99,7 +99,7 @@ impl Chat {
                 };
                 Ok(ResumeOutcome::Recovered(Box::new(attachment)))
             }
-            Err(MOVED_REASON) => Err(AttachError::Cut("another connection has taken over its session")),
+            Err(SESSION_MOVED_REASON) => Err(AttachError::Cut("another connection has taken over its session")),
             Err(why) => {
                 self.metrics.count_refused_replay(why);
                 tracing::info!(sid = %epoch.sid, why, "the messages that a client missed cannot be replayed. It gets a new session");
@@ -125,7 +125,7 @@ impl Chat {
             // player is about to end its seat, and the client with it.
             let Some(session) = state.session(&epoch.sid) else { return Ok(Replay::default()) };
             let session = Some(session).filter(|session| session.generation == epoch.generation);
-            state.replay(&session.ok_or(MOVED_REASON)?, offset, seam, limit).map_err(|why| why.as_str())
+            state.replay(&session.ok_or(SESSION_MOVED_REASON)?, offset, seam, limit).map_err(|why| why.as_str())
         })
     }
 }

@@ -5,8 +5,8 @@
 //! the player waits after an entry that made queues half full, until they are below that again.
 //!
 //! Invariants:
-//! - A client that does not read delays the others by at most [`SINGLE_WAIT_MAX`] when it fills its queue. All such
-//!   clients together cost a fraction of the player's time ([`WAIT_TIME_DIVISOR`]), plus the accumulated budget.
+//! - A client that does not read delays the others by at most [`WRITER_WAIT_TIMEOUT`] when it fills its queue. All such
+//!   clients together cost a fraction of the player's time ([`BUDGET_REFILL_DIVISOR`]), plus the accumulated budget.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,11 +16,11 @@ use crate::chat::delivery::seat::Seat;
 
 /// Timeout of a single wait. Writers and clients may wait this long for a CPU on a busy machine. The other clients
 /// hardly notice it.
-const SINGLE_WAIT_MAX: Duration = Duration::from_millis(200);
+const WRITER_WAIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The player earns waiting time at the rate of its other time divided by this.
-const WAIT_TIME_DIVISOR: u32 = 4;
+const BUDGET_REFILL_DIVISOR: u32 = 4;
 /// Maximum waiting time that can accumulate.
-const BUDGET_MAX: Duration = Duration::from_millis(500);
+const WAIT_BUDGET_MAX: Duration = Duration::from_millis(500);
 
 /// Token bucket for the time that the player may spend on waiting.
 pub struct WaitBudget {
@@ -30,7 +30,7 @@ pub struct WaitBudget {
 
 impl WaitBudget {
     pub fn new(now: Instant) -> Self {
-        Self { balance: BUDGET_MAX, since: now }
+        Self { balance: WAIT_BUDGET_MAX, since: now }
     }
 
     /// Waits until each of these seats has half of its queue free or has ended, or until the timeout.
@@ -52,9 +52,9 @@ impl WaitBudget {
     /// Refills the budget, and returns the timeout of a wait that begins now. The time since the last wait was spent on
     /// playing.
     fn next_timeout(&mut self, now: Instant) -> Duration {
-        self.balance = (self.balance + now.saturating_duration_since(self.since) / WAIT_TIME_DIVISOR).min(BUDGET_MAX);
+        self.balance = (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR).min(WAIT_BUDGET_MAX);
         self.since = now;
-        SINGLE_WAIT_MAX.min(self.balance)
+        WRITER_WAIT_TIMEOUT.min(self.balance)
     }
 
     /// Deducts a wait that ends now from the budget.

@@ -3,7 +3,7 @@
 use super::{LiveSocket, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
     chat::wire::server_events::PlayedEvent,
-    socketio::{EncodedEvent, Outlet},
+    socketio::{EncodedEvent, SocketOutlet},
 };
 
 impl Seat {
@@ -22,7 +22,7 @@ impl Seat {
     /// that were queued meanwhile, no faster than the stream sends them (backpressure). Then the seat is live.
     pub async fn attach_socket(
         &self,
-        outlet: Outlet,
+        outlet: SocketOutlet,
         ready: Option<&EncodedEvent>,
         replay: Vec<PlayedEvent>,
     ) -> Result<(), SeatGone> {
@@ -38,13 +38,13 @@ impl Seat {
 
     async fn write_replay(
         &self,
-        outlet: &Outlet,
+        outlet: &SocketOutlet,
         ready: Option<&EncodedEvent>,
         replay: Vec<PlayedEvent>,
     ) -> Result<(), SeatGone> {
         ready.map_or(Ok(()), |ready| outlet.send_event(ready)).map_err(|_| SeatGone)?;
         for packet in replay.into_iter().map(SeatPacket::Event) {
-            outlet.transport().drained(self.queue_threshold(&packet)).await;
+            outlet.transport().wait_until_drained(self.queue_threshold(&packet)).await;
             self.send_packet(outlet, packet)?;
         }
         Ok(())
@@ -58,7 +58,7 @@ impl Seat {
 
     /// Moves the queued packets to the socket in batches, so that the player can add more in between. The last batch
     /// makes the seat live.
-    async fn go_live(&self, outlet: Outlet) -> Result<(), SeatGone> {
+    async fn go_live(&self, outlet: SocketOutlet) -> Result<(), SeatGone> {
         loop {
             let threshold = {
                 let mut stage = self.stage.lock();
@@ -72,13 +72,13 @@ impl Seat {
                     }
                 }
                 let Some(next) = queue.front() else {
-                    *stage = SeatStage::Live(LiveSocket { outlet, held: Vec::new() });
-                    self.settled.notify_waiters();
+                    *stage = SeatStage::Live(LiveSocket { outlet, batched_events: Vec::new() });
+                    self.stage_changed.notify_waiters();
                     return Ok(());
                 };
                 self.queue_threshold(next)
             };
-            outlet.transport().drained(threshold).await;
+            outlet.transport().wait_until_drained(threshold).await;
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 use super::{LiveSocket, QueueChange, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
     chat::wire::server_events::PlayedEvent,
-    socketio::{Ack, EncodedEvent, Outlet, OutletError},
+    socketio::{Ack, EncodedEvent, SocketOutlet, OutletError},
     workarounds::{burst::BurstCache, flush_marker},
 };
 
@@ -40,7 +40,7 @@ impl Seat {
 
     /// Holds an event. `None` if the seat is not live, or its batch is full.
     fn hold_event(&self, event: &EncodedEvent) -> Option<QueueChange> {
-        let SeatStage::Live(LiveSocket { held, .. }) = &mut *self.stage.lock() else { return None };
+        let SeatStage::Live(LiveSocket { batched_events: held, .. }) = &mut *self.stage.lock() else { return None };
         (held.len() < HELD_EVENTS_MAX).then(|| {
             held.push(event.clone());
             if held.len() == 1 { QueueChange::Held } else { QueueChange::Unchanged }
@@ -100,8 +100,8 @@ impl Seat {
         let transport = self.transport().ok_or(SeatGone)?;
         let socket = self.socket().filter(|socket| socket.connected() && transport.is_websocket()).ok_or(SeatGone)?;
         self.flush()?;
-        transport.substitute(flush_marker::removal(self.ns.as_str()));
-        socket.emit(flush_marker::EVENT_NAME, &[(); 0]).map_err(|_| SeatGone)?;
+        transport.substitute(flush_marker::removal_substitution(self.ns.as_str()));
+        socket.emit(flush_marker::FLUSH_MARKER_EVENT, &[(); 0]).map_err(|_| SeatGone)?;
         transport.edits_applied().await;
         Ok(())
     }
@@ -141,10 +141,10 @@ impl Seat {
     }
 
     fn send_held(&self, live: &mut LiveSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
-        live.outlet.send_events(&std::mem::take(&mut live.held), last).map_err(|lost| self.handle_write_error(lost))
+        live.outlet.send_events(&std::mem::take(&mut live.batched_events), last).map_err(|lost| self.handle_write_error(lost))
     }
 
-    pub(super) fn send_packet(&self, outlet: &Outlet, packet: SeatPacket) -> Result<(), SeatGone> {
+    pub(super) fn send_packet(&self, outlet: &SocketOutlet, packet: SeatPacket) -> Result<(), SeatGone> {
         let done = match packet {
             SeatPacket::Event(event) => outlet.send_event(self.encoding_of(&event)),
             SeatPacket::Unlogged(event) => outlet.send_event(&event),

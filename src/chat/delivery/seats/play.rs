@@ -10,7 +10,7 @@ use super::{FanoutWriter, Seats, tables::SeatRooms};
 use crate::chat::{
     delivery::{
         seat::{Seat, SeatBounds},
-        trace,
+        message_trace,
     },
     wire::server_events,
 };
@@ -51,7 +51,7 @@ impl Seats {
         let sid = epoch.sid.clone();
         // There is no pending attach if the session was not opened by a client of this node. Then the default rights
         // apply.
-        let rights = self.tables.lock().expected.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
+        let rights = self.tables.lock().pending_attaches.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
         let received = member_of.difference(&silenced).chain(&entered);
@@ -78,7 +78,7 @@ impl Seats {
             return;
         }
         let Some(record) = tables.remove(&epoch.sid) else { return };
-        if let Some(expected) = tables.expected.get_mut(&epoch.sid).filter(|_| why == UnseatReason::Disconnected) {
+        if let Some(expected) = tables.pending_attaches.get_mut(&epoch.sid).filter(|_| why == UnseatReason::Disconnected) {
             expected.disconnected = Some(record.seat.clone());
         }
         drop(tables);
@@ -157,7 +157,7 @@ impl Seats {
 
     fn play_entry(&self, ns: &Namespace, room: &Room, entry: &RoomEntry, fanout: &mut FanoutWriter) {
         let seats = self.in_room(ns, room);
-        trace::log_sent(entry, seats.len());
+        message_trace::log_sent(entry, seats.len());
         if seats.is_empty() {
             return;
         }

@@ -14,7 +14,7 @@ use crate::{auth::Rights, chat::delivery::seat::Seat};
 #[derive(Default)]
 pub struct SeatTables {
     /// Sessions that are being attached to this node.
-    pub expected: HashMap<Sid, PendingAttach>,
+    pub pending_attaches: HashMap<Sid, PendingAttach>,
     pub seats: HashMap<Sid, SeatRooms>,
     pub by_user: HashMap<(Namespace, User), HashSet<Sid>>,
     pub by_room: HashMap<(Namespace, Room), BTreeMap<Sid, Arc<Seat>>>,

@@ -1,10 +1,10 @@
 use super::*;
 
-fn message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
+fn parse_test_message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
     EventPayload::new("message", Some(json), &|room| room).message(bytes_max).map(|(_, message)| message)
 }
 
-fn refusal(refused: Result<IncomingMessage, ChatRefusal>) -> (&'static str, String) {
+fn refusal_code_and_text(refused: Result<IncomingMessage, ChatRefusal>) -> (&'static str, String) {
     let refused = refused.unwrap_err();
     (refused.code, refused.message.into_owned())
 }
@@ -14,16 +14,16 @@ fn message_keeps_its_custom_fields() {
     let json = r#"{"type": "note", "user": "forged", "text": 1.50, "room": 7, "\u0061": [ 1 ], "id": 1, "at": 2, "moim": {"edited": 1}, "mid": null}"#;
     let expected =
         IncomingMessage { text: "1.50".to_owned(), fields: r#""type":"note","a":[ 1 ]"#.to_owned(), mid: None };
-    assert_eq!(message(json, 100), Ok(expected));
+    assert_eq!(parse_test_message(json, 100), Ok(expected));
 }
 
 #[test]
 fn size_limit_counts_minified_text_and_fields() {
     let escaped = r#"{"room":"r","text":"\uac00\uac00","a":"\u0041"}"#;
-    let short = message(escaped, 15).unwrap();
+    let short = parse_test_message(escaped, 15).unwrap();
     assert_eq!((short.text.as_str(), short.fields.as_str()), (r#""가가""#, r#""a":"A""#));
-    assert_eq!(message(escaped, 100).unwrap().text, r#""\uac00\uac00""#, "as it came where it fits");
-    let (code, why) = refusal(message(escaped, 14));
+    assert_eq!(parse_test_message(escaped, 100).unwrap().text, r#""\uac00\uac00""#, "as it came where it fits");
+    let (code, why) = refusal_code_and_text(parse_test_message(escaped, 14));
     assert_eq!(code, "too_large");
     assert!(why.contains("has 15 bytes") && why.contains("takes 14"), "{why}");
 }
@@ -40,7 +40,7 @@ fn refusal_names_the_invalid_field() {
         (r#"{"room":"r","text":1,"mid":""}"#, "mid is not a string of 1 to 64 characters"),
         (r#"{"room":"r","text":1,"moim:x":1}"#, "moim:x is a name for the server's own use"),
     ] {
-        let (code, why) = refusal(message(json, 100));
+        let (code, why) = refusal_code_and_text(parse_test_message(json, 100));
         assert_eq!(code, "bad_request");
         assert!(why.starts_with(wrong) && why.contains(r#"{ room: "lobby", text: "hello" }"#), "{json}: {why}");
     }

@@ -21,9 +21,9 @@ use crate::{
         engineio::EngineIoRouter,
         transport::{PollingIds, Transport, TransportGuard, table::InitialTransport},
     },
-    packet::body,
+    packet::polling_body,
     workarounds::{
-        outbound::rewrite_open,
+        outbound::rewrite_open_packet,
         synthetic_client::{connect_packet, polling_request, send_request, session_ended_error},
     },
 };
@@ -54,8 +54,8 @@ where
         let queued = unconstrained(send_request(&mut engine, polling_request(Method::GET, internal, Bytes::new())))
             .now_or_never();
         let bodies = [transport.take_backlog().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
-        let body = body::join(bodies.iter().map(|body| &body[..]));
-        let is_open = !transport.is_closed() && body::packets(&body).all(|packet| packet != body::CLOSE);
+        let body = polling_body::join(bodies.iter().map(|body| &body[..]));
+        let is_open = !transport.is_closed() && polling_body::packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
         String::from_utf8(transport.edit_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
     }
 
@@ -71,7 +71,7 @@ where
         on_registered: impl FnOnce(),
     ) -> io::Result<()> {
         let transport =
-            self.transports.open(InitialTransport::Inherited, session.client, self.max_payload, self.hangup.clone());
+            self.transports.open(InitialTransport::Inherited, session.client, self.max_payload, self.close_session.clone());
         transport.set_slot(Some(address_slot));
         let resumed = timeout(CONNECT_REPLY_TIMEOUT, self.restore_session(&transport, session, on_registered)).await;
         let resumed = resumed.unwrap_or_else(|late| Err(late.into()));
@@ -92,16 +92,16 @@ where
         request.extensions_mut().insert(TransportGuard::new(transport.clone()));
         let open = send_request(&mut self.inner, request.map(|()| Full::default())).await?;
         let (internal, _) =
-            rewrite_open(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
+            rewrite_open_packet(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
         transport.register_inherited(PollingIds { secret, internal });
         on_registered();
         let (editor, connects) =
             (transport.editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
         connects.iter().for_each(|packet| _ = editor.connects.record_inbound(packet));
-        let connects = body::join(connects.iter().map(Vec::as_slice));
+        let connects = polling_body::join(connects.iter().map(Vec::as_slice));
         send_request(&mut self.inner, polling_request(Method::POST, internal, connects.into())).await?;
         // An empty body would count as one packet.
-        transport.add_queued(if unpolled.is_empty() { 0 } else { body::framed_bytes(unpolled.as_bytes()) });
+        transport.add_queued(if unpolled.is_empty() { 0 } else { polling_body::framed_bytes(unpolled.as_bytes()) });
         // The CONNECT replies are polled here, and become empty packets. Events may come with them.
         let mut bodies = vec![unpolled.into_bytes()];
         while editor.is_pending() {
@@ -111,7 +111,7 @@ where
             }
             bodies.push(transport.edit_body(&body).unwrap_or_else(|| body.into()));
         }
-        transport.set_backlog(body::join(bodies.iter().flat_map(|body| body::packets(body))).into());
+        transport.set_backlog(polling_body::join(bodies.iter().flat_map(|body| polling_body::packets(body))).into());
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         transport::connection::ConnectionPhase,
         warnings::{warn_if_proxy_header, warn_wrong_parser},
     },
-    workarounds::inbound::Forwarding,
+    workarounds::inbound::ForwardedBytes,
 };
 
 impl ClientStream {
@@ -99,7 +99,7 @@ impl ClientStream {
     /// phase and sleeps, because the phase may change in between.
     fn register_waker(&self, cx: &Context<'_>) {
         if let Some(transport) = self.connection.transport() {
-            transport.0.reader.register(cx.waker());
+            transport.0.reader_waker.register(cx.waker());
         }
     }
 
@@ -133,9 +133,9 @@ impl ClientStream {
             warn_wrong_parser(self.connection.peer());
         }
         match forwarding {
-            Forwarding::Unchanged => None,
-            Forwarding::Replace(instead) => Some(instead.into()),
-            Forwarding::TooLong(bytes) => {
+            ForwardedBytes::Unchanged => None,
+            ForwardedBytes::Replace(instead) => Some(instead.into()),
+            ForwardedBytes::TooLong(bytes) => {
                 transport.record_oversized(bytes);
                 self.connection.reject_oversized(transport.packet_max());
                 Some(Bytes::new())

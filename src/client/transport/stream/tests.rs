@@ -34,7 +34,7 @@ async fn small_writes_are_not_held_back() {
 }
 
 #[tokio::test]
-async fn a_frame_is_replaced_among_others_of_one_write() {
+async fn one_frame_of_a_multi_frame_write_is_replaced() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     transport.substitute(Substitution::Exact { from: b"40{1}".to_vec(), to: b"40{22}".to_vec() });
     let written = [text_frame(b"0{}"), text_frame(b"40{1}"), text_frame(b"42[]")].concat();
@@ -51,7 +51,7 @@ async fn a_frame_is_replaced_among_others_of_one_write() {
 }
 
 #[tokio::test]
-async fn a_write_is_taken_whole_and_counted_as_the_kernel_takes_it() {
+async fn large_write_is_accepted_and_counts_as_queued_until_sent() {
     let (mut stream, mut client, transport) = websocket_pair().await;
     let many = vec![7; 8 << 20];
     transport.add_queued(many.len());
@@ -67,7 +67,7 @@ async fn a_write_is_taken_whole_and_counted_as_the_kernel_takes_it() {
 }
 
 #[tokio::test]
-async fn nothing_goes_out_after_a_cut() {
+async fn nothing_is_sent_after_a_cut() {
     let (mut stream, mut client) = stream_pair().await;
     stream.write_all(b"before").await.unwrap();
     let connection = stream.connection();
@@ -84,9 +84,9 @@ async fn nothing_goes_out_after_a_cut() {
 
 #[tokio::test]
 async fn handshake_response_is_sent_with_the_first_frame_or_not_at_all() {
-    type CloseFn = fn(Connection) -> futures_util::future::BoxFuture<'static, ()>;
-    let cut: CloseFn = |connection| Box::pin(async move { connection.cut() });
-    let close: CloseFn = |connection| Box::pin(async move { connection.close_gracefully().await });
+    type CloseConnectionFn = fn(Connection) -> futures_util::future::BoxFuture<'static, ()>;
+    let cut: CloseConnectionFn = |connection| Box::pin(async move { connection.cut() });
+    let close: CloseConnectionFn = |connection| Box::pin(async move { connection.close_gracefully().await });
     for (end, has_frame) in [(cut, false), (close, false), (close, true)] {
         let (mut stream, mut client, _) = websocket_pair().await;
         let connection = stream.connection();
@@ -96,7 +96,7 @@ async fn handshake_response_is_sent_with_the_first_frame_or_not_at_all() {
         let mut expected = Vec::new();
         if has_frame {
             stream.write_all(&text_frame(b"0{}")).await.unwrap();
-            expected = [b"101", &text_frame(b"0{}")[..], &crate::packet::frame::CLOSE_RESTART].concat();
+            expected = [b"101", &text_frame(b"0{}")[..], &crate::packet::frame::CLOSE_RESTART_FRAME].concat();
         }
         let mut seen = Vec::new();
         let reads = async {
@@ -143,7 +143,7 @@ async fn graceful_close_writes_accepted_bytes_and_then_1012() {
     let closing = tokio::spawn(async move { connection.close_gracefully().await });
     let mut seen = vec![0; many.len() + 4];
     client.read_exact(&mut seen).await.unwrap();
-    assert_eq!(seen[many.len()..], crate::packet::frame::CLOSE_RESTART);
+    assert_eq!(seen[many.len()..], crate::packet::frame::CLOSE_RESTART_FRAME);
     assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0, "and the end");
     client.write_all(b"too late").await.unwrap();
     drop(client);

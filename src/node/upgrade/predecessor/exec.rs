@@ -18,12 +18,12 @@ use crate::{
         upgrade::{
             kept_client::{DetachedClient, KeptClient},
             program::Program,
-            proxied::DetachedProxyState,
+            proxied_websockets::DetachedProxyState,
             record,
             record::{PredecessorProcess, UpgradeRecord},
         },
     },
-    socketio::service::Service,
+    socketio::service::ClientPortService,
 };
 
 /// Timeout for the player to play everything that is applied.
@@ -42,14 +42,14 @@ pub struct PendingExec {
 
 impl PendingExec {
     /// Replaces this process with the successor. Returns only if no program can be run.
-    pub fn replace(mut self) -> io::Error {
+    pub fn exec_successor(mut self) -> io::Error {
         self.record.former = self.predecessor.as_ref().map(PredecessorProcess::record);
         let predecessor =
             self.predecessor.iter().flat_map(|predecessor| [predecessor.program.as_fd(), predecessor.settings.as_fd()]);
         let clients = self.clients.iter().map(DetachedConnection::as_fd).chain(self.proxied.fds());
         let kept: Vec<_> = clients.chain([self.listener.as_fd()]).chain(predecessor).collect();
         match self.record.write() {
-            Ok(record) => self.program.replace(&record, &kept),
+            Ok(record) => self.program.exec_successor(&record, &kept),
             Err(error) => error,
         }
     }
@@ -58,7 +58,7 @@ impl PendingExec {
 impl PausedNode<'_> {
     /// Stops the player and detaches all connections from this process. This cannot be undone. Clients that are not
     /// paused are cut off.
-    pub async fn detach_clients(mut self, service: &Service) -> PendingExec {
+    pub async fn detach_clients(mut self, service: &ClientPortService) -> PendingExec {
         self.is_final = true;
         let Node { store, chat, upgrade, .. } = self.node;
         let stopped = timeout(PLAYER_STOP_TIMEOUT, upgrade.stop_player(store)).await.ok();
@@ -92,11 +92,11 @@ impl PausedNode<'_> {
         tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
         let (played, online) = stopped.unwrap_or_default();
         let record = Box::new(UpgradeRecord {
-            version: record::VERSION,
+            version: record::RECORD_VERSION,
             played,
             online,
             silent_since: self.silent_since,
-            closed: self.closed + self.clients.len() - kept + proxied.closed,
+            closed: self.closed_count + self.clients.len() - kept + proxied.closed,
             listener: Some(self.listener.as_raw_fd()),
             clients,
             polling,

@@ -9,13 +9,13 @@ use socketioxide_core::adapter::{BroadcastFlags, Room};
 use super::Hub;
 use crate::{
     peer,
-    peer::{PeerEvent, PeerRequest, PeerResponse, Selection},
+    peer::{PeerEvent, PeerRequest, PeerResponse, SocketSelection},
     socketio::PeerAdapter,
 };
 
 impl Hub {
     /// Delivers a broadcast of another node's adapter to the sockets of this node.
-    pub fn broadcast(&self, ns: &str, to: Selection, volatile: bool, event: PeerEvent) {
+    pub fn broadcast(&self, ns: &str, to: SocketSelection, volatile: bool, event: PeerEvent) {
         let Some(adapter) = self.adapter(ns) else { return };
         let mut opts = to.into_options();
         if volatile {

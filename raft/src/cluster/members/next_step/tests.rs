@@ -2,7 +2,7 @@
 
 use super::*;
 
-const REPLACE_AFTER: Duration = Duration::from_secs(600);
+const REPLACE_DEAD_AFTER: Duration = Duration::from_secs(600);
 
 /// Voters 1 to 3, named n1 to n3, all up. Node 1 leads, and three voters are expected.
 fn three_voters() -> MembershipView {
@@ -13,16 +13,16 @@ fn three_voters() -> MembershipView {
         removed: BTreeSet::new(),
         expected_voters: Some(3),
         draining: None,
-        replace_after: REPLACE_AFTER,
+        replace_after: REPLACE_DEAD_AFTER,
     };
     for id in 1..=3 {
-        view.add(id, &format!("n{id}"));
+        view.add_member(id, &format!("n{id}"));
     }
     view
 }
 
 impl MembershipView {
-    fn add(&mut self, id: NodeId, name: &str) {
+    fn add_member(&mut self, id: NodeId, name: &str) {
         let (name, silent) = (name.to_owned(), Duration::ZERO);
         self.members.insert(
             id,
@@ -41,51 +41,51 @@ impl MembershipView {
     }
 }
 
-fn remove(view: &MembershipView, node: NodeId) -> Result<Option<MembershipStep>, String> {
-    plan_change(view, &Change::Remove { node })
+fn plan_removal(view: &MembershipView, node: NodeId) -> Result<Option<MembershipStep>, String> {
+    plan_membership_change(view, &MembershipChange::Remove { node })
 }
 
-fn replace(view: &MembershipView, old: NodeId, new: NodeId) -> Result<Option<MembershipStep>, String> {
-    plan_change(view, &Change::Replace { old, new })
+fn plan_replacement(view: &MembershipView, old: NodeId, new: NodeId) -> Result<Option<MembershipStep>, String> {
+    plan_membership_change(view, &MembershipChange::Replace { old, new })
 }
 
 #[test]
-fn nothing_is_done_while_all_is_as_expected() {
+fn a_healthy_cluster_needs_no_membership_step() {
     let mut view = three_voters();
-    assert_eq!(next_step(&view), None);
+    assert_eq!(next_membership_step(&view), None);
     assert_eq!(member_note(&view, 1), None);
-    view.set_down(3, REPLACE_AFTER * 2);
-    assert_eq!(next_step(&view), None, "only an operator may remove a dead voter");
-    view.add(4, "n4");
-    assert_eq!(next_step(&view), None, "as many as expected vote");
+    view.set_down(3, REPLACE_DEAD_AFTER * 2);
+    assert_eq!(next_membership_step(&view), None, "only an operator may remove a dead voter");
+    view.add_member(4, "n4");
+    assert_eq!(next_membership_step(&view), None, "as many as expected vote");
     assert!(member_note(&view, 4).unwrap().contains("moim node promote n4"), "{:?}", member_note(&view, 4));
 }
 
 #[test]
 fn the_number_of_voters_that_formed_the_cluster_is_stored_first() {
     let mut view = MembershipView { expected_voters: None, ..three_voters() };
-    view.add(4, "n4");
-    assert_eq!(next_step(&view), Some(MembershipStep::SetExpected(3)));
+    view.add_member(4, "n4");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::SetExpected(3)));
 }
 
 #[test]
 fn a_joint_configuration_is_left_before_anything_else() {
     let mut view = MembershipView { expected_voters: None, ..three_voters() };
-    view.add(4, "n4");
+    view.add_member(4, "n4");
     view.voter_sets.push(BTreeSet::from([1, 2, 4]));
-    assert_eq!(next_step(&view), Some(MembershipStep::LeaveJoint));
-    assert!(remove(&view, 3).unwrap_err().contains("half done"));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::LeaveJoint));
+    assert!(plan_removal(&view, 3).unwrap_err().contains("half done"));
 }
 
 #[test]
 fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
     let mut view = three_voters();
     view.remove_voter(3);
-    view.add(4, "n4");
-    view.add(5, "n5");
-    assert_eq!(next_step(&view), Some(MembershipStep::Promote(4)));
-    type Case = (fn(&mut MemberStatus), &'static str);
-    let cases: [Case; 4] = [
+    view.add_member(4, "n4");
+    view.add_member(5, "n5");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(4)));
+    type NotPromotableCase = (fn(&mut MemberStatus), &'static str);
+    let cases: [NotPromotableCase; 4] = [
         (|seen| (seen.lag, seen.caught_up) = (Some(5000), false), "5000 entries are missing"),
         (|seen| (seen.lag, seen.caught_up) = (Some(0), false), "kept up for 3 s"),
         (|seen| (seen.up, seen.silent_for) = (false, Duration::from_secs(3)), "not been heard of for 3 s"),
@@ -94,141 +94,141 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
     for (change, why) in cases {
         let mut view = view.clone();
         change(view.members.get_mut(&4).unwrap());
-        assert_eq!(next_step(&view), Some(MembershipStep::Promote(5)));
+        assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(5)));
         assert!(member_note(&view, 4).unwrap().contains(why), "{:?}", member_note(&view, 4));
-        assert!(plan_change(&view, &Change::Promote { node: 4 }).unwrap_err().contains(why));
+        assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }).unwrap_err().contains(why));
     }
     view.voter_sets[0].insert(4);
-    assert_eq!(next_step(&view), None);
+    assert_eq!(next_membership_step(&view), None);
     assert!(member_note(&view, 5).unwrap().contains("3 were expected"), "{:?}", member_note(&view, 5));
     assert_eq!(
-        plan_change(&view, &Change::Promote { node: 5 }),
+        plan_membership_change(&view, &MembershipChange::Promote { node: 5 }),
         Ok(Some(MembershipStep::Promote(5))),
         "an operator may go beyond"
     );
-    assert_eq!(plan_change(&view, &Change::Promote { node: 4 }), Ok(None), "it is so already");
-    assert!(plan_change(&view, &Change::Promote { node: 9 }).is_err());
+    assert_eq!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }), Ok(None), "it is so already");
+    assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).is_err());
 }
 
 #[test]
 fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request() {
     let mut view = three_voters();
-    view.add(9, "n3");
-    assert_eq!(next_step(&view), None);
+    view.add_member(9, "n3");
+    assert_eq!(next_membership_step(&view), None);
     assert!(member_note(&view, 9).unwrap().contains("a voter that is up has the name n3 too (id 3)"));
-    assert!(replace(&view, 3, 9).unwrap_err().contains("stop one of the two"));
-    view.set_down(3, REPLACE_AFTER / 2);
-    assert_eq!(next_step(&view), None, "it may only be restarting");
+    assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("stop one of the two"));
+    view.set_down(3, REPLACE_DEAD_AFTER / 2);
+    assert_eq!(next_membership_step(&view), None, "it may only be restarting");
     let why = member_note(&view, 9).unwrap();
     assert!(why.contains("down for 600 s (now 300 s)") && why.contains("moim node replace n3"), "{why}");
-    assert_eq!(replace(&view, 3, 9), Ok(Some(MembershipStep::Replace { old: 3, new: 9 })));
-    assert!(plan_change(&view, &Change::Promote { node: 9 }).unwrap_err().contains("moim node replace n3"));
-    view.set_down(3, REPLACE_AFTER);
-    assert_eq!(next_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
+    assert_eq!(plan_replacement(&view, 3, 9), Ok(Some(MembershipStep::Replace { old: 3, new: 9 })));
+    assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).unwrap_err().contains("moim node replace n3"));
+    view.set_down(3, REPLACE_DEAD_AFTER);
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     assert_eq!(member_note(&view, 9).unwrap(), "it becomes a voter now");
     view.members.get_mut(&9).unwrap().caught_up = false;
-    assert_eq!(next_step(&view), None);
-    assert!(replace(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
+    assert_eq!(next_membership_step(&view), None);
+    assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
 }
 
 /// If a voter is missing, a learner with another name is promoted. One with the dead voter's name waits to replace it.
 #[test]
 fn a_learner_of_a_voters_name_is_never_a_second_voter() {
     let mut view = MembershipView { expected_voters: Some(4), ..three_voters() };
-    view.set_down(3, REPLACE_AFTER / 2);
-    view.add(9, "n3");
-    assert_eq!(next_step(&view), None);
-    view.add(10, "n4");
-    assert_eq!(next_step(&view), Some(MembershipStep::Promote(10)));
+    view.set_down(3, REPLACE_DEAD_AFTER / 2);
+    view.add_member(9, "n3");
+    assert_eq!(next_membership_step(&view), None);
+    view.add_member(10, "n4");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(10)));
 }
 
 #[test]
-fn a_name_is_free_when_nobody_who_is_up_has_it() {
+fn a_node_name_is_free_when_no_live_node_has_it() {
     let mut view = three_voters();
-    assert!(check_name_free(&view, 9, "n4").is_ok() && check_name_free(&view, 3, "n3").is_ok());
-    assert!(check_name_free(&view, 9, "n3").unwrap_err().contains("has the name n3 (id 3)"));
+    assert!(check_node_name_free(&view, 9, "n4").is_ok() && check_node_name_free(&view, 3, "n3").is_ok());
+    assert!(check_node_name_free(&view, 9, "n3").unwrap_err().contains("has the name n3 (id 3)"));
     view.set_down(3, Duration::from_millis(900));
-    assert!(check_name_free(&view, 9, "n3").is_err(), "a new leader has had no responses yet");
+    assert!(check_node_name_free(&view, 9, "n3").is_err(), "a new leader has had no responses yet");
     view.set_down(3, Duration::from_secs(1));
-    assert!(check_name_free(&view, 9, "n3").is_ok());
+    assert!(check_node_name_free(&view, 9, "n3").is_ok());
 }
 
 #[test]
 fn a_dead_learner_is_removed_when_another_node_has_its_name() {
     let mut view = three_voters();
-    view.add(9, "n4");
-    view.set_down(9, REPLACE_AFTER);
-    assert_eq!(next_step(&view), None, "it may come back");
-    view.add(10, "n4");
-    assert_eq!(next_step(&view), Some(MembershipStep::Remove(9)));
+    view.add_member(9, "n4");
+    view.set_down(9, REPLACE_DEAD_AFTER);
+    assert_eq!(next_membership_step(&view), None, "it may come back");
+    view.add_member(10, "n4");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)));
     assert!(member_note(&view, 10).unwrap().contains("promote"));
 }
 
 #[test]
 fn a_removal_that_would_lose_the_quorum_is_refused() {
     let mut view = three_voters();
-    assert_eq!(remove(&view, 3), Ok(Some(MembershipStep::Remove(3))));
+    assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))));
     view.set_down(3, Duration::from_secs(30));
-    let why = remove(&view, 2).unwrap_err();
+    let why = plan_removal(&view, 2).unwrap_err();
     assert!(why.contains("without n2, 1 of 2 voters would be up, and 2 are needed"), "{why}");
-    assert!(remove(&view, 1).is_err());
-    assert_eq!(remove(&view, 3), Ok(Some(MembershipStep::Remove(3))), "the dead one may go");
+    assert!(plan_removal(&view, 1).is_err());
+    assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))), "the dead one may go");
     view.remove_voter(3);
     view.remove_voter(2);
-    assert!(remove(&view, 1).unwrap_err().contains("only voter"));
-    assert!(remove(&view, 3).unwrap_err().contains("no such node"));
+    assert!(plan_removal(&view, 1).unwrap_err().contains("only voter"));
+    assert!(plan_removal(&view, 3).unwrap_err().contains("no such node"));
     view.removed.insert(3);
-    assert_eq!(remove(&view, 3), Ok(None));
+    assert_eq!(plan_removal(&view, 3), Ok(None));
 }
 
 #[test]
 fn a_node_that_is_being_drained_is_not_relied_on() {
     let view = MembershipView { draining: Some(3), ..three_voters() };
-    let why = remove(&view, 2).unwrap_err();
+    let why = plan_removal(&view, 2).unwrap_err();
     assert!(why.contains("without n2, n3 would be needed") && why.contains("moim undrain n3"), "{why}");
-    assert_eq!(remove(&view, 3), Ok(Some(MembershipStep::Remove(3))), "its clients were moved away first");
+    assert_eq!(plan_removal(&view, 3), Ok(Some(MembershipStep::Remove(3))), "its clients were moved away first");
 }
 
 /// A voter was started before its disk was mounted, joined as a new node, and was then started on its disk.
 #[test]
 fn an_orphaned_learner_is_removed_when_its_voter_is_back() {
     let mut view = three_voters();
-    view.add(9, "n3");
+    view.add_member(9, "n3");
     view.set_down(9, Duration::from_secs(2));
-    assert_eq!(next_step(&view), None, "it may only be slow");
+    assert_eq!(next_membership_step(&view), None, "it may only be slow");
     view.set_down(9, Duration::from_secs(3));
-    assert_eq!(next_step(&view), Some(MembershipStep::Remove(9)));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)));
     view.set_down(3, Duration::from_secs(3));
-    assert_eq!(next_step(&view), None, "neither is there");
+    assert_eq!(next_membership_step(&view), None, "neither is there");
 }
 
 #[test]
 fn a_leader_transfers_leadership_before_its_own_removal() {
     let mut view = three_voters();
-    assert_eq!(remove(&view, 1), Ok(Some(MembershipStep::TransferLeadership)));
-    view.add(4, "n4");
-    assert_eq!(replace(&view, 1, 4), Ok(Some(MembershipStep::TransferLeadership)));
+    assert_eq!(plan_removal(&view, 1), Ok(Some(MembershipStep::TransferLeadership)));
+    view.add_member(4, "n4");
+    assert_eq!(plan_replacement(&view, 1, 4), Ok(Some(MembershipStep::TransferLeadership)));
     view.removed.insert(1);
-    assert_eq!(next_step(&view), Some(MembershipStep::TransferLeadership));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::TransferLeadership));
 }
 
 #[test]
 fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
     let mut view = three_voters();
     view.removed.insert(3);
-    assert_eq!(next_step(&view), Some(MembershipStep::Remove(3)));
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(3)));
     assert_eq!(member_note(&view, 3).unwrap(), "it is being removed");
-    view.add(9, "n3");
-    assert_eq!(next_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
+    view.add_member(9, "n3");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     view.removed.insert(9);
-    assert_eq!(next_step(&view), Some(MembershipStep::Remove(3)), "the learner that would replace it is removed too");
-    view.set_down(2, REPLACE_AFTER);
-    assert_eq!(next_step(&view), Some(MembershipStep::Remove(9)), "a learner can always go");
-    view.add(10, "n10");
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(3)), "the learner that would replace it is removed too");
+    view.set_down(2, REPLACE_DEAD_AFTER);
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "a learner can always go");
+    view.add_member(10, "n10");
     view.removed.remove(&9);
     view.members.get_mut(&9).unwrap().started = false;
     assert_eq!(
-        next_step(&view),
+        next_membership_step(&view),
         Some(MembershipStep::Replace { old: 3, new: 10 }),
         "two changes would leave one of two voters up"
     );

@@ -7,16 +7,16 @@ use openraft::storage::RaftStateMachine;
 use super::*;
 use crate::{
     disk::snapshot,
-    test_cluster::{Cluster, publish, wait_until},
+    test_cluster::{StoreCluster, publish_command, wait_until},
 };
 
 /// A running cluster, its newest snapshot as openraft describes it, and a copy of the file as a follower would receive
 /// it.
-async fn cluster_with_snapshot() -> (Cluster, usize, Vote, SnapshotMeta, PathBuf) {
-    let c = Cluster::with_voters(2, 2).await;
+async fn cluster_with_snapshot() -> (StoreCluster, usize, Vote, SnapshotMeta, PathBuf) {
+    let c = StoreCluster::with_voters(2, 2).await;
     let (leader, follower) = (c.leader().await, 1 - c.leader().await);
     let by = c.node(leader).open_in_lobby("ann").await;
-    c.node(leader).call(publish(&by, "hello")).await;
+    c.node(leader).execute_with_retry(publish_command(&by, "hello")).await;
     c.assert_converged().await;
     let store = c.store(leader);
     let consensus = &store.membership_manager().consensus;
@@ -30,7 +30,7 @@ async fn cluster_with_snapshot() -> (Cluster, usize, Vote, SnapshotMeta, PathBuf
     (c, follower, vote, snapshot.meta, file)
 }
 
-fn receiver(c: &Cluster, node: usize) -> impl Consensus {
+fn snapshot_receiver(c: &StoreCluster, node: usize) -> impl Consensus {
     RaftConsensus::new(
         c.store(node).membership_manager().consensus.raft.clone(),
         LeaderContact::default(),
@@ -41,7 +41,7 @@ fn receiver(c: &Cluster, node: usize) -> impl Consensus {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unneeded_snapshot_is_deleted() {
     let (c, follower, vote, meta, path) = cluster_with_snapshot().await;
-    let result = receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await.unwrap();
+    let result = snapshot_receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await.unwrap();
     assert_eq!(result, vote);
     assert!(!path.exists());
 }
@@ -53,7 +53,7 @@ async fn a_damaged_snapshot_is_refused_and_the_node_keeps_running() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).unwrap();
-    let result = receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await;
+    let result = snapshot_receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await;
     assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
     assert!(!path.exists());
     c.assert_converged().await;

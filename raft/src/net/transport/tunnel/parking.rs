@@ -33,14 +33,14 @@ use tokio::{
 
 use crate::{
     error::{Error, Result},
-    net::transport::stream::Stream,
+    net::transport::stream::PeerStream,
     raft::NodeId,
 };
 
 /// Timeout for the successor of another node's process to resume a tunnel.
 pub const TUNNEL_RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response to the id of a tunnel: the tunnel is resumed.
-pub(super) const RESUME_ACK: u8 = 1;
+pub(super) const TUNNEL_RESUME_ACK: u8 = 1;
 
 /// Id of a tunnel. Both nodes derive it from the keys of its first connection.
 pub type TunnelId = [u8; 16];
@@ -64,7 +64,7 @@ pub(super) enum TunnelCommand {
     /// This node upgrades in place: drain the connection, and return the loopback end for the successor to inherit.
     Detach(oneshot::Sender<TcpStream>),
     /// The successor has connected.
-    Resume(Stream),
+    Resume(PeerStream),
 }
 
 /// The encrypted tunnels of this node.
@@ -98,7 +98,7 @@ impl Drop for TunnelRegistration<'_> {
 }
 
 /// The id of the tunnel that begins with this encrypted connection.
-pub(in crate::net) fn tunnel_id(stream: &Stream) -> Result<TunnelId> {
+pub(in crate::net) fn tunnel_id(stream: &PeerStream) -> Result<TunnelId> {
     let id = Sha256::digest(stream.channel_binding()?).first_chunk().copied();
     id.ok_or_else(|| Error::fatal("a hash is shorter than the id of a tunnel"))
 }
@@ -136,7 +136,7 @@ impl Tunnels {
     }
 
     /// Gives a parked tunnel the connection of the successor.
-    pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: Stream) {
+    pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: PeerStream) {
         self.send_command(node, id, TunnelCommand::Resume(stream));
     }
 

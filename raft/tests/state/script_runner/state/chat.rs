@@ -5,16 +5,16 @@ use moim_raft::{
     state::replay::Replay,
 };
 
-use super::{Arguments, Result, StateScript, join_lines, ns, render};
+use super::{ScriptArguments, ScriptResult, StateScript, join_lines, test_ns, render};
 
-impl Arguments<'_> {
-    fn position(&mut self) -> Result<Position> {
+impl ScriptArguments<'_> {
+    fn position(&mut self) -> ScriptResult<Position> {
         self.number("a position").map(Position)
     }
 }
 
 impl StateScript {
-    pub(super) fn parse_chat_command(&self, line: &str, args: &mut Arguments) -> Result<Option<Command>> {
+    pub(super) fn parse_chat_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
         Ok(Some(match line {
             "edit" => {
                 let (by, room, message) = (self.parse_epoch(args)?, args.room()?, args.position()?);
@@ -28,7 +28,7 @@ impl StateScript {
                 Command::React { by, room, message, emoji: args.next("an emoji")?, remove: args.flag("remove") }
             }
             "read" => Command::Read(vec![ReadMark {
-                ns: ns(),
+                ns: test_ns(),
                 user: args.user()?,
                 room: args.room()?,
                 message: args.position()?,
@@ -46,17 +46,17 @@ impl StateScript {
         }))
     }
 
-    pub(super) fn run_chat_query(&self, line: &str, args: &mut Arguments) -> Result<String> {
+    pub(super) fn run_chat_query(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<String> {
         Ok(match line {
             "since" => {
-                let page = self.state.changes_since(&ns(), &args.room()?, args.position()?, 100);
+                let page = self.state.changes_since(&test_ns(), &args.room()?, args.position()?, 100);
                 let deleted = page.deleted.iter().map(|id| format!("message {} is deleted", id.0));
                 join_lines(page.messages.iter().map(render::format_entry).chain(deleted).collect())
             }
-            "unread" => format!("{} unread", self.state.unread_count(&ns(), &args.user()?, &args.room()?)),
+            "unread" => format!("{} unread", self.state.unread_count(&test_ns(), &args.user()?, &args.room()?)),
             "stale" => format!("{} stale rooms", self.state.stale_rooms(None, 100).0.len()),
             "profile" => {
-                let profile = self.state.profile(&ns(), &args.user()?);
+                let profile = self.state.profile(&test_ns(), &args.user()?);
                 join_lines(
                     profile
                         .iter()

@@ -22,7 +22,7 @@ use super::super::{
 /// Number of members of a room.
 pub const ROOM_SIZE: usize = 20;
 /// Character before and after the number and the time in a message's text.
-const STAMP_DELIMITER: char = '~';
+const TIMESTAMP_DELIMITER: char = '~';
 /// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `BACKOFF_MAX`. The
 /// jitter is a random factor from 0.5 to 1.5.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Data that all clients of a run share.
 #[derive(Default)]
-pub struct RestartRun {
+pub struct RestartBenchState {
     next_message: AtomicU32,
     /// Longest time that a message took to reach a member, in milliseconds.
     pub silence_ms: AtomicU64,
@@ -45,7 +45,7 @@ pub struct RestartRun {
 
 /// One client, across all its connections.
 pub struct ReconnectingClient {
-    pub run: Arc<RestartRun>,
+    pub run: Arc<RestartBenchState>,
     pub number: usize,
     pub targets: Vec<ConnectTarget>,
     pub gaps: LatencyHistogram,
@@ -81,7 +81,7 @@ impl ReconnectingClient {
                 return self;
             }
             self.disconnected_at = Some(Instant::now());
-            self.recovery = client.recovery(self.recovery.take().and_then(|last| last.offset));
+            self.recovery = client.recovery_state(self.recovery.take().and_then(|last| last.offset));
             // The client closes its end of the connection too, because the server waits for that.
             drop(client);
             match finished.run_until_cancelled(self.reconnect()).await {
@@ -111,7 +111,7 @@ impl ReconnectingClient {
                 },
                 _ = timer.tick(), if !stop_sending.is_cancelled() => {
                     let message = self.run.next_message.fetch_add(1, Ordering::Relaxed);
-                    let payload = format!("{{\"room\":{},\"text\":\"{STAMP_DELIMITER}{message} {}{STAMP_DELIMITER}\"}}", self.room_json(), now_ms());
+                    let payload = format!("{{\"room\":{},\"text\":\"{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}\"}}", self.room_json(), now_ms());
                     match client.emit("message", &payload).await {
                         Ok(id) => _ = unacked.insert(id, message),
                         Err(_) => return,
@@ -126,7 +126,7 @@ impl ReconnectingClient {
             let pid = self.recovery.take().map(|last| last.pid).unwrap_or_default();
             self.recovery = Some(RecoveryState { pid, offset: Some(offset) });
         }
-        if let Some((message, sent_ms)) = parse_message(body) {
+        if let Some((message, sent_ms)) = parse_bench_message(body) {
             self.received.push(message);
             self.run.silence_ms.fetch_max(now_ms().saturating_sub(sent_ms), Ordering::Relaxed);
         }
@@ -163,9 +163,9 @@ fn now_ms() -> u64 {
 }
 
 /// Returns the number of a message and the time at which it was sent. `None` if the event is not a message of this bench.
-fn parse_message(body: &str) -> Option<(u32, u64)> {
-    let (_, rest) = body.split_once(STAMP_DELIMITER)?;
-    let (message, sent_ms) = rest.split_once(STAMP_DELIMITER)?.0.split_once(' ')?;
+fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
+    let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
+    let (message, sent_ms) = rest.split_once(TIMESTAMP_DELIMITER)?.0.split_once(' ')?;
     Some((message.parse().ok()?, sent_ms.parse().ok()?))
 }
 
@@ -176,9 +176,9 @@ mod tests {
     #[test]
     fn message_number_and_send_time_are_parsed() {
         assert_eq!(
-            parse_message("[\"message\",{\"room\":\"bench-1-2\",\"text\":\"~812 1503~\"},\"m1.abcd.00000000007\"]"),
+            parse_bench_message("[\"message\",{\"room\":\"bench-1-2\",\"text\":\"~812 1503~\"},\"m1.abcd.00000000007\"]"),
             Some((812, 1503))
         );
-        assert_eq!(parse_message("[\"joined\",{\"user\":\"a\"}]"), None);
+        assert_eq!(parse_bench_message("[\"joined\",{\"user\":\"a\"}]"), None);
     }
 }

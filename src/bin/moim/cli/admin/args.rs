@@ -13,12 +13,12 @@ use rustls::ClientConfig;
 
 use super::AdminClient;
 use crate::{
-    cli::{Failure, print_error},
-    fetch::trusted_certs,
+    cli::{CliError, print_error},
+    http_request::trusted_certs,
 };
 
 /// Admin address that is used if none is given.
-const DEFAULT_ADDRESS: &str = "127.0.0.1:3100";
+const DEFAULT_ADMIN_ADDRESS: &str = "127.0.0.1:3100";
 
 /// Options to reach the admin port: addresses, token and trusted certificates. Environment variables can replace the
 /// first two.
@@ -39,16 +39,16 @@ pub struct AdminArgs {
 impl AdminArgs {
     /// # Errors
     /// `Usage` if the file with the token cannot be read, or is empty.
-    pub fn open(self) -> Result<AdminClient, Failure> {
+    pub fn open_client(self) -> Result<AdminClient, CliError> {
         let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let named = || variable("MOIM_ADMIN_CA").map(|file| trusted_certs::read_tls_config(&file)).transpose();
         let trusted = self.admin_ca.map_or_else(named, |given| Ok(Some(given)));
-        let trusted = trusted.map_err(|why| Failure::Usage(format!("MOIM_ADMIN_CA: {why}")))?;
+        let trusted = trusted.map_err(|why| CliError::Usage(format!("MOIM_ADMIN_CA: {why}")))?;
         trusted.into_iter().for_each(trusted_certs::set_tls_config);
         let from_environment = || variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN"));
         let named = match self.admin.is_empty() {
             true => {
-                from_environment().unwrap_or_else(|| DEFAULT_ADDRESS.to_owned()).split(',').map(str::to_owned).collect()
+                from_environment().unwrap_or_else(|| DEFAULT_ADMIN_ADDRESS.to_owned()).split(',').map(str::to_owned).collect()
             }
             false => self.admin,
         };
@@ -60,15 +60,15 @@ impl AdminArgs {
         let authorization = token.map(|token| bearer_header(&token)).transpose()?;
         // A comma at the end names no further node.
         let named = named.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
-        let addresses = named.map(connect_address).collect::<Result<Vec<_>, _>>()?;
+        let addresses = named.map(normalize_address).collect::<Result<Vec<_>, _>>()?;
         if addresses.is_empty() { Err(invalid_address_error("")) } else { Ok(AdminClient { addresses, authorization }) }
     }
 
-    /// Like [`AdminArgs::open`], for a command that changes the cluster. If the command line names no address, the
+    /// Like [`AdminArgs::open_client`], for a command that changes the cluster. If the command line names no address, the
     /// addresses are printed first: they come from the environment, and another cluster may be meant.
-    pub fn open_for_change(self) -> Result<AdminClient, Failure> {
+    pub fn open_for_change(self) -> Result<AdminClient, CliError> {
         let is_named = !self.admin.is_empty();
-        let admin = self.open()?;
+        let admin = self.open_client()?;
         if !is_named {
             print_error(&format!("asking {admin}"));
         }
@@ -78,16 +78,16 @@ impl AdminArgs {
 
 /// Reads the token from the first line of a file. The second line may be the one for `admin-tokens-file`, as
 /// `moim token admin` writes them.
-fn read_token(file: &Path) -> Result<String, Failure> {
-    let problem = |why: String| Failure::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(file)));
+fn read_token(file: &Path) -> Result<String, CliError> {
+    let problem = |why: String| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(file)));
     let text = user_file::read(file).and_then(|content| user_file::text(&content)).map_err(problem)?;
     let token = text.lines().map(user_file::secret_value).find(|line| !line.is_empty());
     token.map(str::to_owned).ok_or_else(|| problem("it is empty; \"moim token admin\" writes a token".to_owned()))
 }
 
-fn bearer_header(token: &str) -> Result<HeaderValue, Failure> {
+fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
     let value = HeaderValue::from_str(&format!("Bearer {}", user_file::secret_value(token)));
-    let mut value = value.map_err(|_| Failure::Usage("a token has no spaces and no control characters".to_owned()))?;
+    let mut value = value.map_err(|_| CliError::Usage("a token has no spaces and no control characters".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -97,7 +97,7 @@ fn bearer_header(token: &str) -> Result<HeaderValue, Failure> {
 ///
 /// # Errors
 /// `Usage` if the address lacks its host or its port.
-fn connect_address(address: &str) -> Result<String, Failure> {
+fn normalize_address(address: &str) -> Result<String, CliError> {
     let address = address.trim_end_matches('/');
     let host_port = address.split_once("://").map_or(address, |(_, host_port)| host_port).rsplit_once(':');
     if host_port.is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
@@ -113,6 +113,6 @@ fn connect_address(address: &str) -> Result<String, Failure> {
     })
 }
 
-fn invalid_address_error(text: &str) -> Failure {
-    Failure::Usage(format!("the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADDRESS}; see --admin"))
+fn invalid_address_error(text: &str) -> CliError {
+    CliError::Usage(format!("the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADMIN_ADDRESS}; see --admin"))
 }

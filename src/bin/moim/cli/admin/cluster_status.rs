@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 pub use moim::{
     admin::status_types::{ClusterStatus, NodeStatus},
-    node::upgrade::Outcome,
+    node::upgrade::UpgradeOutcome,
 };
 
 use crate::cli::pluralize;
@@ -13,7 +13,7 @@ use crate::cli::pluralize;
 pub const NO_LEADER_TEXT: &str = "there is no leader with a quorum now: nothing is written, and no node changed, until more voters are back. If \
      their disks are lost for ever: \"moim node recover --help\"\n";
 /// Text below a table of nodes if the responding node has no contact with any other.
-pub const ISOLATED_TEXT: &str = "this node hears none of the others: they are down, or it is cut off and they continue \
+pub const ISOLATED_NODE_TEXT: &str = "this node hears none of the others: they are down, or it is cut off and they continue \
                                 without it. Try another one (--admin HOST:PORT)\n";
 
 /// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
@@ -22,7 +22,7 @@ pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
     match cluster.nodes.iter().any(|node| node.leader) {
         true => None,
         false if !cluster.node.is_empty() && others().count() > 0 && others().all(|node| node.ready.is_none()) => {
-            Some(ISOLATED_TEXT)
+            Some(ISOLATED_NODE_TEXT)
         }
         false => Some(NO_LEADER_TEXT),
     }
@@ -37,7 +37,7 @@ pub fn is_unique_address(cluster: &ClusterStatus, address: &str) -> bool {
 }
 
 /// Returns `Ok` if the node is ready, otherwise the reasons in one line.
-pub fn readiness(node: &NodeStatus) -> Result<(), String> {
+pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
     match (node.ready, node.why.as_deref().unwrap_or_default()) {
         (Some(true), _) => Ok(()),
         (Some(false), []) => Err("not ready".to_owned()),
@@ -47,6 +47,6 @@ pub fn readiness(node: &NodeStatus) -> Result<(), String> {
 }
 
 /// Describes the effect of an upgrade in place on a node's clients.
-pub fn describe_upgrade(Outcome { kept, closed, silence_ms, .. }: &Outcome) -> String {
+pub fn describe_upgrade(UpgradeOutcome { kept, closed, silence_ms, .. }: &UpgradeOutcome) -> String {
     format!("{} kept, {closed} closed, silent for {silence_ms} ms", pluralize(*kept as u64, "connection"))
 }

@@ -5,9 +5,9 @@ use std::fmt;
 use serde::Serialize;
 
 use super::super::{
-    admin::{Outcome, describe_upgrade},
+    admin::{UpgradeOutcome, describe_upgrade},
     output::pluralize,
-    print,
+    print_stdout,
 };
 
 /// Restart of one node, as its clients noticed it.
@@ -26,7 +26,7 @@ pub struct NodeRestart {
     gap: Option<GapPercentiles>,
     /// Effect on the clients if the node was upgraded in place.
     #[serde(skip_serializing_if = "Option::is_none")]
-    in_place: Option<Outcome>,
+    in_place: Option<UpgradeOutcome>,
 }
 
 #[derive(Serialize, Clone, Copy, Debug, PartialEq)]
@@ -44,7 +44,7 @@ impl NodeRestart {
     }
 
     /// Marks the node as upgraded in place. The clients that moved are then those that could not be kept.
-    pub fn in_place(self, upgraded: Outcome) -> Self {
+    pub fn in_place(self, upgraded: UpgradeOutcome) -> Self {
         Self { in_place: Some(upgraded), ..self }
     }
 }
@@ -77,15 +77,15 @@ pub fn print_report(steps: &[NodeRestart], json: bool) {
         let report = serde_json::json!({
             "nodes": steps, "moved": moved, "recovered": recovered, "away": away, "gap_ms": gap, "took_ms": took_ms,
         });
-        print(&format!("{report:#}\n"));
+        print_stdout(&format!("{report:#}\n"));
         return;
     }
     let (in_place, restarted): (Vec<_>, Vec<_>) = steps.iter().partition(|step| step.in_place.is_some());
     match (in_place.is_empty(), restarted.is_empty()) {
         (false, false) => {
-            print(&format!("{}\n{}\n", sum_restarts("in place", in_place), sum_restarts("restarted", restarted)))
+            print_stdout(&format!("{}\n{}\n", sum_restarts("in place", in_place), sum_restarts("restarted", restarted)))
         }
-        _ => print(&format!("{}\n", sum_restarts("all", steps))),
+        _ => print_stdout(&format!("{}\n", sum_restarts("all", steps))),
     }
 }
 
@@ -98,7 +98,7 @@ fn sum_restarts<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestart>
         all.away += step.away;
         all.took_ms += step.took_ms;
         all.gaps_ms.extend(&step.gaps_ms);
-        if let Some(Outcome { kept, closed, silence_ms, .. }) = &step.in_place {
+        if let Some(UpgradeOutcome { kept, closed, silence_ms, .. }) = &step.in_place {
             let upgraded = all.in_place.get_or_insert_default();
             upgraded.kept += kept;
             upgraded.closed += closed;
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn report_shows_the_longest_silence_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
-            NodeRestart::restarted("a", 1, 1, 0, vec![9], 1000).in_place(Outcome {
+            NodeRestart::restarted("a", 1, 1, 0, vec![9], 1000).in_place(UpgradeOutcome {
                 kept,
                 closed: 1,
                 silence_ms,

@@ -13,15 +13,15 @@ use tokio::{process::Command, time::sleep};
 
 use super::{
     super::{
-        Failure,
-        admin::{AdminClient, NodeStatus, readiness},
-        drain::drain,
+        CliError,
+        admin::{AdminClient, NodeStatus, node_readiness},
+        drain::request_drain,
         output::pluralize,
-        upgrade::upgrade,
+        upgrade::upgrade_node,
     },
-    LAG_MAX, Restarter, VOTER_ROLE,
+    LAG_ENTRIES_MAX, Restarter, VOTER_ROLE,
     report::NodeRestart,
-    stopped_error,
+    restart_stopped_error,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,10 +32,10 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response to `GET /v1/gaps?after=<position>`: the sessions that came back after that position, according to the
 /// responding node's log.
 #[derive(Default, Deserialize)]
-struct GapsResponse {
+struct SessionGapsResponse {
     /// Last position that this response covers. The next request continues after it.
     position: u64,
-    gaps: Vec<GapRow>,
+    gaps: Vec<SessionGapRow>,
     /// Number of sessions that were resumed.
     resumed: u64,
     /// Number of clients that had to open a new session.
@@ -44,11 +44,11 @@ struct GapsResponse {
 }
 
 #[derive(Deserialize)]
-struct GapRow {
+struct SessionGapRow {
     ms: u64,
 }
 
-impl GapsResponse {
+impl SessionGapsResponse {
     fn gaps_ms(&self) -> Vec<u64> {
         self.gaps.iter().map(|gap| gap.ms).collect()
     }
@@ -56,7 +56,7 @@ impl GapsResponse {
 
 impl Restarter {
     /// Takes one node out of service, restarts it, and measures what its clients saw.
-    pub(super) async fn restart(&self, node: &NodeStatus, others: &AdminClient) -> Result<NodeRestart, Failure> {
+    pub(super) async fn restart(&self, node: &NodeStatus, others: &AdminClient) -> Result<NodeRestart, CliError> {
         let command = self.command_for(&node.name)?;
         let (started, position) = (Instant::now(), current_position(others).await?);
         self.drain_and_restart(others, node, &command).await?;
@@ -67,9 +67,9 @@ impl Restarter {
     }
 
     /// Upgrades one node in place, and measures what those of its clients saw that could not be kept.
-    pub(super) async fn upgrade(&self, node: &NodeStatus, others: &AdminClient) -> Result<NodeRestart, Failure> {
+    pub(super) async fn upgrade(&self, node: &NodeStatus, others: &AdminClient) -> Result<NodeRestart, CliError> {
         let (started, position) = (Instant::now(), current_position(others).await?);
-        let (_, upgraded) = upgrade(others, node).await?;
+        let (_, upgraded) = upgrade_node(others, node).await?;
         let took_ms = started.elapsed().as_millis() as u64;
         let moved = upgraded.closed as u64;
         let seen = self.wait_for_sessions(others, position, moved).await?;
@@ -77,17 +77,17 @@ impl Restarter {
         Ok(NodeRestart::restarted(&node.name, moved, seen.resumed, away, seen.gaps_ms(), took_ms).in_place(upgraded))
     }
 
-    async fn drain_and_restart(&self, others: &AdminClient, node: &NodeStatus, command: &str) -> Result<(), Failure> {
+    async fn drain_and_restart(&self, others: &AdminClient, node: &NodeStatus, command: &str) -> Result<(), CliError> {
         let sockets = pluralize(node.sockets.unwrap_or(0) as u64, "socket");
         self.report_progress(&format!("{}: draining ({sockets})", node.name));
-        drain(others, &node.name).await?;
+        request_drain(others, &node.name).await?;
         self.wait_for_node(others, &node.name, "is not empty", |now| now.sockets == Some(0)).await?;
 
         self.report_progress(&format!("{}: restarting", node.name));
         run_shell_command(&node.name, command).await?;
         self.wait_for_node(others, &node.name, "is not ready and caught up in a later incarnation", |now| {
-            readiness(now).is_ok()
-                && now.lag.is_some_and(|lag| lag < LAG_MAX)
+            node_readiness(now).is_ok()
+                && now.lag.is_some_and(|lag| lag < LAG_ENTRIES_MAX)
                 // A learner may have become a voter meanwhile.
                 && (now.role == node.role || now.role == VOTER_ROLE)
                 && now.incarnation > node.incarnation
@@ -96,11 +96,11 @@ impl Restarter {
     }
 
     /// Returns the shell command that restarts this node.
-    fn command_for(&self, name: &str) -> Result<String, Failure> {
+    fn command_for(&self, name: &str) -> Result<String, CliError> {
         // The configuration only allows plain words as names, but this name came over the network, so it is checked
         // again.
         if !name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
-            return Err(Failure::Unsafe(format!("the name {name:?} cannot be put into a shell command")));
+            return Err(CliError::Unsafe(format!("the name {name:?} cannot be put into a shell command")));
         }
         Ok(self.methods.command.as_deref().unwrap_or_default().replace("{name}", name))
     }
@@ -113,21 +113,21 @@ impl Restarter {
         name: &str,
         not_yet: &str,
         done: impl Fn(&NodeStatus) -> bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let deadline = Instant::now() + self.timeout;
         loop {
             let last = match others.cluster_status().await {
                 Ok(cluster) => match cluster.nodes.into_iter().find(|node| node.name == name) {
                     Some(node) if done(&node) => return Ok(()),
                     Some(node) => {
-                        readiness(&node).err().unwrap_or(format!("sockets {:?}, lag {:?}", node.sockets, node.lag))
+                        node_readiness(&node).err().unwrap_or(format!("sockets {:?}, lag {:?}", node.sockets, node.lag))
                     }
-                    None => return Err(stopped_error(name, "it is no longer in the cluster")),
+                    None => return Err(restart_stopped_error(name, "it is no longer in the cluster")),
                 },
                 Err(failure) => failure.to_string(),
             };
             if Instant::now() >= deadline {
-                return Err(stopped_error(name, &format!("it {not_yet} after {} s ({last})", self.timeout.as_secs())));
+                return Err(restart_stopped_error(name, &format!("it {not_yet} after {} s ({last})", self.timeout.as_secs())));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -140,10 +140,10 @@ impl Restarter {
         others: &AdminClient,
         position: u64,
         expected: u64,
-    ) -> Result<GapsResponse, Failure> {
+    ) -> Result<SessionGapsResponse, CliError> {
         let deadline = Instant::now() + STRAGGLER_TIMEOUT;
         loop {
-            let gaps: GapsResponse = others.get_json(&format!("/v1/gaps?after={position}")).await?;
+            let gaps: SessionGapsResponse = others.get_json(&format!("/v1/gaps?after={position}")).await?;
             if gaps.resumed + gaps.fresh >= expected || Instant::now() >= deadline {
                 return Ok(gaps);
             }
@@ -153,15 +153,15 @@ impl Restarter {
 }
 
 /// Returns the position of the last command. A log index would skip sessions, because it also counts other entries.
-async fn current_position(others: &AdminClient) -> Result<u64, Failure> {
-    Ok(others.get_json::<GapsResponse>("/v1/gaps?after=0").await?.position)
+async fn current_position(others: &AdminClient) -> Result<u64, CliError> {
+    Ok(others.get_json::<SessionGapsResponse>("/v1/gaps?after=0").await?.position)
 }
 
-async fn run_shell_command(name: &str, command: &str) -> Result<(), Failure> {
+async fn run_shell_command(name: &str, command: &str) -> Result<(), CliError> {
     let status = Command::new("sh").arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).status().await;
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(stopped_error(name, &format!("`{command}` ended with {status}"))),
-        Err(error) => Err(stopped_error(name, &format!("`{command}` could not be run: {error}"))),
+        Ok(status) => Err(restart_stopped_error(name, &format!("`{command}` ended with {status}"))),
+        Err(error) => Err(restart_stopped_error(name, &format!("`{command}` could not be run: {error}"))),
     }
 }

@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use super::{AppliedPoint, CallHeartbeat, CheckpointReader, SledHealth, bulk_load::load_snapshot};
+use super::{AppliedPoint, SledCallHeartbeat, CheckpointReader, SledHealth, bulk_load::load_snapshot};
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     disk::{
         self,
         snapshot::{SnapshotReader, Snapshots},
@@ -19,38 +19,38 @@ use crate::{
     error::{Error, Result},
 };
 
-const CURRENT_FILE: &str = "CURRENT";
-const UNUSABLE_FILE: &str = "unusable";
+const CURRENT_POINTER_FILE: &str = "CURRENT";
+const UNUSABLE_MARKER_FILE: &str = "unusable";
 const QUARANTINE_DIR: &str = "aside";
 /// Key of the row that holds the point. No table begins with this byte, so it lies before all pairs and is not one of
 /// them.
-pub const POINT_KEY: &[u8] = &[0];
+pub const APPLIED_POINT_KEY: &[u8] = &[0];
 
 /// Pairs in one leaf. Small leaves make random changes and short scans cheaper, because a scan copies the whole leaf it
 /// begins in. Large leaves compress better. A hundred rows took 8 µs to read with 128, and 24 µs with 1024.
-const FANOUT: usize = 128;
+const SLED_LEAF_FANOUT: usize = 128;
 /// Smallest number of pairs in most leaves: a full leaf is split in halves.
-pub const LEAF_PAIRS: usize = FANOUT / 2;
+pub const LEAF_PAIRS: usize = SLED_LEAF_FANOUT / 2;
 /// Cache for leaves that were only read. A leaf that was written always stays in memory, because sled regards it as not
 /// yet flushed forever. sled also counts roughly: it may use up to four times as much.
-const CACHE_BYTES: usize = 96 << 20;
+const SLED_CACHE_BYTES: usize = 96 << 20;
 /// Interval of sled's own flush thread, so long that it never runs. If the thread were switched off, a dropped handle
 /// would flush.
-const FLUSH_INTERVAL_MS: usize = 1 << 50;
+const SLED_FLUSH_INTERVAL_MS: usize = 1 << 50;
 /// Timeout for the lock of a directory. A directory that stays locked for longer is unusable.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Level of zstd. Higher ones save little on such small pairs.
 const ZSTD_LEVEL: i32 = 1;
 
 /// Pairs in one sled batch. A batch locks out the readers of all leaves that it changes.
-pub const BATCH_PAIRS: usize = 1024;
+pub const SLED_BATCH_PAIRS: usize = 1024;
 
-pub type Db = sled::Db<FANOUT>;
-pub type SledRows = sled::Iter<FANOUT>;
+pub type SledDb = sled::Db<SLED_LEAF_FANOUT>;
+pub type SledRows = sled::Iter<SLED_LEAF_FANOUT>;
 
 /// An open directory.
 pub struct SledDirectory {
-    pub db: Db,
+    pub db: SledDb,
     pub path: PathBuf,
     pub point: Option<AppliedPoint>,
 }
@@ -71,7 +71,7 @@ impl SledDirectory {
 
     /// All pairs, without the row of the point.
     pub fn rows(&self) -> SledRows {
-        self.db.range::<&[u8], _>((Bound::Excluded(POINT_KEY), Bound::Unbounded))
+        self.db.range::<&[u8], _>((Bound::Excluded(APPLIED_POINT_KEY), Bound::Unbounded))
     }
 
     pub fn rows_from(&self, from: &[u8]) -> SledRows {
@@ -93,26 +93,26 @@ impl SledDirectory {
 
 /// Converts an error of sled into a fatal error of the node.
 pub fn sled_error(what: &str, path: &Path, error: &io::Error) -> Error {
-    disk::io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), error_text(error)))
+    disk::io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), sled_error_text(error)))
 }
 
 /// Text of an error without the source locations that sled puts in front. They are paths on the machine that built
 /// sled, and are of no use to an operator.
-pub fn error_text(error: &io::Error) -> String {
+pub fn sled_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     text.rsplit(" -> ").next().unwrap_or_default().to_owned()
 }
 
 /// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
 /// empty one is created.
-pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
+pub fn open_or_rebuild(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
     fs::create_dir_all(dir).map_err(|e| disk::io_error("create", dir, &e))?;
-    let named = current_path(dir)?;
+    let named = current_directory_path(dir)?;
     let found = named.as_deref().map(|path| open_if_usable(dir, path)).transpose()?.flatten();
     if found.is_none() {
-        quarantine(dir, named.as_deref())?;
+        quarantine_directory(dir, named.as_deref())?;
     }
-    remove_all_except(dir, found.as_ref().map(|found| found.path.as_path()))?;
+    remove_other_directories(dir, found.as_ref().map(|found| found.path.as_path()))?;
     let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
     for file in snapshots.newest_first() {
         let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
@@ -123,12 +123,12 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
                 continue;
             }
         };
-        match build_from_snapshot(dir, named.as_deref(), &file, &CallHeartbeat::default()) {
+        match build_from_snapshot(dir, named.as_deref(), &file, &SledCallHeartbeat::default()) {
             Ok(built) => {
                 tracing::warn!(index = point.index(), "rebuilt the checkpoint from a snapshot");
-                set_current(dir, &built)?;
+                set_current_directory(dir, &built)?;
                 drop(found);
-                remove_all_except(dir, Some(&built.path))?;
+                remove_other_directories(dir, Some(&built.path))?;
                 return Ok(built);
             }
             Err(e @ Error::Refused(_)) => {
@@ -143,23 +143,23 @@ pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<SledDirectory> {
     match found {
         Some(found) => Ok(found),
         None => {
-            let fresh = SledDirectory::create(next_path(dir, named.as_deref()))?;
-            set_current(dir, &fresh)?;
+            let fresh = SledDirectory::create(next_directory_path(dir, named.as_deref()))?;
+            set_current_directory(dir, &fresh)?;
             Ok(fresh)
         }
     }
 }
 
-/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current`].
+/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current_directory`].
 /// Progress is reported to `heartbeat`.
 pub fn build_from_snapshot(
     dir: &Path,
     before: Option<&Path>,
     file: &Path,
-    pulse: &CallHeartbeat,
+    pulse: &SledCallHeartbeat,
 ) -> Result<SledDirectory> {
     let reading = SnapshotReader::open(file)?;
-    let path = next_path(dir, before);
+    let path = next_directory_path(dir, before);
     remove_if_exists(&path)?;
     let built = load_snapshot(&path, reading, pulse);
     match &built {
@@ -170,15 +170,15 @@ pub fn build_from_snapshot(
 }
 
 /// Makes this directory the current one.
-pub fn set_current(dir: &Path, directory: &SledDirectory) -> Result<()> {
+pub fn set_current_directory(dir: &Path, directory: &SledDirectory) -> Result<()> {
     let name = directory.path.file_name().expect("the path ends in a number").to_string_lossy();
-    disk::write_atomically(&dir.join(CURRENT_FILE), name.as_bytes())
+    disk::write_atomically(&dir.join(CURRENT_POINTER_FILE), name.as_bytes())
 }
 
 /// Records that a directory must not be used again. The next start quarantines it.
-pub fn mark_unusable(path: &Path) {
+pub fn mark_directory_unusable(path: &Path) {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return };
-    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_FILE), name.as_encoded_bytes()) {
+    if let Err(e) = disk::write_atomically(&dir.join(UNUSABLE_MARKER_FILE), name.as_encoded_bytes()) {
         tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
     }
 }
@@ -193,17 +193,17 @@ pub fn remove_if_exists(path: &Path) -> Result<()> {
 
 /// Opens sled's files. sled runs `sync` twice first, so this waits for everything that the machine has not written yet.
 /// Those processes may also keep the lock of a directory that another store of this process has just closed.
-pub fn open_db(path: &Path) -> Result<Db> {
-    open_files(path).map_err(|e| sled_error("open", path, &e))
+pub fn open_db(path: &Path) -> Result<SledDb> {
+    open_sled_files(path).map_err(|e| sled_error("open", path, &e))
 }
 
-fn open_files(path: &Path) -> io::Result<Db> {
+fn open_sled_files(path: &Path) -> io::Result<SledDb> {
     let config = sled::Config::new()
         .path(path)
-        .cache_capacity_bytes(CACHE_BYTES)
-        .flush_every_ms(Some(FLUSH_INTERVAL_MS))
+        .cache_capacity_bytes(SLED_CACHE_BYTES)
+        .flush_every_ms(Some(SLED_FLUSH_INTERVAL_MS))
         .zstd_compression_level(ZSTD_LEVEL);
-    disk::retry_while_locked(LOCK_TIMEOUT, || config.open())
+    disk::retry_while_locked(SLED_LOCK_TIMEOUT, || config.open())
 }
 
 /// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
@@ -212,7 +212,7 @@ fn open_files(path: &Path) -> io::Result<Db> {
 /// `Fatal` when the directory may be intact and merely cannot be opened now.
 fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
     let name = path.file_name().map(OsStr::as_encoded_bytes);
-    if fs::read(dir.join(UNUSABLE_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
+    if fs::read(dir.join(UNUSABLE_MARKER_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
         tracing::error!("the checkpoint in {} was found damaged and will be rebuilt", path.display());
         return Ok(None);
     }
@@ -220,7 +220,7 @@ fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
         tracing::error!("there is no checkpoint in {}; it will be rebuilt", path.display());
         return Ok(None);
     }
-    match catch_unwind(AssertUnwindSafe(|| load(path))) {
+    match catch_unwind(AssertUnwindSafe(|| load_directory(path))) {
         Ok(Ok(found)) => return Ok(Some(found)),
         Ok(Err(e @ Error::Fatal(_))) => return Err(e),
         Ok(Err(e)) => tracing::error!("the checkpoint is not usable and will be rebuilt: {e}"),
@@ -232,11 +232,11 @@ fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
 }
 
 /// Opens the files and reads the point. `Refused` when they are damaged.
-fn load(path: &Path) -> Result<SledDirectory> {
+fn load_directory(path: &Path) -> Result<SledDirectory> {
     let io = |e| classify_open_error(path, &e);
-    let db = open_files(path).map_err(io)?;
+    let db = open_sled_files(path).map_err(io)?;
     let point =
-        db.get(POINT_KEY).map_err(io)?.map(|bytes| codec::decode::<AppliedPoint>(Kind::Meta, &bytes)).transpose()?;
+        db.get(APPLIED_POINT_KEY).map_err(io)?.map(|bytes| codec::decode::<AppliedPoint>(EnvelopeKind::Meta, &bytes)).transpose()?;
     let found = SledDirectory { db, path: path.to_path_buf(), point };
     let unknown = found.point.is_none() && found.rows().next().transpose().map_err(io)?.is_some();
     match unknown {
@@ -259,9 +259,9 @@ fn classify_open_error(path: &Path, error: &io::Error) -> Error {
     }
 }
 
-/// The directory that `CURRENT_FILE` names. If the file is unreadable there is none, because the contents cannot be trusted.
-pub fn current_path(dir: &Path) -> Result<Option<PathBuf>> {
-    let file = dir.join(CURRENT_FILE);
+/// The directory that `CURRENT_POINTER_FILE` names. If the file is unreadable there is none, because the contents cannot be trusted.
+pub fn current_directory_path(dir: &Path) -> Result<Option<PathBuf>> {
+    let file = dir.join(CURRENT_POINTER_FILE);
     let number = |name: Vec<u8>| std::str::from_utf8(&name).ok()?.trim().parse::<u64>().ok();
     match fs::read(&file) {
         Ok(name) => Ok(number(name).map(|number| dir.join(number.to_string()))),
@@ -271,22 +271,22 @@ pub fn current_path(dir: &Path) -> Result<Option<PathBuf>> {
 }
 
 /// Renames an unusable directory, so that it can be examined. It replaces the one that was quarantined before.
-fn quarantine(dir: &Path, path: Option<&Path>) -> Result<()> {
+fn quarantine_directory(dir: &Path, path: Option<&Path>) -> Result<()> {
     if let Some(path) = path.filter(|path| path.exists()) {
         let aside = dir.join(QUARANTINE_DIR);
         remove_if_exists(&aside)?;
         fs::rename(path, &aside).map_err(|e| disk::io_error("move aside", path, &e))?;
     }
-    match fs::remove_file(dir.join(UNUSABLE_FILE)) {
+    match fs::remove_file(dir.join(UNUSABLE_MARKER_FILE)) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            Err(disk::io_error("remove", &dir.join(UNUSABLE_FILE), &e))
+            Err(disk::io_error("remove", &dir.join(UNUSABLE_MARKER_FILE), &e))
         }
         _ => Ok(()),
     }
 }
 
 /// Removes all directories but one: those of an interrupted installation, and those from before the last one.
-pub fn remove_all_except(dir: &Path, keep: Option<&Path>) -> Result<()> {
+pub fn remove_other_directories(dir: &Path, keep: Option<&Path>) -> Result<()> {
     let entries = fs::read_dir(dir).map_err(|e| disk::io_error("read", dir, &e))?;
     let paths = entries.flatten().map(|entry| entry.path());
     let numbered = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()).is_some();
@@ -297,7 +297,7 @@ pub fn remove_all_except(dir: &Path, keep: Option<&Path>) -> Result<()> {
 }
 
 /// Path of the next new directory.
-fn next_path(dir: &Path, before: Option<&Path>) -> PathBuf {
+fn next_directory_path(dir: &Path, before: Option<&Path>) -> PathBuf {
     let number = |path: &Path| path.file_name()?.to_str()?.parse::<u64>().ok();
     dir.join((before.and_then(number).unwrap_or(0) + 1).to_string())
 }
@@ -315,16 +315,16 @@ mod tests {
         let temp = tempfile::tempdir().expect("a folder");
         let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
         let snapshots = Snapshots::open(&snapshots).expect("a folder");
-        let path = open(&dir, &snapshots).expect("an empty one").path;
+        let path = open_or_rebuild(&dir, &snapshots).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
-        disk::retry_while_locked(LOCK_TIMEOUT, take).expect("the lock was released");
-        let holder = thread::spawn(move || {
+        disk::retry_while_locked(SLED_LOCK_TIMEOUT, take).expect("the lock was released");
+        let lock_holder = thread::spawn(move || {
             thread::sleep(Duration::from_millis(100));
             drop(lock);
         });
-        assert_eq!(open(&dir, &snapshots).expect("it opens").path, path);
+        assert_eq!(open_or_rebuild(&dir, &snapshots).expect("it opens").path, path);
         assert!(!dir.join(QUARANTINE_DIR).exists());
-        holder.join().expect("it only sleeps");
+        lock_holder.join().expect("it only sleeps");
     }
 }

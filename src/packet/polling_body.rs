@@ -6,23 +6,23 @@
 
 use bytes::Bytes;
 
-use super::frame::{Packet, PacketEdit, frame_bytes};
+use super::frame::{FramedPacket, PacketEdit, frame_bytes};
 
 /// Separator between two packets of a body.
-const SEPARATOR: u8 = 0x1e;
+const PACKET_SEPARATOR: u8 = 0x1e;
 
 /// The body that ends a waiting poll without a message: one packet, noop.
-pub const NOOP: &[u8] = b"6";
+pub const NOOP_PACKET: &[u8] = b"6";
 /// The body that ends a session: one packet, close.
-pub const CLOSE: &[u8] = b"1";
+pub const CLOSE_PACKET: &[u8] = b"1";
 
 /// Applies `edit` to each packet of `body`. `None` if nothing changes.
-pub fn edit(body: &[u8], edit: impl Fn(Packet<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
+pub fn edit(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     replace(body, |packet| {
-        let read = if packet.starts_with(b"b") { Packet::Attachment } else { Packet::Text(packet) };
+        let read = if packet.starts_with(b"b") { FramedPacket::Attachment } else { FramedPacket::Text(packet) };
         Some(match edit(read)? {
             PacketEdit::Replace(other) => other,
-            PacketEdit::Append(next) => [packet, &[SEPARATOR], &next].concat(),
+            PacketEdit::Append(next) => [packet, &[PACKET_SEPARATOR], &next].concat(),
             PacketEdit::ReplaceWithFrames(_) => return None,
         })
     })
@@ -60,7 +60,7 @@ pub fn packets(body: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Joins packets to a body, and leaves out empty ones.
 pub fn join<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&SEPARATOR)
+    packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&PACKET_SEPARATOR)
 }
 
 /// Splits `body` into its first packets, at most `most` of them, and the others.
@@ -75,7 +75,7 @@ pub fn split(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
 }
 
 fn is_separator(byte: &u8) -> bool {
-    *byte == SEPARATOR
+    *byte == PACKET_SEPARATOR
 }
 
 #[cfg(test)]

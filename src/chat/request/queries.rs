@@ -20,7 +20,7 @@ use crate::{
 impl EventWorker {
     /// Acks with a view of this node's state, after everything that the client sent before has been played. The ack may
     /// be large, so the state is read only when the client has received most of what was written to it (backpressure).
-    pub(super) async fn ack_with_view(
+    pub(super) async fn ack_query(
         &self,
         event: &str,
         ack: Ack,

@@ -27,8 +27,8 @@ impl ExternalMessage<'_> {
         if mid.as_ref().is_some_and(|mid| !(1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
             return Err(ChatRefusal::invalid_request(format!("mid has 1 to {MID_CHARS_MAX} characters")));
         }
-        let fields = fields.map_or(Ok(String::new()), parse_fields)?;
-        checked_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
+        let fields = fields.map_or(Ok(String::new()), parse_custom_fields)?;
+        checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
     }
 }
 
@@ -43,7 +43,7 @@ pub fn command_from_json(
 ) -> Result<Command, ChatRefusal> {
     let Some(object) = RawObject::read(json) else {
         let (text, fields) = (json.to_owned(), String::new());
-        return checked_command(ns, room, user, IncomingMessage { text, fields, mid: None }, bytes_max);
+        return checked_post_command(ns, room, user, IncomingMessage { text, fields, mid: None }, bytes_max);
     };
     let text = object.get("text").ok_or_else(|| {
         ChatRefusal::invalid_request(
@@ -52,10 +52,10 @@ pub fn command_from_json(
     })?;
     let mid = payload::parse_mid(&object).map_err(ChatRefusal::invalid_request)?;
     let fields = payload::custom_fields(object.members()).map_err(ChatRefusal::invalid_request)?;
-    checked_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
+    checked_post_command(ns, room, user, IncomingMessage { text: text.to_owned(), fields, mid }, bytes_max)
 }
 
-fn checked_command(
+fn checked_post_command(
     ns: Namespace,
     room: Room,
     user: User,
@@ -70,7 +70,7 @@ fn checked_command(
 }
 
 /// The members of an object, as JSON without its braces.
-fn parse_fields(json: &str) -> Result<String, ChatRefusal> {
+fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
     let object = RawObject::read(json)
         .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
     match object.members().find(|(name, _)| payload::is_reserved_field(name)) {
@@ -85,7 +85,7 @@ fn parse_fields(json: &str) -> Result<String, ChatRefusal> {
 mod tests {
     use super::*;
 
-    fn command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
+    fn test_post_command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
         let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
         let mid = mid.map(str::to_owned);
         ExternalMessage { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.into_command(bytes_max)
@@ -93,12 +93,12 @@ mod tests {
 
     #[test]
     fn fields_must_be_an_object_without_reserved_names() {
-        let Ok(Command::Post { text, fields, .. }) = command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
+        let Ok(Command::Post { text, fields, .. }) = test_post_command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
         else {
             panic!("it is a message")
         };
         assert_eq!((&*text, &*fields), ("\"hello\"", r#""type":"note","n":[1.0]"#));
-        let refused = |fields: &str| command(Some(fields), None, 100).unwrap_err().message.into_owned();
+        let refused = |fields: &str| test_post_command(Some(fields), None, 100).unwrap_err().message.into_owned();
         assert!(refused("[1]").starts_with("fields is an object"));
         for name in ["text", "user", "moim:x", "\\u0069d"] {
             assert!(refused(&format!("{{\"{name}\":1}}")).contains("the server writes it"), "{name}");
@@ -126,12 +126,12 @@ mod tests {
 
     #[test]
     fn size_and_mid_have_the_same_limits_as_for_clients() {
-        assert_eq!(command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
-        assert!(command(Some(r#"{"a":1}"#), None, 12).is_ok());
+        assert_eq!(test_post_command(Some(r#"{"a":1}"#), None, 11).unwrap_err().code, "too_large");
+        assert!(test_post_command(Some(r#"{"a":1}"#), None, 12).is_ok());
         let long = "x".repeat(65);
-        assert!(command(None, Some(&long[1..]), 100).is_ok());
+        assert!(test_post_command(None, Some(&long[1..]), 100).is_ok());
         for mid in ["", &long] {
-            assert_eq!(command(None, Some(mid), 100).unwrap_err().code, "bad_request");
+            assert_eq!(test_post_command(None, Some(mid), 100).unwrap_err().code, "bad_request");
         }
     }
 }

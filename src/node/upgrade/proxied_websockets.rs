@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{net::TcpStream, sync::mpsc};
 
 use super::{
-    client_resumer::{log_not_kept, serve_within_limits},
+    client_resumer::{log_dropped_connection, serve_within_limits},
     record::adopt_socket,
 };
 use crate::{
@@ -137,6 +137,6 @@ impl InheritedProxyState {
         let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
         let failed =
             resumed.buffer_unordered(CONCURRENT_RESUMES_MAX).filter_map(|resumed| future::ready(resumed.err()));
-        failed.map(|error| log_not_kept(&error)).count().await
+        failed.map(|error| log_dropped_connection(&error)).count().await
     }
 }

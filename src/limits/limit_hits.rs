@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 
 /// Minimum interval between two log lines about one limit.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const HIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A limit on what clients may do. Each is named after its setting under `limits.`, except the system's limit of open
 /// files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Limit {
+pub enum ClientLimit {
     Files,
     Connections,
     ConnectionsPerAddress,
@@ -26,7 +26,7 @@ pub enum Limit {
     HistoryPerUser,
 }
 
-impl Limit {
+impl ClientLimit {
     const ALL: [Self; 8] = [
         Self::Files,
         Self::Connections,
@@ -59,12 +59,12 @@ pub struct LimitHits(Arc<LimitHitsInner>);
 #[derive(Debug)]
 struct LimitHitsInner {
     counter: IntCounterVec,
-    tallies: Mutex<BTreeMap<Limit, Tally>>,
+    tallies: Mutex<BTreeMap<ClientLimit, HitTally>>,
 }
 
 /// Time of the last log line about a limit, and the number of times that it was reached since then.
 #[derive(Debug, Default)]
-struct Tally {
+struct HitTally {
     logged_at: Option<Instant>,
     unlogged: u64,
 }
@@ -77,7 +77,7 @@ impl Default for LimitHits {
         );
         let counter = IntCounterVec::new(opts, &["limit"]).expect("name and label are constants");
         // Each label value is used once here, because a value that was never used is missing from the output.
-        Limit::ALL.iter().for_each(|limit| _ = counter.with_label_values(&[limit.as_str()]));
+        ClientLimit::ALL.iter().for_each(|limit| _ = counter.with_label_values(&[limit.as_str()]));
         Self(Arc::new(LimitHitsInner { counter, tallies: Mutex::default() }))
     }
 }
@@ -90,16 +90,16 @@ impl LimitHits {
 
     /// Counts one client, connection or event that reached the limit. If another log line is due, returns the number since the
     /// last one.
-    pub fn record(&self, limit: Limit) -> Option<u64> {
+    pub fn record(&self, limit: ClientLimit) -> Option<u64> {
         self.record_at(limit, Instant::now())
     }
 
-    fn record_at(&self, limit: Limit, now: Instant) -> Option<u64> {
+    fn record_at(&self, limit: ClientLimit, now: Instant) -> Option<u64> {
         self.0.counter.with_label_values(&[limit.as_str()]).inc();
         let mut tallies = self.0.tallies.lock();
         let tally = tallies.entry(limit).or_default();
         tally.unlogged += 1;
-        if tally.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < LOG_INTERVAL) {
+        if tally.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < HIT_LOG_INTERVAL) {
             return None;
         }
         tally.logged_at = Some(now);
@@ -114,9 +114,9 @@ mod tests {
     #[test]
     fn hit_is_logged_at_once_and_then_once_a_minute() {
         let (hits, start) = (LimitHits::default(), Instant::now());
-        let after = |seconds| hits.record_at(Limit::Events, start + Duration::from_secs(seconds));
+        let after = |seconds| hits.record_at(ClientLimit::Events, start + Duration::from_secs(seconds));
         assert_eq!([after(0), after(1), after(59), after(60), after(61)], [Some(1), None, None, Some(3), None]);
-        assert_eq!(hits.record_at(Limit::Bytes, start), Some(1), "each limit has its own line");
+        assert_eq!(hits.record_at(ClientLimit::Bytes, start), Some(1), "each limit has its own line");
         assert_eq!(hits.counter().with_label_values(&["events"]).get(), 5);
     }
 }

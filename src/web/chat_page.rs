@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 
 use axum::response::Response;
 
-use super::page::Page;
+use super::page::InlinedPage;
 
 /// Styles and scripts, in the order in which `index.html` names them.
-const PARTS: [(&str, &str); 16] = [
+const CHAT_PAGE_ASSETS: [(&str, &str); 16] = [
     ("base.css", include_str!("base.css")),
     ("chat.css", include_str!("chat.css")),
     ("socket.io.min.js", include_str!("socket.io.min.js")),
@@ -26,17 +26,17 @@ const PARTS: [(&str, &str); 16] = [
     ("direct.js", include_str!("direct.js")),
 ];
 
-static PAGE: LazyLock<Page> = LazyLock::new(|| Page::new(include_str!("index.html"), &PARTS));
+static CHAT_PAGE: LazyLock<InlinedPage> = LazyLock::new(|| InlinedPage::new(include_str!("index.html"), &CHAT_PAGE_ASSETS));
 
 /// `GET /`
-pub async fn page() -> Response {
-    PAGE.response("ws: wss:")
+pub async fn serve_chat_page() -> Response {
+    CHAT_PAGE.response("ws: wss:")
 }
 
 #[cfg(test)]
 mod tests {
     #[tokio::test]
     async fn page_is_self_contained() {
-        crate::web::page::assert_self_contained(&super::PAGE, &super::PARTS).await;
+        crate::web::page::assert_self_contained(&super::CHAT_PAGE, &super::CHAT_PAGE_ASSETS).await;
     }
 }

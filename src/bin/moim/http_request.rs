@@ -16,13 +16,13 @@ use tokio::time::timeout;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
-pub async fn fetch(
+pub async fn fetch_response(
     method: Method,
     address: &str,
     path: &str,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    send(method, address, path, RequestOptions::default(), duration).await
+    fetch_with_options(method, address, path, RequestOptions::default(), duration).await
 }
 
 /// Optional parts of a request.
@@ -35,14 +35,14 @@ pub struct RequestOptions {
 }
 
 /// Like `fetch`, with a body and a token.
-pub async fn send(
+pub async fn fetch_with_options(
     method: Method,
     address: &str,
     path: &str,
     options: RequestOptions,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let exchange = async { read_response(request(method, address, path, options).await?, RESPONSE_BYTES_MAX).await };
+    let exchange = async { read_response(start_request(method, address, path, options).await?, RESPONSE_BYTES_MAX).await };
     let late = |_| Err(format!("no response within {} ms", duration.as_millis()));
     timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
@@ -56,7 +56,7 @@ pub struct DownloadTimeouts {
 
 /// Streams a response of any length to `on_chunk`. If the status is not 200, `on_chunk` is not called, and the whole
 /// body is returned.
-pub async fn download(
+pub async fn download_body(
     address: &str,
     path: &str,
     authorization: Option<HeaderValue>,
@@ -66,7 +66,7 @@ pub async fn download(
     let silent = |_| "timed out waiting for data".to_owned();
     let exchange = async {
         let options = RequestOptions { body: Bytes::new(), authorization };
-        let response = timeout(timeouts.head, request(Method::GET, address, path, options)).await.map_err(silent)??;
+        let response = timeout(timeouts.head, start_request(Method::GET, address, path, options)).await.map_err(silent)??;
         if response.status() != StatusCode::OK {
             return timeout(timeouts.chunk, read_response(response, RESPONSE_BYTES_MAX)).await.map_err(silent)?;
         }
@@ -81,7 +81,7 @@ pub async fn download(
 }
 
 /// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
-pub async fn request(
+pub async fn start_request(
     method: Method,
     address: &str,
     path: &str,

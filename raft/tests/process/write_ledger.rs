@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 type WriteId = (String, u64);
 
 #[derive(Default)]
-pub struct Ledger {
+pub struct WriteLedger {
     /// Acknowledged writes, with the reported position.
-    acked: BTreeMap<WriteId, u64>,
+    ack_count: BTreeMap<WriteId, u64>,
     refused: BTreeSet<WriteId>,
     pub unknown: usize,
     leaders: BTreeMap<u64, BTreeSet<u64>>,
@@ -26,7 +26,7 @@ pub struct Ledger {
     unexpected: Vec<String>,
 }
 
-impl Ledger {
+impl WriteLedger {
     /// Records an event line of node `i`.
     pub fn record(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
@@ -34,7 +34,7 @@ impl Ledger {
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         match (word, &numbers[..]) {
             ("ack", [n, position]) => {
-                if self.acked.insert((who.to_owned(), *n), *position).is_some() {
+                if self.ack_count.insert((who.to_owned(), *n), *position).is_some() {
                     self.unexpected.push(format!("node {i}, twice: {line}"));
                 }
             }
@@ -48,8 +48,8 @@ impl Ledger {
         }
     }
 
-    pub fn acked(&self) -> usize {
-        self.acked.len()
+    pub fn ack_count(&self) -> usize {
+        self.ack_count.len()
     }
 
     pub fn term_count(&self) -> usize {
@@ -74,7 +74,7 @@ impl Ledger {
                 wrong.push(format!("{who} {n} comes after a later one"));
             }
         }
-        for ((who, n), position) in &self.acked {
+        for ((who, n), position) in &self.ack_count {
             match held.get(&(who.clone(), *n)) {
                 None => wrong.push(format!("{who} {n}, acknowledged at {position}, is lost")),
                 Some(at) if at != position => wrong.push(format!("{who} {n}, acknowledged at {position}, is at {at}")),
@@ -91,23 +91,23 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn ledger_from(lines: &[&str]) -> Ledger {
-        let mut ledger = Ledger::default();
+    fn ledger_from_lines(lines: &[&str]) -> WriteLedger {
+        let mut ledger = WriteLedger::default();
         lines.iter().for_each(|line| ledger.record(0, line));
         ledger
     }
 
     #[test]
     fn a_state_that_matches_the_reports_has_no_violations() {
-        let ledger = ledger_from(&["term 3 77", "ack a 0 10", "unknown a 1", "refused a 2", "ack a 3 12"]);
+        let ledger = ledger_from_lines(&["term 3 77", "ack a 0 10", "unknown a 1", "refused a 2", "ack a 3 12"]);
         assert_eq!(ledger.violations("a 10 0\na 12 3\n"), [""; 0]);
         assert_eq!(ledger.violations("a 10 0\na 11 1\na 12 3\nb 13 0\n"), [""; 0]);
-        assert_eq!((ledger.acked(), ledger.unknown, ledger.term_count()), (2, 1, 1));
+        assert_eq!((ledger.ack_count(), ledger.unknown, ledger.term_count()), (2, 1, 1));
     }
 
     #[test]
     fn each_violation_is_found() {
-        let reported = ledger_from(&["ack a 0 10", "refused a 1", "ack a 2 12"]);
+        let reported = ledger_from_lines(&["ack a 0 10", "refused a 1", "ack a 2 12"]);
         for (dump, what) in [
             ("a 10 0\n", "lost"),
             ("a 10 0\na 12 2\na 13 2\n", "twice"),
@@ -118,7 +118,7 @@ mod tests {
             let wrong = reported.violations(dump);
             assert!(wrong.iter().any(|wrong| wrong.contains(what)), "{what}: {wrong:?}");
         }
-        assert!(!ledger_from(&["term 3 77", "term 3 78"]).violations("").is_empty(), "two leaders");
-        assert!(!ledger_from(&["trouble a 3 why"]).violations("").is_empty());
+        assert!(!ledger_from_lines(&["term 3 77", "term 3 78"]).violations("").is_empty(), "two leaders");
+        assert!(!ledger_from_lines(&["trouble a 3 why"]).violations("").is_empty());
     }
 }

@@ -29,22 +29,22 @@ use crate::{
     node::Node,
     observe::{
         events,
-        events::{ClusterEvent, Cursor, EventKind, EventScope},
+        events::{ClusterEvent, EventCursor, ClusterEventKind, EventScope},
     },
 };
 
 /// Number of events that are encoded at once.
-const ENCODE_BATCH: usize = 256;
+const EVENT_ENCODE_BATCH: usize = 256;
 /// Idle time after which the reader is sent its current cursor, which also keeps the connection open.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const LAST_EVENT_ID: &str = "last-event-id";
+const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 
 /// State of one event stream, with its cursor.
 struct EventReader {
     node: Arc<Node>,
     caller: Caller,
     new_events: watch::Receiver<u64>,
-    cursor: Cursor,
+    cursor: EventCursor,
     types: Vec<String>,
     /// False if the response ends after the events that are known now.
     follow: bool,
@@ -60,27 +60,27 @@ pub async fn stream_events(
     headers: HeaderMap,
     params: QueryParams,
 ) -> Result<EventStream, AdminFailure> {
-    let types = parse_types(params.get("type"))?;
+    let types = parse_event_types(params.get("type"))?;
     let scope = EventScope::for_types(&types);
     let follow = params.get("follow").is_none() || params.flag("follow")?;
-    let last_id = match headers.get(LAST_EVENT_ID) {
+    let last_id = match headers.get(LAST_EVENT_ID_HEADER) {
         Some(id) => Some(id.to_str().unwrap_or_default()),
         None => params.get("after"),
     };
-    let permit = node.records.events.readers.clone().try_acquire_owned().map_err(|_| {
+    let permit = node.observers.events.readers.clone().try_acquire_owned().map_err(|_| {
         AdminFailure::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
             "this node has too many readers of events; use another one",
         )
     })?;
-    if !node.records.events.has_begun() {
+    if !node.observers.events.has_begun() {
         return Err(AdminFailure::unavailable("this node is starting, and knows no events yet; use another one"));
     }
-    let new_events = node.records.events.changes();
+    let new_events = node.observers.events.subscribe();
     let (cursor, missed) = match last_id {
-        None | Some("") if follow => (node.records.events.cursor_at_end(scope), false),
-        None | Some("") => (node.records.events.cursor_at_start(scope), false),
+        None | Some("") if follow => (node.observers.events.cursor_at_end(scope), false),
+        None | Some("") => (node.observers.events.cursor_at_start(scope), false),
         Some(id) => {
             let position = id.parse::<Position>().map_err(|()| {
                 AdminFailure::bad_request(format!("{id:?} is no id of an event; it has 11 digits and small letters"))
@@ -90,7 +90,7 @@ pub async fn stream_events(
     };
     let mut preamble = format!("retry: 1000\nid: {}\n\n", cursor.after);
     if missed {
-        preamble.insert_str(0, GAP_EVENT);
+        preamble.insert_str(0, MISSED_EVENTS_NOTICE);
     }
     let reader =
         EventReader { node, caller, new_events, cursor, types, follow, preamble: Some(preamble), _permit: permit };
@@ -104,10 +104,10 @@ pub async fn stream_events(
     Ok(EventStream((headers, body).into_response()))
 }
 
-const GAP_EVENT: &str =
+const MISSED_EVENTS_NOTICE: &str =
     "event: gap\ndata: {\"why\":\"events between the last one and the next are not kept any more\"}\n\n";
 
-fn parse_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
+fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
     let wanted: Vec<String> =
         wanted.unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
     match wanted.iter().find(|name| !events::EVENT_TYPES.contains(&&***name)) {
@@ -122,13 +122,13 @@ fn parse_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
 /// Returns the cursor after a position, and whether events were missed. This node may lag behind the one that the
 /// reader comes from. A position that is ahead of the whole cluster belongs to another cluster, so the reader gets only
 /// new events.
-async fn cursor_after(node: &Node, scope: EventScope, position: Position) -> (Cursor, bool) {
+async fn cursor_after(node: &Node, scope: EventScope, position: Position) -> (EventCursor, bool) {
     let known = || node.store.read(|state| state.position());
     if position > known() && node.store.linearizable().await.is_ok() && position > known() {
-        return (node.records.events.cursor_at_end(scope), true);
+        return (node.observers.events.cursor_at_end(scope), true);
     }
-    match node.records.events.cursor_after(scope, position) {
-        (_, true) => (node.records.events.cursor_at_start(scope), true),
+    match node.observers.events.cursor_after(scope, position) {
+        (_, true) => (node.observers.events.cursor_at_start(scope), true),
         found => found,
     }
 }
@@ -144,7 +144,7 @@ impl EventReader {
             if !self.caller.is_valid(&self.node) {
                 return None;
             }
-            let read = self.node.records.events.read(&mut self.cursor, ENCODE_BATCH);
+            let read = self.node.observers.events.read(&mut self.cursor, EVENT_ENCODE_BATCH);
             let text = self.encode(&read);
             if !text.is_empty() {
                 return Some((Ok(text.into()), self));
@@ -170,7 +170,7 @@ impl EventReader {
     }
 
     fn encode(&self, read: &events::EventBatch) -> String {
-        let mut text = if read.missed { GAP_EVENT.to_owned() } else { String::new() };
+        let mut text = if read.missed { MISSED_EVENTS_NOTICE.to_owned() } else { String::new() };
         let is_wanted = |event: &&Arc<ClusterEvent>| {
             self.types.is_empty() || self.types.iter().any(|name| name == event.kind.name())
         };
@@ -203,46 +203,46 @@ fn event_json(event: &ClusterEvent, names: &HashMap<NodeId, String>) -> String {
     // Messages and their changes have the form in which clients get them, with the namespace in front.
     let in_ns = |ns, body: &str| format!("{{\"ns\":{},{}", json!(ns), body.trim_start_matches('{'));
     match &event.kind {
-        EventKind::Entry { ns, room, entry } if entry.what.message().is_some() => {
+        ClusterEventKind::Entry { ns, room, entry } if entry.what.message().is_some() => {
             in_ns(ns, server_events::message_json(room, entry).get())
         }
-        EventKind::Changed { ns, room, change } => {
+        ClusterEventKind::Changed { ns, room, change } => {
             match (&**change, server_events::change_event(room, change, false).1) {
                 (MessageChange::Edited { .. }, message) => in_ns(ns, message.get()),
                 (MessageChange::Reacted { .. }, body) => in_ns(ns, &format!("\"at\":{at},{}", &body.get()[1..])),
             }
         }
-        EventKind::Entry { ns, room, entry: RoomEntry { what: Entry::Deleted { message }, .. } } => {
+        ClusterEventKind::Entry { ns, room, entry: RoomEntry { what: Entry::Deleted { message }, .. } } => {
             json!({ "at": at, "ns": ns, "room": room, "id": message.to_string() }).to_string()
         }
-        EventKind::Entry { ns, room, entry: RoomEntry { position, user, .. } } => {
+        ClusterEventKind::Entry { ns, room, entry: RoomEntry { position, user, .. } } => {
             json!({ "at": at, "ns": ns, "room": room, "user": user, "id": position.to_string() }).to_string()
         }
-        EventKind::Attached { ns, user, sid, node, resumed, gap_ms } => {
+        ClusterEventKind::Attached { ns, user, sid, node, resumed, gap_ms } => {
             let mut data = json!({ "at": at, "ns": ns, "user": user, "sid": sid, "node": name(node) });
             if *resumed {
                 data["gap_ms"] = json!(gap_ms);
             }
             data.to_string()
         }
-        EventKind::Detached { ns, user, sid, why } => {
+        ClusterEventKind::Detached { ns, user, sid, why } => {
             let mut data = json!({ "at": at, "ns": ns, "user": user, "sid": sid });
-            if let Some(why) = closed_by(*why) {
+            if let Some(why) = session_closed_by(*why) {
                 data["by"] = Value::from(why);
             }
             data.to_string()
         }
-        EventKind::Up(node) | EventKind::Down(node) | EventKind::Draining(node, _) => {
+        ClusterEventKind::Up(node) | ClusterEventKind::Down(node) | ClusterEventKind::Draining(node, _) => {
             json!({ "at": at, "node": name(node) }).to_string()
         }
-        EventKind::Leader { term, node } => {
+        ClusterEventKind::Leader { term, node } => {
             json!({ "at": at, "node": node.as_ref().map(name), "term": term }).to_string()
         }
     }
 }
 
 /// Party that closed a session, for the field `by`. `None` if the session was not closed.
-fn closed_by(why: UnseatReason) -> Option<&'static str> {
+fn session_closed_by(why: UnseatReason) -> Option<&'static str> {
     match why {
         UnseatReason::Closed => Some("client"),
         UnseatReason::Disconnected => Some("operator"),

@@ -12,7 +12,7 @@ use std::{
 use crate::error::{Error, Result};
 
 /// Free space that a large file must leave for the log and the checkpoints written meanwhile. An estimate.
-const HEADROOM_BYTES: u64 = 64 << 20;
+const DISK_HEADROOM_BYTES: u64 = 64 << 20;
 /// Delay between two attempts to get a lock.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
@@ -87,7 +87,7 @@ impl DiskCapacity {
 /// disk.
 pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
     let left = DiskCapacity::of(dir).map_or(u64::MAX, |capacity| capacity.free_bytes);
-    if left >= bytes.saturating_add(HEADROOM_BYTES) {
+    if left >= bytes.saturating_add(DISK_HEADROOM_BYTES) {
         return Ok(());
     }
     Err(Error::unavailable(format!(

@@ -44,7 +44,7 @@ pub struct PublicProfile {
 impl EventWorker {
     pub(in crate::chat::request) fn users(&self, payload: &EventPayload) -> Result<Box<RawValue>, ChatRefusal> {
         let (room, after, limit) = (self.joined_room(payload)?, payload.user("after")?, payload.limit()?);
-        let (ns, wants_nodes, named) = (&self.seat.ns, payload.is_true("nodes"), payload.names()?);
+        let (ns, wants_nodes, named) = (&self.seat.ns, payload.is_true("nodes"), payload.user_names()?);
         let named =
             named.map(|names| names.into_iter().map(|name| self.chat.resolve_user(name)).collect::<BTreeSet<_>>());
         let page = self.chat.store.read(|state| {

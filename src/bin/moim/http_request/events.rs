@@ -21,7 +21,7 @@ pub struct ServerSentEvent {
 }
 
 /// Passes each event of a response to `boxed_handler`, until the response ends.
-pub async fn read(response: Response<Incoming>, mut on_event: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
+pub async fn read_event_stream(response: Response<Incoming>, mut on_event: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
     let (mut body, mut buffer) = (response.into_body(), Vec::new());
     loop {
         let frame = timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| "it has gone silent".to_owned())?;
@@ -39,13 +39,13 @@ pub async fn read(response: Response<Incoming>, mut on_event: impl FnMut(&Server
 fn drain_events(buffer: &mut Vec<u8>, on_event: &mut impl FnMut(&ServerSentEvent)) {
     let mut done = 0;
     while let Some(length) = buffer[done..].windows(2).position(|two| two == b"\n\n") {
-        on_event(&parse(&String::from_utf8_lossy(&buffer[done..done + length])));
+        on_event(&parse_event(&String::from_utf8_lossy(&buffer[done..done + length])));
         done += length + 2;
     }
     buffer.drain(..done);
 }
 
-fn parse(text: &str) -> ServerSentEvent {
+fn parse_event(text: &str) -> ServerSentEvent {
     let mut event = ServerSentEvent::default();
     for (field, value) in text.lines().filter_map(|line| line.split_once(": ")) {
         match field {

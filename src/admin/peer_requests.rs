@@ -6,27 +6,27 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use moim_raft::{NodeId, Status, command::Incarnation};
+use moim_raft::{NodeId, StoreStatus, command::Incarnation};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::node_actions;
 use crate::{
-    chat::external::emit::Emit,
-    node::{Node, upgrade::Outcome},
+    chat::external::emit::EmitRequest,
+    node::{Node, upgrade::UpgradeOutcome},
     observe::{metrics::PortCertificate, vitals},
     peer,
-    peer::{Json, PeerRequest, PeerResponse, QUERY_TIMEOUT},
+    peer::{JsonText, PeerRequest, PeerResponse, QUERY_TIMEOUT},
 };
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
-const ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
+const NODE_ACTION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Timeout for an upgrade to begin. It covers checking the new program and pausing every client.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Timeout of a request with which an operator acts on a node.
 pub fn action_timeout(request: &PeerRequest) -> Duration {
-    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE_TIMEOUT } else { ACTION_TIMEOUT }
+    if matches!(request, PeerRequest::Upgrade | PeerRequest::Check) { UPGRADE_TIMEOUT } else { NODE_ACTION_TIMEOUT }
 }
 
 /// A node's report of the state that only it knows.
@@ -51,18 +51,19 @@ pub struct NodeReport {
     pub note: String,
     /// `None` from a node whose version does not report them.
     #[serde(default)]
-    pub vitals: Option<Vitals>,
+    pub vitals: Option<NodeVitals>,
     /// Problems that do not stop the node from working.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// Outcome of the upgrade in place that started the node's process.
     #[serde(default)]
-    pub upgraded: Option<Outcome>,
+    pub upgraded: Option<UpgradeOutcome>,
 }
 
 /// Numbers that show whether a node is in trouble.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Vitals {
+#[schemars(rename = "Vitals")]
+pub struct NodeVitals {
     /// Percentage of the disk with the data folder that is in use.
     disk: Option<u8>,
     /// Slowest commit and slowest sync to disk of the last 15 to 30 seconds, in milliseconds.
@@ -73,10 +74,10 @@ pub struct Vitals {
     slow_clients: u64,
 }
 
-impl Vitals {
+impl NodeVitals {
     fn of(node: &Node) -> Self {
         let metrics = &node.chat.metrics;
-        let (commit, sync) = metrics.slowest();
+        let (commit, sync) = metrics.slowest_commit_and_sync();
         Self {
             disk: vitals::disk_used_percent(&node.config.data),
             commit_ms: commit.as_millis() as u64,
@@ -90,7 +91,7 @@ impl Vitals {
 impl NodeReport {
     fn of(node: &Node) -> Self {
         let status = node.store.status();
-        let why: Vec<String> = node.health.reasons().into_iter().map(|reason| reason.why).collect();
+        let why: Vec<String> = node.health.not_ready_reasons().into_iter().map(|reason| reason.why).collect();
         Self {
             committed: status.committed,
             applied: status.applied,
@@ -102,16 +103,16 @@ impl NodeReport {
             draining: node.health.is_draining(),
             ready: why.is_empty(),
             why,
-            warnings: warnings(node, &status),
+            warnings: node_warnings(node, &status),
             note: status.learner,
-            vitals: Some(Vitals::of(node)),
+            vitals: Some(NodeVitals::of(node)),
             upgraded: node.upgrade.outcome(),
         }
     }
 }
 
 /// Problems that do not stop the node from working.
-fn warnings(node: &Node, status: &Status) -> Vec<String> {
+fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let certificates = node.certificates.iter().filter_map(|PortCertificate { port, expiry }| {
         expiry.warning().map(|warning| format!("{port} port: {warning}"))
     });
@@ -121,12 +122,12 @@ fn warnings(node: &Node, status: &Status) -> Vec<String> {
 
 /// Responds to the request of another node.
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
-    peer::respond(&request, |request| handle_request(&node, request)).await
+    peer::respond(&request, |request| handle_peer_request(&node, request)).await
 }
 
-async fn handle_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
+async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
     match request {
-        PeerRequest::About => PeerResponse::About(Json::of(&NodeReport::of(node))),
+        PeerRequest::About => PeerResponse::About(JsonText::of(&NodeReport::of(node))),
         PeerRequest::Transport(epoch) => {
             let transport = node.chat.seats.get(&epoch).and_then(|seat| seat.transport());
             let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
@@ -135,17 +136,17 @@ async fn handle_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse 
         PeerRequest::Drain { force } => node_actions::drain_self(node, force).await,
         PeerRequest::Undrain => node_actions::undrain_self(node).await,
         PeerRequest::HandOver { to } => node_actions::transfer_leadership_self(node, to).await,
-        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: Emit| PeerResponse::Emitted {
+        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: EmitRequest| PeerResponse::Emitted {
             sockets: emit.send_locally(&node.chat),
         }),
         PeerRequest::Upgrade => node_actions::upgrade_self(node).await,
-        PeerRequest::Check => node_actions::check_self(node).await,
+        PeerRequest::Check => node_actions::check_settings_self(node).await,
         of_adapter => node.chat.hub.respond(of_adapter).await,
     }
 }
 
 /// Sends a request to a node, which may be this one. Returns `None` if no response came in time.
-pub async fn send_request(
+pub async fn send_to_node(
     node: &Arc<Node>,
     id: NodeId,
     request: PeerRequest,
@@ -153,15 +154,15 @@ pub async fn send_request(
 ) -> Option<PeerResponse> {
     if id == node.store.node() {
         // Boxed because of recursion: handling one request may send others.
-        return Some(Box::pin(handle_request(node, request)).await);
+        return Some(Box::pin(handle_peer_request(node, request)).await);
     }
     peer::request(&node.store, id, &request, timeout).await
 }
 
 /// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
-pub async fn fetch_reports(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, NodeReport> {
+pub async fn fetch_node_reports(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, NodeReport> {
     let requests = ids.into_iter().map(|id| async move {
-        match send_request(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
+        match send_to_node(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
             Some(PeerResponse::About(about)) => Some((id, about.parse()?)),
             _ => None,
         }

@@ -62,7 +62,7 @@ mod tests {
 
     const BACKUP_TIME: Stamp = 1_700_000_000_000;
 
-    fn restored_after(seconds: u64) -> Predecessor {
+    fn predecessor_restored_after(seconds: u64) -> Predecessor {
         Predecessor::new("abc".to_owned(), Position(100), BACKUP_TIME, BACKUP_TIME + seconds * 1000, false)
     }
 
@@ -70,7 +70,7 @@ mod tests {
     fn clusters_restored_from_one_backup_assign_different_positions() {
         const COMMAND_RATE_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
         for seconds in [0, 1, 60, 86_400] {
-            let (first, second) = (restored_after(seconds), restored_after(seconds + 10));
+            let (first, second) = (predecessor_restored_after(seconds), predecessor_restored_after(seconds + 10));
             assert!(
                 first.last.0 + seconds * COMMAND_RATE_MAX < first.skipped.0,
                 "the predecessor kept running meanwhile"
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn only_skipped_positions_belong_to_a_predecessor() {
-        let before = restored_after(0);
+        let before = predecessor_restored_after(0);
         let (first, last) = (before.last.0 + 1, before.skipped.0);
         let given = [first - 1, first, last, last + 1].map(|at| before.may_have_assigned(Position(at)));
         assert_eq!(given, [false, true, true, false]);

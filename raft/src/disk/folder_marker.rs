@@ -38,11 +38,11 @@ use crate::{
 };
 
 /// Number of nodes that are remembered for one folder. Each one but the newest is a disk that was lost.
-const NODES_MAX: usize = 8;
+const MARKER_NODES_MAX: usize = 8;
 /// Incarnation that fences a node which was given up.
 const FENCED_INCARNATION: u64 = u64::MAX;
 /// Interval at which a running node updates its marker. A copy of the folder that lags by less is not recognised.
-const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+const MARKER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Progress of one node, as far as its folder has synced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl FolderMarker {
     pub(crate) async fn track_applied(self: Arc<Self>, node: NodeId, applied: watch::Receiver<u64>, log: Log) {
         let mut failed = false;
         loop {
-            sleep(UPDATE_INTERVAL).await;
+            sleep(MARKER_UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
             // Entries can be applied before this node's own disk has them, if other nodes have committed them.
             if !log.is_stored(applied) {
@@ -134,7 +134,7 @@ impl FolderMarker {
             let recorded = tokio::task::spawn_blocking(move || marker.record_applied(node, applied)).await;
             let recorded = recorded.unwrap_or_else(|e| Err(Error::fatal(e)));
             if let (Err(e), false) = (&recorded, failed) {
-                warn_update_failed(e);
+                warn_marker_not_updated(e);
             }
             failed = recorded.is_err();
         }
@@ -201,7 +201,7 @@ impl FolderMarker {
         }
         text.nodes.retain(|other| other.node != node);
         text.nodes.push(progress);
-        text.nodes.drain(..text.nodes.len().saturating_sub(NODES_MAX));
+        text.nodes.drain(..text.nodes.len().saturating_sub(MARKER_NODES_MAX));
         self.write(&mut held, text)
     }
 
@@ -214,7 +214,7 @@ impl FolderMarker {
 
 /// Refuses a data folder beside which no marker can be created. The check comes first, because a node that failed later
 /// would have joined a cluster already.
-pub(crate) fn check_writable(dir: &Path) -> Result<()> {
+pub(crate) fn check_marker_writable(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {
         return Ok(());
@@ -241,7 +241,7 @@ pub(crate) fn check_writable(dir: &Path) -> Result<()> {
 }
 
 /// Logs that the marker could not be updated. A lagging marker protects less, but no guarantee depends on it.
-pub(crate) fn warn_update_failed(error: &Error) {
+pub(crate) fn warn_marker_not_updated(error: &Error) {
     tracing::warn!("moim cannot notice if an old copy of the data folder is used: {}", error.why());
 }
 
@@ -338,7 +338,7 @@ mod tests {
         marker.set_cluster("abc").unwrap();
         (1..=20).for_each(|node| marker.record_start(node, 1).unwrap());
         let marker = FolderMarker::open(&temp.path().join("n1")).unwrap();
-        assert_eq!(marker.contents.lock().as_ref().unwrap().nodes.len(), NODES_MAX);
+        assert_eq!(marker.contents.lock().as_ref().unwrap().nodes.len(), MARKER_NODES_MAX);
         assert_eq!(marker.progress_of(20).incarnation, 1);
     }
 }

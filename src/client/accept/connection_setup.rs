@@ -137,7 +137,7 @@ fn parse_proxy_header(bytes: &[u8]) -> Result<Option<(Option<SocketAddr>, usize)
 mod tests {
     use super::*;
 
-    const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+    const PROXY_V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
     #[test]
     fn v1_and_v2_headers_are_parsed_once_complete() {
@@ -146,10 +146,10 @@ mod tests {
         let headers = [
             (b"PROXY TCP4 203.0.113.9 10.0.0.1 50123 3000\r\n".to_vec(), client),
             (b"PROXY UNKNOWN\r\n".to_vec(), None),
-            ([V2_SIGNATURE, &[0x21, 0x11, 0, 12], &address].concat(), client),
+            ([PROXY_V2_SIGNATURE, &[0x21, 0x11, 0, 12], &address].concat(), client),
             // This header has a field after the address, which is skipped.
-            ([V2_SIGNATURE, &[0x21, 0x11, 0, 16], &address, &[4, 0, 1, 0]].concat(), client),
-            ([V2_SIGNATURE, &[0x20, 0, 0, 0]].concat(), None),
+            ([PROXY_V2_SIGNATURE, &[0x21, 0x11, 0, 16], &address, &[4, 0, 1, 0]].concat(), client),
+            ([PROXY_V2_SIGNATURE, &[0x20, 0, 0, 0]].concat(), None),
         ];
         for (header, client) in headers {
             for length in 0..header.len() {
@@ -170,8 +170,8 @@ mod tests {
             b"PROXY TCP4 ".as_slice(),
             b"PROXY TCP6 ",
             b"PROXY UNKNOWN",
-            V2_SIGNATURE,
-            &[V2_SIGNATURE, &[0x21]].concat(),
+            PROXY_V2_SIGNATURE,
+            &[PROXY_V2_SIGNATURE, &[0x21]].concat(),
         ]
         .map(<[u8]>::to_vec);
         for n in 0..200_000 {

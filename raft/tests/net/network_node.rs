@@ -16,7 +16,7 @@ use moim_raft::{
     cluster::formation::Formation,
     disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
-    net::{App, CallRequest, CallResponse, Consensus, FromLeader, Local, Peers, Remote, Secret, SnapshotFile, serve},
+    net::{PeerApp, CallRequest, CallResponse, Consensus, FromLeader, LocalNode, Peers, RemoteNode, Secret, SnapshotFile, serve},
     raft::{NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::raft::{
@@ -106,8 +106,8 @@ pub struct TestApp {
     pub gate: Semaphore,
 }
 
-impl App for TestApp {
-    fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
+impl PeerApp for TestApp {
+    fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
         Box::pin(async move {
             if self.rejects_form.load(Ordering::SeqCst) && matches!(request, CallRequest::Form { .. }) {
                 return Err(Error::unavailable("deaf"));
@@ -147,10 +147,10 @@ impl App for TestApp {
     }
 }
 
-pub struct Node {
+pub struct NetworkNode {
     pub id: NodeId,
     pub addr: String,
-    pub local: Arc<Local>,
+    pub local: Arc<LocalNode>,
     pub peers: Arc<Peers>,
     pub raft: Arc<RecordingRaft>,
     pub app: Arc<TestApp>,
@@ -161,33 +161,33 @@ pub struct Node {
     task: JoinHandle<()>,
 }
 
-impl Node {
+impl NetworkNode {
     /// Starts a node on the data folder `dir` that listens on `addr` (port 0 for any free port).
-    pub async fn start(dir: &Path, addr: &str, secret: &str, expect: usize) -> Node {
+    pub async fn start(dir: &Path, addr: &str, secret: &str, expect: usize) -> NetworkNode {
         Self::start_as(Identity::open(dir).unwrap(), addr, Secret::new(secret), expect).await
     }
 
     /// Starts a node that is in `cluster` already.
-    pub async fn start_member(dir: &Path, cluster: &str, secret: &str) -> Node {
+    pub async fn start_member(dir: &Path, cluster: &str, secret: &str) -> NetworkNode {
         Self::start_member_at(dir, &ports::reserve_address().to_string(), cluster, secret).await
     }
 
-    pub async fn start_member_at(dir: &Path, addr: &str, cluster: &str, secret: &str) -> Node {
+    pub async fn start_member_at(dir: &Path, addr: &str, cluster: &str, secret: &str) -> NetworkNode {
         Self::start_member_with(dir, addr, cluster, Secret::new(secret)).await
     }
 
-    pub async fn start_member_with(dir: &Path, addr: &str, cluster: &str, secret: Secret) -> Node {
+    pub async fn start_member_with(dir: &Path, addr: &str, cluster: &str, secret: Secret) -> NetworkNode {
         let mut identity = Identity::open(dir).unwrap();
         identity.set_binding(ClusterBinding::Settled { cluster: cluster.to_owned(), founding: Vec::new() }).unwrap();
         Self::start_as(identity, addr, secret, 3).await
     }
 
-    async fn start_as(identity: Identity, addr: &str, secret: Secret, expect: usize) -> Node {
+    async fn start_as(identity: Identity, addr: &str, secret: Secret, expect: usize) -> NetworkNode {
         let listener = ports::listen(addr).await;
         let addr = listener.local_addr().unwrap().to_string();
         let name = identity.dir().file_name().unwrap().to_string_lossy().into_owned();
         let peer = Peer { name, addr: addr.clone() };
-        let local = Arc::new(Local::new(identity, peer, secret));
+        let local = Arc::new(LocalNode::new(identity, peer, secret));
         let peers = Arc::new(Peers::new(Arc::clone(&local)));
         let raft = Arc::new(RecordingRaft::default());
         let formation = Arc::new(Formation::new(Arc::clone(&local), Arc::clone(&peers), raft.clone(), expect));
@@ -206,18 +206,18 @@ impl Node {
         });
         let stop = CancellationToken::new();
         let task = tokio::spawn(serve(listener, Arc::clone(&local), raft.clone(), app.clone(), stop.clone()));
-        Node { id: local.node(), addr, local, peers, raft, app, formation, bus, tunnels, stop, task }
+        NetworkNode { id: local.node(), addr, local, peers, raft, app, formation, bus, tunnels, stop, task }
     }
 
     /// Stops the node like a crash: no peer is notified.
     pub async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();
-        // The end of a process also unlocks its folder. Here, a connection that is being made keeps the node's `Local` for a moment.
+        // The end of a process also unlocks its folder. Here, a connection that is being made keeps the node's `LocalNode` for a moment.
         self.local.identity().unlock();
     }
 
-    pub async fn call(&self, of: &Node, text: &str, within: Duration) -> Result<CallResponse> {
+    pub async fn call(&self, of: &NetworkNode, text: &str, within: Duration) -> Result<CallResponse> {
         let request = CallRequest::Ask(Bytes::copy_from_slice(text.as_bytes()));
         self.peers.call(of.id, &of.addr, &request, within).await
     }

@@ -12,14 +12,14 @@ use moim_raft::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::chat::{Chat, delivery::trace};
+use crate::chat::{Chat, delivery::message_trace};
 
 /// Timeout for a change to be committed and played.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the cluster's level to support a command. The leader of a new cluster needs a moment to learn that all
 /// nodes do.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CLUSTER_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why a change was not made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,10 +63,10 @@ impl Chat {
         let level = command.level();
         let level_supported = async {
             while !self.store.supports(level) {
-                sleep(POLL_INTERVAL).await;
+                sleep(LEVEL_POLL_INTERVAL).await;
             }
         };
-        if timeout(LEVEL_TIMEOUT, level_supported).await.is_err() {
+        if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
             return Err(ChangeError::NotKnown(self.nodes_without_level(level)));
         }
         let late = "the log accepts nothing now; it is done as soon as there is a quorum";
@@ -92,7 +92,7 @@ impl Chat {
         let arrived_at = Instant::now();
         let applied = self.commit_change(command).await?;
         self.metrics.record_applied(&applied);
-        trace::log_acknowledged(&applied, by, arrived_at);
+        message_trace::log_acknowledged(&applied, by, arrived_at);
         match applied.reply {
             Reply::Published { position, at } => Ok((position, at)),
             other => Err(ChangeError::Unavailable(format!("the log gave an unexpected reply: {other:?}"))),

@@ -43,7 +43,7 @@ impl NodeFiles {
         if identity.is_used() && !wal::exists(&folder)? {
             return Err(missing_log_error(&folder));
         }
-        let log = Log::open(&folder, observer.measure_syncs(wal::Options::default()))?;
+        let log = Log::open(&folder, observer.measure_syncs(wal::WalOptions::default()))?;
         // Runs on another thread, because opening sled needs most of a stack, and the caller has used part of this one.
         let (folder, files) = (data.join("state"), snapshots.clone());
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&folder, &files));

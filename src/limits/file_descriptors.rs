@@ -15,14 +15,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const RESERVED_FILES: u64 = 512;
 
 /// Raises the limit as far as the system allows. [`file_limit`] returns the result.
-pub(crate) fn raise_limit_quietly() {
+pub(crate) fn raise_file_limit_quietly() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
 }
 
 /// Raises the limit as far as the system allows, and warns if it is still too low for `clients`.
-pub fn raise_limit(clients: usize) {
-    raise_limit_quietly();
+pub fn raise_file_limit(clients: usize) {
+    raise_file_limit_quietly();
     let (limit, wanted) = (file_limit(), clients as u64 + RESERVED_FILES);
     if limit < wanted {
         tracing::warn!(

@@ -22,8 +22,8 @@ use crate::chat::{
 
 /// Batch sizes: the number of rooms for which one read of the state gets the sort position, or the details. Apply is
 /// blocked during a read, and each count of unread messages may read 100 rows.
-const SORT_BATCH: usize = 250;
-const DETAILS_BATCH: usize = 5;
+const ROOM_SORT_BATCH: usize = 250;
+const ROOM_DETAILS_BATCH: usize = 5;
 /// Maximum size of a last message's text in the list, as JSON.
 const PREVIEW_BYTES_MAX: usize = 1024;
 
@@ -88,19 +88,19 @@ impl EventWorker {
     /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
     /// join.
     async fn room_details(&self, payload: &EventPayload<'_>) -> Result<Box<RawValue>, ChatRefusal> {
-        let (before, limit) = (payload.id("before")?, payload.limit_or(PAGE_SIZE_MAX)?);
+        let (before, limit) = (payload.message_id("before")?, payload.limit_or(PAGE_SIZE_MAX)?);
         let (chat, ns, user) = (&self.chat, &self.seat.ns, &self.seat.user);
         chat.marks.flush_user(&chat.store, ns, user).await;
         let rooms = chat.seats.readable_rooms(&self.seat.holder);
         let mut sorted = self
-            .read_in_batches(&rooms, SORT_BATCH, |state, room| (self.sort_position(state, room), room.clone()))
+            .read_in_batches(&rooms, ROOM_SORT_BATCH, |state, room| (self.sort_position(state, room), room.clone()))
             .await;
         sorted.retain(|(position, _)| before.is_none_or(|before| *position < before));
         sorted.sort_unstable_by_key(|(position, _)| Reverse(*position));
         let next = (sorted.len() > limit).then(|| sorted[limit - 1].0.to_string());
         sorted.truncate(limit);
         let rooms =
-            self.read_in_batches(&sorted, DETAILS_BATCH, |state, (_, room)| self.describe_room(state, room)).await;
+            self.read_in_batches(&sorted, ROOM_DETAILS_BATCH, |state, (_, room)| self.describe_room(state, room)).await;
         Ok(server_events::ok_ack(&RoomsPage { rooms, next }))
     }
 

@@ -8,9 +8,9 @@ use super::PeerRequest;
 
 /// A value as JSON text, which can gain fields in a later version. It is a string in bincode, and the value itself in JSON.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Json(String);
+pub struct JsonText(String);
 
-impl Json {
+impl JsonText {
     pub fn of(value: &impl Serialize) -> Self {
         // Plain data is always encoded. The receiver would fail to parse an empty text.
         Self(serde_json::to_string(value).unwrap_or_default())
@@ -22,7 +22,7 @@ impl Json {
     }
 }
 
-impl Serialize for Json {
+impl Serialize for JsonText {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match serializer.is_human_readable() {
             true => serde_json::from_str::<&RawValue>(&self.0).map_err(S::Error::custom)?.serialize(serializer),
@@ -31,7 +31,7 @@ impl Serialize for Json {
     }
 }
 
-impl<'de> Deserialize<'de> for Json {
+impl<'de> Deserialize<'de> for JsonText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match deserializer.is_human_readable() {
             true => Box::<RawValue>::deserialize(deserializer).map(|json| Self(json.get().to_owned())),
@@ -52,7 +52,7 @@ pub fn is_json(bytes: &[u8]) -> bool {
 }
 
 pub fn encode(message: &impl Serialize) -> Bytes {
-    Json::of(message).0.into()
+    JsonText::of(message).0.into()
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
@@ -81,7 +81,7 @@ mod tests {
             (PeerRequest::Drain { force: false }, r#"{"drain":{"force":false}}"#),
             (PeerRequest::Undrain, r#""undrain""#),
             (PeerRequest::HandOver { to: Some(7) }, r#"{"hand_over":{"to":7}}"#),
-            (PeerRequest::Emit(Json::of(&json!({ "event": "a" }))), r#"{"emit":{"event":"a"}}"#),
+            (PeerRequest::Emit(JsonText::of(&json!({ "event": "a" }))), r#"{"emit":{"event":"a"}}"#),
             (PeerRequest::Upgrade, r#""upgrade""#),
             (PeerRequest::Check, r#""check""#),
         ] {
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn responses_have_the_json_of_released_versions() {
-        assert_encoding(PeerResponse::About(Json::of(&json!({ "sockets": 3 }))), r#"{"about":{"sockets":3}}"#);
+        assert_encoding(PeerResponse::About(JsonText::of(&json!({ "sockets": 3 }))), r#"{"about":{"sockets":3}}"#);
         assert_encoding(PeerResponse::Transport(None), r#"{"transport":null}"#);
         assert_encoding(PeerResponse::Done, r#""done""#);
         assert_encoding(PeerResponse::Unavailable("a".into()), r#"{"unavailable":"a"}"#);

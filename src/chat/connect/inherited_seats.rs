@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    attach::{AttachError, Attachment, ResumeOutcome},
+    attach::{AttachError, SessionAttachment, ResumeOutcome},
     identity::IdentifiedClient,
 };
 use crate::{
@@ -74,7 +74,7 @@ impl Chat {
         played: Position,
         pattern: Option<&DynamicNamespaces<PeerAdapter>>,
     ) -> Result<(), ConnectRefusal> {
-        let Some(transport) = service::transport(&socket) else { return Err(ConnectRefusal::Cut) };
+        let Some(transport) = service::transport_of(&socket) else { return Err(ConnectRefusal::Cut) };
         // The pattern has to count this client, because it removes a namespace without clients when it refuses another
         // one.
         let is_kept = pattern.is_none_or(|pattern| pattern.admit(socket.ns()));
@@ -101,7 +101,7 @@ impl Chat {
         seat: InheritedSeat,
         played: Position,
         transport: &Transport,
-    ) -> Result<(IdentifiedClient, Attachment), &'static str> {
+    ) -> Result<(IdentifiedClient, SessionAttachment), &'static str> {
         let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth } = seat;
         if key.is_some_and(|key| !self.auth.has_key(key)) {
             return Err("the key of its token is not in jwt.keys any more");
@@ -114,9 +114,9 @@ impl Chat {
             guest: before.guest,
             rights: Arc::new(rights),
             expires,
-            key,
+            signing_key: key,
             info: None,
-            note: None,
+            session_note: None,
             pid: None,
             offset: Some(self.encoder.offset(played)),
             recovery,
@@ -137,7 +137,7 @@ impl Chat {
         let epoch = SessionEpoch { sid: before.sid.clone(), generation };
         match self.recover_session(&client, "", transport, epoch, &before, &applied) {
             Ok(ResumeOutcome::Recovered(attachment)) => {
-                Ok((client, Attachment { is_inherited: true, transport_loss: None, ..*attachment }))
+                Ok((client, SessionAttachment { is_inherited: true, transport_loss: None, ..*attachment }))
             }
             Ok(ResumeOutcome::ReplayIncomplete(epoch)) => {
                 self.losses.report(epoch);

@@ -11,15 +11,15 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{net::TcpStream, sync::mpsc};
 
 use super::{
-    batch_sender::append_batch, clock::Clock, consensus::Consensus, failover::Failover, formation::Formation,
+    batch_sender::append_batch, clock::Clock, consensus::RaftHandle, failover::Failover, formation::Formation,
     members::MembershipManager,
 };
 use crate::{
-    codec::{self, Kind},
+    codec::{self, EnvelopeKind},
     command::{Batch, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{App, CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, Local, Remote},
+    net::{PeerApp, CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, LocalNode, RemoteNode},
     raft::Peer,
 };
 
@@ -27,9 +27,9 @@ use crate::{
 const FORWARD_JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Responds to the requests of other nodes.
-pub(crate) struct Responder {
-    pub local: Arc<Local>,
-    pub consensus: Consensus,
+pub(crate) struct PeerCallHandler {
+    pub local: Arc<LocalNode>,
+    pub consensus: RaftHandle,
     pub clock: Arc<Clock>,
     pub formation: Arc<Formation>,
     pub replica: Arc<Replica>,
@@ -41,11 +41,11 @@ pub(crate) struct Responder {
     pub request_handler: Arc<OnceLock<CallHandler>>,
 }
 
-impl Responder {
-    async fn respond(&self, from: Remote, request: CallRequest) -> Result<CallResponse> {
+impl PeerCallHandler {
+    async fn respond(&self, from: RemoteNode, request: CallRequest) -> Result<CallResponse> {
         Ok(match request {
             CallRequest::Forward { batch } => {
-                let batch: Batch = codec::decode(Kind::Batch, &batch)?;
+                let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
                 if batch.node != from.node {
                     return Err(Error::refused("a batch of another node"));
                 }
@@ -66,14 +66,14 @@ impl Responder {
                 None => return Err(Error::unavailable("this node is still starting")),
             },
             CallRequest::Hashes => CallResponse::Hashes(self.replica.hashes()),
-            CallRequest::Join { id, peer } if id == from.node => CallResponse::Join(self.join(id, peer).await),
+            CallRequest::Join { id, peer } if id == from.node => CallResponse::Join(self.handle_join(id, peer).await),
             CallRequest::Join { id, peer } => {
                 self.check_member(&from)?;
-                CallResponse::Join(self.members.admit(id, peer).await)
+                CallResponse::Join(self.members.admit_learner(id, peer).await)
             }
             CallRequest::Change(change) => {
                 self.check_member(&from)?;
-                CallResponse::Changed(self.members.change(&change).await?)
+                CallResponse::Changed(self.members.execute_change(&change).await?)
             }
             CallRequest::Members => CallResponse::Members(self.members.list()),
             CallRequest::HasLost { term } => CallResponse::Lost(self.failover.confirm_leader_loss(term).await),
@@ -90,15 +90,15 @@ impl Responder {
     }
 }
 
-impl Responder {
+impl PeerCallHandler {
     /// Adds a node to the cluster, or forwards the request to the leader, because the joining node may not know where
     /// the leader is. A request is forwarded at most once.
-    async fn join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
+    async fn handle_join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
         if id != self.members.node && self.consensus.peer(id).is_some_and(|known| known.addr != peer.addr) {
             self.members.leader.peers.set_address_hint(id, &peer.addr);
         }
-        let admitted = self.members.admit(id, peer.clone()).await;
+        let admitted = self.members.admit_learner(id, peer.clone()).await;
         let other_leads = self.consensus.leader().is_some_and(|(leader, _)| ![id, self.members.node].contains(&leader));
         if !other_leads || matches!(admitted, FromLeader::Leader(_)) {
             return admitted;
@@ -113,14 +113,14 @@ impl Responder {
         forwarded.map_or_else(|_| FromLeader::not_leader(), FromLeader::Leader)
     }
 
-    fn check_member(&self, from: &Remote) -> Result<()> {
+    fn check_member(&self, from: &RemoteNode) -> Result<()> {
         let known = self.consensus.peer(from.node).map(|_| ());
         known.ok_or_else(|| Error::refused("only a node of this cluster may make this request"))
     }
 }
 
-impl App for Responder {
-    fn call(&self, from: Remote, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
+impl PeerApp for PeerCallHandler {
+    fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>> {
         self.respond(from, request).boxed()
     }
 

@@ -23,13 +23,13 @@ enum HistoryRange {
 
 impl HistoryRange {
     fn read(payload: &EventPayload) -> Result<Self, ChatRefusal> {
-        let (after, before) = (payload.id("after")?, payload.id("before")?);
+        let (after, before) = (payload.message_id("after")?, payload.message_id("before")?);
         // A cache that is still empty has no id, and sends `null`.
-        let since = payload.has_field("since").then(|| payload.id("since")).transpose()?;
+        let since = payload.has_field("since").then(|| payload.message_id("since")).transpose()?;
         let ranges = [
             after.or(before).map(|_| Self::Between { after, before }),
-            payload.id("id")?.map(Self::One),
-            payload.id("around")?.map(Self::Around),
+            payload.message_id("id")?.map(Self::One),
+            payload.message_id("around")?.map(Self::Around),
             since.map(|since| Self::Since(since.unwrap_or_default())),
         ];
         let mut ranges = ranges.into_iter().flatten();
@@ -102,7 +102,7 @@ impl EventWorker {
             _ = store.linearizable().await;
         }
         let (messages, page) = store.read(|state| {
-            let (entries, page) = read_page(state, ns, room, range, limit);
+            let (entries, page) = read_history_page(state, ns, room, range, limit);
             let with_reactions = |entry| (state.reactions(ns, room, &entry, Some(&self.seat.user)), entry);
             (entries.into_iter().map(with_reactions).collect::<Vec<_>>(), page)
         });
@@ -115,7 +115,7 @@ impl EventWorker {
 }
 
 /// The messages of a page, and its other fields.
-fn read_page(
+fn read_history_page(
     state: &State,
     ns: &Namespace,
     room: &Room,
