@@ -76,7 +76,7 @@ impl FuzzRng {
     }
 }
 
-/// Returns the seeds of a test: `usual` many, or as many as fit into `MOIM_TEST_SECONDS`.
+/// Returns the seeds of a test: `default_count` of them, or as many as fit into `MOIM_TEST_SECONDS`.
 fn fuzz_seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
     let (time, begun) = (seconds.map(Duration::from_secs), Instant::now());

@@ -62,7 +62,7 @@ type PendingRequests = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<String, Str
 
 impl NodeProcess {
     /// Starts a node that listens on `listen` (port 0 for any free port), and waits until it does. Its event lines,
-    /// those that are not responses, go to `boxed_handler`.
+    /// those that are not responses, go to `on_event`.
     pub async fn spawn(listen: &str, on_event: impl Fn(&str) + Send + 'static) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", CHILD_ENTRY_TEST, "--nocapture"])

@@ -34,7 +34,7 @@ pub struct RequestOptions {
     pub authorization: Option<HeaderValue>,
 }
 
-/// Like `fetch`, with a body and a token.
+/// Like `fetch_response`, with a body and a token.
 pub async fn fetch_with_options(
     method: Method,
     address: &str,

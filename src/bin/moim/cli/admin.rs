@@ -144,7 +144,7 @@ impl AdminClient {
         Err(no_response_error(&tried))
     }
 
-    /// Passes the events of one node to `boxed_handler` until its response ends, and returns the index of that node. The
+    /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
     /// node at index `first` is tried first, then those after it.
     pub async fn stream_events(
         &self,

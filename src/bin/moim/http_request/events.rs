@@ -20,7 +20,7 @@ pub struct ServerSentEvent {
     pub data: String,
 }
 
-/// Passes each event of a response to `boxed_handler`, until the response ends.
+/// Passes each event of a response to `on_event`, until the response ends.
 pub async fn read_event_stream(response: Response<Incoming>, mut on_event: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
     let (mut body, mut buffer) = (response.into_body(), Vec::new());
     loop {
@@ -35,7 +35,7 @@ pub async fn read_event_stream(response: Response<Incoming>, mut on_event: impl 
     }
 }
 
-/// Removes the complete events from the buffer and passes them to `boxed_handler`. Each ends with an empty line.
+/// Removes the complete events from the buffer and passes them to `on_event`. Each ends with an empty line.
 fn drain_events(buffer: &mut Vec<u8>, on_event: &mut impl FnMut(&ServerSentEvent)) {
     let mut done = 0;
     while let Some(length) = buffer[done..].windows(2).position(|two| two == b"\n\n") {

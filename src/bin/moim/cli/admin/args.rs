@@ -64,8 +64,8 @@ impl AdminArgs {
         if addresses.is_empty() { Err(invalid_address_error("")) } else { Ok(AdminClient { addresses, authorization }) }
     }
 
-    /// Like [`AdminArgs::open_client`], for a command that changes the cluster. If the command line names no address, the
-    /// addresses are printed first: they come from the environment, and another cluster may be meant.
+    /// Like [`AdminArgs::open_client`], for a command that changes the cluster. If the command line names no address,
+    /// the addresses are printed first: they come from the environment, and another cluster may be meant.
     pub fn open_for_change(self) -> Result<AdminClient, CliError> {
         let is_named = !self.admin.is_empty();
         let admin = self.open_client()?;
