@@ -19,8 +19,8 @@
 //! `supports(level::FEATURE)`: on [`State`](crate::state::State::supports) in `apply` and in reads, and on
 //! [`Store`](crate::Store::supports) everywhere else.
 //!
-//! The version of the peer protocol ([`crate::net::protocol::preamble::PROTOCOL_VERSIONS`]) is independent of this. Two nodes agree on it
-//! for each connection.
+//! The version of the peer protocol ([`crate::net::protocol::preamble::PROTOCOL_VERSIONS`]) is independent of this. Two
+//! nodes agree on it for each connection.
 
 use serde::{Deserialize, Serialize};
 

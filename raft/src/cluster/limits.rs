@@ -19,9 +19,9 @@
 //! A leader whose process has ended is replaced sooner: see `failover`.
 //!
 //! The time after which a node is declared down, and its sessions count as lost, is a setting:
-//! [`Config::node_timeout`].
+//! [`StoreConfig::node_timeout`].
 //!
-//! [`Config::node_timeout`]: crate::Config::node_timeout
+//! [`StoreConfig::node_timeout`]: crate::StoreConfig::node_timeout
 
 use std::time::Duration;
 

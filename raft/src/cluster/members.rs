@@ -8,7 +8,7 @@
 //!   id is never used again even if the leader stops in between, and the next leader completes the removal. It also
 //!   completes a change that has stopped in a joint configuration.
 //! - A removed voter keeps voting until Raft does not need it any more. Only then do the others expel it (see
-//!   [`crate::net::Local`]).
+//!   [`crate::net::LocalNode`]).
 //!
 //! [`Command::Removed`]: crate::command::Command::Removed
 
@@ -206,7 +206,7 @@ impl MembershipManager {
         FromLeader::Leader(admitted.map_err(|e| e.why().to_owned()))
     }
 
-    /// Like [`Members::execute_change`], whichever node leads.
+    /// Like [`MembershipManager::execute_change`], whichever node leads.
     pub async fn request_change(&self, change: &MembershipChange, within: Duration) -> Result<std::result::Result<(), String>> {
         let read = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
@@ -215,7 +215,7 @@ impl MembershipManager {
         self.leader.request(within, self.execute_change(change), || Ok(CallRequest::Change(change.clone())), read).await
     }
 
-    /// Like [`Members::list`], whichever node leads.
+    /// Like [`MembershipManager::list`], whichever node leads.
     pub async fn request_list(&self, within: Duration) -> Result<Vec<Member>> {
         let read = |response| match response {
             CallResponse::Members(members) => Some(members),

@@ -14,7 +14,7 @@
 //! | [`divergence`] | whether all nodes have the same state |
 //! | [`limits`] | the timeouts by which a node counts as up, cut off, dead or behind |
 //! | `batch_sender` | the task that sends this node's batches of commands to the leader |
-//! | `responder` | the handler for requests of other nodes |
+//! | `call_handler` | the handler for requests of other nodes |
 //! | `retention` | when a snapshot is written, and how much of the log is kept behind it |
 
 pub(crate) mod batch_sender;

@@ -5,9 +5,9 @@
 //! * one process at a time uses a folder, which a file lock ensures;
 //! * everything in memory here is on disk: a change counts only after it was written to a new file, synced and renamed,
 //!   and the folder was synced;
-//! * a folder that has belonged to a cluster has a [*marker*](crate::disk::marker) beside it. So an empty folder next to a
-//!   marker is recognised as lost or not mounted, and forms no new cluster. An old copy that was put back is recognised
-//!   too, and refused.
+//! * a folder that has belonged to a cluster has a [*marker*](crate::disk::folder_marker) beside it. So an empty folder
+//!   next to a marker is recognised as lost or not mounted, and forms no new cluster. An old copy that was put back is
+//!   recognised too, and refused.
 
 pub(crate) mod folder;
 #[cfg(test)]

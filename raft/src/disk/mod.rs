@@ -8,7 +8,7 @@
 //! DATA/state/       the newest checkpoint, derived from the two above      checkpoint, kv
 //! DATA/reserve      reserved space for a start on a full disk              space
 //! DATA/successor/   a new node that replaces all of this                   successor_node
-//! DATA.cluster      beside the folder: shows whether the folder was lost   marker
+//! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
 //! ```
 //!
 //! `cluster::retention` decides when a snapshot is written and how much of the log is kept behind it.

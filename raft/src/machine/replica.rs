@@ -134,7 +134,7 @@ impl Replica {
     }
 }
 
-/// Logs each new message, so that it can be traced by its id: see `src/chat/trace.rs`.
+/// Logs each new message, so that it can be traced by its id: see `src/chat/delivery/trace.rs`.
 fn trace_messages(index: u64, commands: &[AppliedCommand]) {
     if !tracing::enabled!(target: "moim::message", tracing::Level::DEBUG) {
         return;

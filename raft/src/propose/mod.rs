@@ -199,7 +199,7 @@ impl Proposals {
             dropped.append(&mut flight.tickets);
         }
         for ticket in dropped {
-            ticket.resolve(Err(Error::unavailable("no quorum answered in time; the outcome is not known")));
+            ticket.resolve(Err(Error::unavailable("no quorum responded in time; the outcome is not known")));
         }
     }
 

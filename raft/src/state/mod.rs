@@ -20,7 +20,7 @@
 //!   leader's clock must have been ahead.
 //!
 //! The state leaves two decisions to others: authorization (the server decides before it proposes), and when a lost
-//! session expires and a disconnected user goes offline (the leader's monotonic clock, `duties`).
+//! session expires and a disconnected user goes offline (the leader's monotonic clock, `cluster::timers`).
 
 mod broadcast;
 mod changes_since;

@@ -242,7 +242,7 @@ impl Store {
         async move {
             let deadline = Instant::now() + LINEARIZABLE_READ_TIMEOUT;
             let index = timeout_at(deadline, self.read_index()).await;
-            let index = index.map_err(|_| Error::unavailable("no quorum answered in time"))?;
+            let index = index.map_err(|_| Error::unavailable("no quorum responded in time"))?;
             let mut applied = self.0.replica.applied();
             match timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await {
                 Ok(reached) => reached.map(|_| ()).map_err(|_| Error::unavailable("closing")),
