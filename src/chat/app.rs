@@ -6,7 +6,7 @@
 //! | `socket_handlers` | the handlers of one socket |
 //! | `handshake`, `middleware` | a client that connects, and an event, before they are admitted |
 //! | `session_end` | calls the handler of a session that has ended permanently |
-//! | `states` | values that all handlers share |
+//! | `state_map` | values that all handlers share |
 
 pub mod handshake;
 pub mod middleware;

@@ -22,7 +22,7 @@
 //! | `admission` | runs the application's admission checks |
 //! | `attach` | opens a session, or resumes the client's earlier one |
 //! | `replay`, `transport_loss` | the events that a returning client missed; the time and cause of its absence |
-//! | `inherited` | sessions that are inherited with their connection in an upgrade in place |
+//! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
 
 mod admission;
 mod attach;

@@ -8,7 +8,7 @@
 //! | `volatile` | events that bypass the log |
 //! | `graceful_close` | closes a transport gracefully, without losing an ack |
 //! | `seat_cleanup`, `lost_sessions` | ends seats without a socket, and reports their sessions to the log |
-//! | `trace` | log lines that trace one message |
+//! | `message_trace` | log lines that trace one message |
 
 pub(crate) mod graceful_close;
 pub mod lost_sessions;

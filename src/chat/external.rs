@@ -2,8 +2,8 @@
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `change` | writes a command to the log, and waits until it is played |
-//! | `post` | checks a message, and makes its command |
+//! | `commit_change` | writes a command to the log, and waits until it is played |
+//! | `post_message` | checks a message, and makes its command |
 //! | `emit` | sends an event to sockets on all nodes, without the log |
 
 pub mod commit_change;

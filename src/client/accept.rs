@@ -3,7 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `listener` | accepts, limits and tracks connections |
-//! | `setup` | the start of a connection: PROXY header and TLS |
+//! | `connection_setup` | the start of a connection: PROXY header and TLS |
 //! | `http_connection` | serves the requests of one connection, and checks each before its response |
 //! | `origins` | the origin check (CORS) of web pages that want to connect |
 //! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |

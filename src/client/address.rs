@@ -1,9 +1,9 @@
 //! The address of a client: the peer address of the TCP connection, or the address that a trusted balancer reports.
 //!
 //! Balancers report the client's address in two ways. A balancer that forwards bytes begins each connection with a
-//! PROXY header (see `setup`). A balancer that speaks HTTP adds the address that it sees to a header of each request.
-//! Anybody can send such a header, so this module reads the header from its end, and only as far as trusted balancers
-//! have written it.
+//! PROXY header (see `connection_setup`). A balancer that speaks HTTP adds the address that it sees to a header of each
+//! request. Anybody can send such a header, so this module reads the header from its end, and only as far as trusted
+//! balancers have written it.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -4,9 +4,10 @@
 //! | --- | --- |
 //! | `address_quota` | pools of permits that any client can acquire; no address can starve the others |
 //! | `capacity` | counts the connections of clients, and rejects those beyond the node's capacity |
-//! | `descriptors` | raises the system's limit of open files, and reserves the last ones for the node itself |
-//! | `hits` | counts how often each limit on clients was reached |
+//! | `file_descriptors` | raises the system's limit of open files, and reserves the last ones for the node itself |
+//! | `limit_hits` | counts how often each limit on clients was reached |
 //! | `log_throttle` | keeps log lines about clients from filling the disk |
+//! | `rate` | rate limits: an amount per second, and a burst |
 
 pub mod address_quota;
 pub mod capacity;

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `head` | the type, the attachments and the namespace of a packet |
 //! | `frame` | packets in WebSocket frames |
-//! | `body` | packets in bodies of long-polling |
+//! | `polling_body` | packets in bodies of long-polling |
 
 pub mod polling_body;
 pub mod frame;

@@ -1,7 +1,7 @@
 //! Messages between nodes above the store: those of the Socket.IO adapters, and those of the admin interface.
 //!
-//! Every message is a version byte, then bincode. Released versions know the admin's requests only as JSON, which `legacy`
-//! reads and writes for them.
+//! Every message is a version byte, then bincode. Released versions know the admin's requests only as JSON, which
+//! `legacy_json` reads and writes for them.
 
 mod legacy_json;
 mod message;

@@ -1,4 +1,4 @@
-//! The dashboard's files, as one page. `admin/page.rs` serves it.
+//! The dashboard's files, as one page. `admin/dashboard.rs` serves it.
 
 use std::sync::LazyLock;
 
