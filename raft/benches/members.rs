@@ -24,7 +24,7 @@ use moim_raft::{
     machine::StateMachine,
     net::SnapshotFile,
     propose::Proposals,
-    raft::{LogEntry, LogId, BatchPayload, TypeConfig},
+    raft::{BatchPayload, LogEntry, LogId, TypeConfig},
     wire::WireLogId,
 };
 use openraft::{
@@ -75,7 +75,11 @@ async fn run_bench(members: u64) -> ExitCode {
         (state.kv().sum().pairs, raw)
     });
     let file = fs::metadata(&snapshot.snapshot.path).expect("the snapshot").len();
-    println!("{pairs} pairs, {} MB of keys and values, snapshot of {} MB", to_megabytes(raw as u64), to_megabytes(file));
+    println!(
+        "{pairs} pairs, {} MB of keys and values, snapshot of {} MB",
+        to_megabytes(raw as u64),
+        to_megabytes(file)
+    );
     report.check_at_most("disk to raw bytes", folder_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
     report.check_memory("snapshot built");
 

@@ -74,7 +74,10 @@ pub fn encode<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
     let mut out = append_body(start, value)?;
     let (header, body) = out.split_at_mut(ENVELOPE_HEADER_BYTES);
     if body.len() > ENVELOPE_BODY_BYTES_MAX {
-        return Err(Error::refused(format!("{kind:?} of {} bytes is over the bound of {ENVELOPE_BODY_BYTES_MAX}", body.len())));
+        return Err(Error::refused(format!(
+            "{kind:?} of {} bytes is over the bound of {ENVELOPE_BODY_BYTES_MAX}",
+            body.len()
+        )));
     }
     header[..2].copy_from_slice(&[FORMAT_VERSION, kind as u8]);
     header[2..6].copy_from_slice(&(body.len() as u32).to_be_bytes());

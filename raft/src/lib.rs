@@ -102,11 +102,11 @@ pub mod wire;
 
 pub use error::{Error, Result};
 pub use machine::Play;
-pub use net::{Certificates, MembershipChange, Liveness, Member, Secret};
+pub use net::{Certificates, Liveness, Member, MembershipChange, Secret};
 pub use observe::{Observation, Observer};
 pub use propose::Ticket;
 pub use raft::NodeId;
-pub use store::{StoreConfig, Feeds, StoreStatus, Store, StoreGauges};
+pub use store::{Feeds, Store, StoreConfig, StoreGauges, StoreStatus};
 
 /// Directives for tracing's filter, to be put before those of an operator. openraft reports an absent peer ten times a
 /// second and a failed disk four times. This crate reports each of them once, in its own words.

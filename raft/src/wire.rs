@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{Error, Result},
-    raft::{LogEntry, LogId, NodeId, BatchPayload, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{BatchPayload, LogEntry, LogId, NodeId, Peer, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 
 type LeaderId = LeaderIdOf<TypeConfig>;
@@ -202,7 +202,12 @@ mod tests {
     fn every_payload_round_trips() {
         let joint = WireMembership {
             voters: vec![vec![1, 2], vec![2, 3]],
-            nodes: vec![(1, sample_peer("a")), (2, sample_peer("b")), (3, sample_peer("c")), (4, sample_peer("learner"))],
+            nodes: vec![
+                (1, sample_peer("a")),
+                (2, sample_peer("b")),
+                (3, sample_peer("c")),
+                (4, sample_peer("learner")),
+            ],
         };
         assert_round_trip(WirePayload::Blank);
         assert_round_trip(WirePayload::Normal(Bytes::from_static(b"\0batch")));
@@ -215,7 +220,10 @@ mod tests {
         let vote = WireVote { term: 9, node: 4, committed: true };
         assert_eq!(WireVote::from(&Vote::from(vote)), vote);
         let membership = WireMembership { voters: vec![vec![1]], nodes: vec![(1, sample_peer("a"))] };
-        let meta = WireSnapshotMeta { last: Some(SAMPLE_LOG_ID), membership: WireStoredMembership { id: Some(SAMPLE_LOG_ID), membership } };
+        let meta = WireSnapshotMeta {
+            last: Some(SAMPLE_LOG_ID),
+            membership: WireStoredMembership { id: Some(SAMPLE_LOG_ID), membership },
+        };
         assert_eq!(WireSnapshotMeta::from(&SnapshotMeta::try_from(meta.clone()).unwrap()), meta);
     }
 

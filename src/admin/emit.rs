@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use super::{
-    mutation::{MutationResponse, JsonBody, RequestBody},
+    mutation::{JsonBody, MutationResponse, RequestBody},
     request_response::{AdminFailure, require_served_namespace},
 };
 use crate::{

@@ -29,7 +29,7 @@ use crate::{
     node::Node,
     observe::{
         events,
-        events::{ClusterEvent, EventCursor, ClusterEventKind, EventScope},
+        events::{ClusterEvent, ClusterEventKind, EventCursor, EventScope},
     },
 };
 

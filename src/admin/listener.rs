@@ -24,7 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::{ServiceExt, service_fn};
 
 use super::{
-    connection_limit::{AdminConnections, AdminConnectionGuard},
+    connection_limit::{AdminConnectionGuard, AdminConnections},
     routes,
 };
 use crate::{node::Node, tls::PortTls};

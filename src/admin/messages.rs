@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    mutation::{MutationResponse, JsonBody, NoData, RequestBody, execute_command},
+    mutation::{JsonBody, MutationResponse, NoData, RequestBody, execute_command},
     request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest},
     room_queries::ReadResult,
     user_actions::{resolve_room, resolve_user},
@@ -80,7 +80,9 @@ impl From<(RoomEntry, Reactions)> for HistoryEntry {
         };
         let message_body = entry.what.message();
         let json = |text: String| RawValue::from_string(text).ok();
-        let fields = message_body.filter(|message_body| !message_body.fields.is_empty()).and_then(|message_body| json(format!("{{{}}}", message_body.fields)));
+        let fields = message_body
+            .filter(|message_body| !message_body.fields.is_empty())
+            .and_then(|message_body| json(format!("{{{}}}", message_body.fields)));
         Self {
             text: message_body.and_then(|message_body| json(message_body.text.to_owned())),
             fields,
@@ -104,12 +106,18 @@ const MESSAGE_ID_FORMAT: &str = "the id of a message";
 pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> ReadResult<HistoryResponse> {
     let (ns, limit) = (read.ns()?, read.params.limit()?);
     let id = |text: &str| text.parse::<Position>().ok();
-    let (after, before) = (read.params.parse_value("after", MESSAGE_ID_FORMAT, id)?, read.params.parse_value("before", MESSAGE_ID_FORMAT, id)?);
+    let (after, before) = (
+        read.params.parse_value("after", MESSAGE_ID_FORMAT, id)?,
+        read.params.parse_value("before", MESSAGE_ID_FORMAT, id)?,
+    );
     let entries = read.read_or_not_found("room", |state| {
         let room = state.resolve_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
         let (entries, more) = state.history(&ns, &room, after, before, limit, EntryKind::Any);
-        Some((entries.into_iter().map(|entry| entry_with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(), more))
+        Some((
+            entries.into_iter().map(|entry| entry_with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(),
+            more,
+        ))
     })?;
     Ok(entries.map(|(entries, more)| {
         let end = if after.is_some() { entries.last() } else { entries.first() };
@@ -119,11 +127,16 @@ pub async fn list_messages(NameInPath(name): NameInPath, read: ReadRequest) -> R
 }
 
 /// `GET /v1/rooms/{room}/messages/{id}?ns=`
-pub async fn get_message(NameInPath((name, id)): NameInPath<(String, String)>, read: ReadRequest) -> ReadResult<HistoryEntry> {
+pub async fn get_message(
+    NameInPath((name, id)): NameInPath<(String, String)>,
+    read: ReadRequest,
+) -> ReadResult<HistoryEntry> {
     let (ns, id) = (read.ns()?, parse_message_id(&id)?);
     let room = resolve_room(&read.node, &ns, &name)?;
     Ok(read
-        .read_or_not_found("message", |state| Some(entry_with_reactions(state, &ns, &room, state.message(&ns, &room, id)?)))?
+        .read_or_not_found("message", |state| {
+            Some(entry_with_reactions(state, &ns, &room, state.message(&ns, &room, id)?))
+        })?
         .map(HistoryEntry::from))
 }
 

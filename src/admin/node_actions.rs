@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    mutation::{MutationResponse, JsonBody, NoData, RequestBody, refused_change},
+    mutation::{JsonBody, MutationResponse, NoData, RequestBody, refused_change},
     peer_requests::{self, NodeReport},
     request_response::{AdminFailure, NameInPath, QueryParams},
 };
@@ -36,7 +36,10 @@ const TOKEN_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `POST /v1/drain?force=`
-pub async fn drain_this_node(State(node): State<Arc<Node>>, params: QueryParams) -> Result<MutationResponse, AdminFailure> {
+pub async fn drain_this_node(
+    State(node): State<Arc<Node>>,
+    params: QueryParams,
+) -> Result<MutationResponse, AdminFailure> {
     let me = node.store.node();
     request_node_action(&node, me, PeerRequest::Drain { force: params.flag("force")? }).await
 }
@@ -58,7 +61,10 @@ pub async fn drain_node(
 }
 
 /// `POST /v1/nodes/{name}/undrain`
-pub async fn undrain_node(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<MutationResponse, AdminFailure> {
+pub async fn undrain_node(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
     request_node_action(&node, id, PeerRequest::Undrain).await
 }
@@ -75,7 +81,10 @@ pub async fn upgrade_node(
 }
 
 /// `POST /v1/nodes/{name}/check`
-pub async fn check_node_settings(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<MutationResponse, AdminFailure> {
+pub async fn check_node_settings(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+) -> Result<MutationResponse, AdminFailure> {
     let id = node_id_by_name(&node, &name)?;
     request_node_action(&node, id, PeerRequest::Check).await
 }
@@ -118,7 +127,11 @@ fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
     known.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
-async fn request_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) -> Result<MutationResponse, AdminFailure> {
+async fn request_node_action(
+    node: &Arc<Node>,
+    id: NodeId,
+    request: PeerRequest,
+) -> Result<MutationResponse, AdminFailure> {
     let timeout = peer_requests::action_timeout(&request);
     let unknown = match request {
         PeerRequest::Upgrade => Err(needs_restart_error("its version cannot be upgraded in place")),

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    MembershipChange, Error, Member, NodeId,
+    Error, Member, MembershipChange, NodeId,
     cluster::limits::{NODE_UP_TIMEOUT, READINESS_TIMEOUT},
 };
 use schemars::JsonSchema;
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    mutation::{MutationResponse, JsonBody, RequestBody, refused_change},
-    request_response::{AdminFailure, ReadResponse, NameInPath, ReadRequest},
+    mutation::{JsonBody, MutationResponse, RequestBody, refused_change},
+    request_response::{AdminFailure, NameInPath, ReadRequest, ReadResponse},
     status_types::{ListedNode, NodeList},
 };
 use crate::{node::Node, observe::health};
@@ -38,7 +38,10 @@ pub struct NodeDetails {
 }
 
 /// `GET /v1/nodes/{name}`: one node of the list, by its name or id.
-pub async fn get_node(NameInPath(name): NameInPath, read: ReadRequest) -> Result<ReadResponse<NodeDetails>, AdminFailure> {
+pub async fn get_node(
+    NameInPath(name): NameInPath,
+    read: ReadRequest,
+) -> Result<ReadResponse<NodeDetails>, AdminFailure> {
     let (mut rows, _) = node_rows(&read.node).await;
     rows.retain(|row| row.name == name || row.id == name);
     match (rows.pop(), rows.is_empty()) {
@@ -229,7 +232,12 @@ fn find_member<'a>(
         ([one], _) | (_, [one]) => Ok(one),
         _ => {
             let of = |member: &&Member| {
-                format!("{} ({}, {})", member.node, member_role(member), if is_member_up(member) { "up" } else { "down" })
+                format!(
+                    "{} ({}, {})",
+                    member.node,
+                    member_role(member),
+                    if is_member_up(member) { "up" } else { "down" }
+                )
             };
             let all: Vec<String> = named.iter().map(of).collect();
             let why = format!("more than one node has the name {text:?}; give the id: {}", all.join(", "));

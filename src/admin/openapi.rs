@@ -170,7 +170,11 @@ fn license_object() -> Value {
     json!({ "name": env!("CARGO_PKG_LICENSE"), "identifier": env!("CARGO_PKG_LICENSE") })
 }
 
-fn operation_object(route: &Route, request_schemas: &mut SchemaGenerator, response_schemas: &mut SchemaGenerator) -> Value {
+fn operation_object(
+    route: &Route,
+    request_schemas: &mut SchemaGenerator,
+    response_schemas: &mut SchemaGenerator,
+) -> Value {
     let typed = route.handler();
     let response = (typed.response)(response_schemas);
     let mut content = content_object(&response);
@@ -291,7 +295,12 @@ mod tests {
     fn every_path_and_query_parameter_is_described() {
         for route in ROUTES {
             let names = route.path.matches('{').count();
-            assert_eq!(parameter_objects(route).len(), names + route.query_keys().len(), "{}: see NAMES and KEYS", route.path);
+            assert_eq!(
+                parameter_objects(route).len(),
+                names + route.query_keys().len(),
+                "{}: see NAMES and KEYS",
+                route.path
+            );
             assert!(route.summary.ends_with('.'), "{}: a sentence says what it is for", route.path);
         }
     }

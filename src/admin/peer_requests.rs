@@ -136,8 +136,8 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Drain { force } => node_actions::drain_self(node, force).await,
         PeerRequest::Undrain => node_actions::undrain_self(node).await,
         PeerRequest::HandOver { to } => node_actions::transfer_leadership_self(node, to).await,
-        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: EmitRequest| PeerResponse::Emitted {
-            sockets: emit.send_locally(&node.chat),
+        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: EmitRequest| {
+            PeerResponse::Emitted { sockets: emit.send_locally(&node.chat) }
         }),
         PeerRequest::Upgrade => node_actions::upgrade_self(node).await,
         PeerRequest::Check => node_actions::check_settings_self(node).await,
@@ -160,7 +160,10 @@ pub async fn send_to_node(
 }
 
 /// Requests the reports of these nodes concurrently. Nodes that do not respond are left out.
-pub async fn fetch_node_reports(node: &Arc<Node>, ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, NodeReport> {
+pub async fn fetch_node_reports(
+    node: &Arc<Node>,
+    ids: impl IntoIterator<Item = NodeId>,
+) -> BTreeMap<NodeId, NodeReport> {
     let requests = ids.into_iter().map(|id| async move {
         match send_to_node(node, id, PeerRequest::About, QUERY_TIMEOUT).await {
             Some(PeerResponse::About(about)) => Some((id, about.parse()?)),

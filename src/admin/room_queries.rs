@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::yield_now;
 
-use super::request_response::{AdminFailure, ReadResponse, NameInPath, ReadRequest, SCAN_BATCH, scan_page};
+use super::request_response::{AdminFailure, NameInPath, ReadRequest, ReadResponse, SCAN_BATCH, scan_page};
 
 pub(super) type ReadResult<T> = Result<ReadResponse<T>, AdminFailure>;
 

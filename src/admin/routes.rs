@@ -36,16 +36,31 @@ pub struct Route {
 
 type QueryKeys = &'static [&'static str];
 
-const fn probe_route(path: &'static str, role: Option<Role>, summary: &'static str, handler: fn() -> TypedHandler) -> Route {
+const fn probe_route(
+    path: &'static str,
+    role: Option<Role>,
+    summary: &'static str,
+    handler: fn() -> TypedHandler,
+) -> Route {
     Route { method: Method::GET, path, role, query: None, summary, handler }
 }
 
-const fn read_route(path: &'static str, query: QueryKeys, summary: &'static str, handler: fn() -> TypedHandler) -> Route {
+const fn read_route(
+    path: &'static str,
+    query: QueryKeys,
+    summary: &'static str,
+    handler: fn() -> TypedHandler,
+) -> Route {
     Route { method: Method::GET, path, role: Some(Role::Read), query: Some(query), summary, handler }
 }
 
 /// A read route that needs the role `operate`.
-const fn export_route(path: &'static str, query: QueryKeys, summary: &'static str, handler: fn() -> TypedHandler) -> Route {
+const fn export_route(
+    path: &'static str,
+    query: QueryKeys,
+    summary: &'static str,
+    handler: fn() -> TypedHandler,
+) -> Route {
     Route { method: Method::GET, path, role: Some(Role::Operate), query: Some(query), summary, handler }
 }
 

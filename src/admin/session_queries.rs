@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{
     peer_requests,
     request_response::{NameInPath, ReadRequest, scan_page},
-    room_queries::{SessionLocation, ReadResult},
+    room_queries::{ReadResult, SessionLocation},
     user_actions::BanDetails,
 };
 use crate::peer::{PeerRequest, PeerResponse, QUERY_TIMEOUT};
@@ -37,7 +37,12 @@ struct SessionRow {
 impl SessionRow {
     fn of(state: &State, session: &Session) -> Self {
         let lost_at = state.lost_since(session).map(|at| state.time_of_day_at(at));
-        Self { place: SessionLocation::of(state, session), ns: session.ns.clone(), generation: session.generation, lost_at }
+        Self {
+            place: SessionLocation::of(state, session),
+            ns: session.ns.clone(),
+            generation: session.generation,
+            lost_at,
+        }
     }
 }
 
@@ -85,7 +90,13 @@ pub async fn get_session(NameInPath(text): NameInPath, read: ReadRequest) -> Rea
     let session = &found.data.2;
     let transport = match found.data.0.place.attached {
         true => {
-            peer_requests::send_to_node(&read.node, session.node, PeerRequest::Transport(session.epoch()), QUERY_TIMEOUT).await
+            peer_requests::send_to_node(
+                &read.node,
+                session.node,
+                PeerRequest::Transport(session.epoch()),
+                QUERY_TIMEOUT,
+            )
+            .await
         }
         false => None,
     };
@@ -158,7 +169,8 @@ pub async fn get_user(NameInPath(name): NameInPath, read: ReadRequest) -> ReadRe
         let user = state.resolve_user(User::new(name)?);
         let within = |ns: Namespace| {
             let (rooms, sessions) = (state.rooms_of_user(&ns, &user), state.sessions_of(&ns, &user));
-            let sids: Vec<SessionLocation> = sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
+            let sids: Vec<SessionLocation> =
+                sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
             let known = !rooms.is_empty() || !sids.is_empty();
             known.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
         };

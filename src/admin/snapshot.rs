@@ -18,7 +18,9 @@ pub struct TakeSnapshotResponse {
     bytes: u64,
 }
 
-pub async fn take_snapshot(State(node): State<Arc<Node>>) -> Result<MutationResponse<TakeSnapshotResponse>, AdminFailure> {
+pub async fn take_snapshot(
+    State(node): State<Arc<Node>>,
+) -> Result<MutationResponse<TakeSnapshotResponse>, AdminFailure> {
     let (index, bytes) = node.store.snapshot().await.map_err(|e| AdminFailure::unavailable(e.why()))?;
     Ok(MutationResponse::new(TakeSnapshotResponse { index, bytes }))
 }

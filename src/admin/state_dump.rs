@@ -29,7 +29,7 @@ use serde::{Serialize, Serializer};
 use tokio::sync::Semaphore;
 
 use super::{
-    request_response::{AdminFailure, ReadResponse, ReadRequest, SCAN_BATCH},
+    request_response::{AdminFailure, ReadRequest, ReadResponse, SCAN_BATCH},
     streaming_body,
     typed_handler::{ContentSpec, HandlerResponse},
 };

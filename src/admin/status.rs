@@ -17,7 +17,7 @@ use super::{
     access::Caller,
     deploy_summary::DeploySummary,
     peer_requests::{self, NodeReport},
-    request_response::{AdminFailure, ReadResponse, QueryParams, ReadRequest},
+    request_response::{AdminFailure, QueryParams, ReadRequest, ReadResponse},
     status_types::{ClusterStatus, DivergedStatus, DrainHolder, NodeStatus},
 };
 use crate::{
@@ -37,7 +37,8 @@ pub async fn cluster_status(Extension(caller): Extension<Caller>, read: ReadRequ
     let members = members_by_id(&status, this_node);
     let reports = peer_requests::fetch_node_reports(&read.node, members.keys().copied()).await;
     // The state is read last, so that no node's own report is newer than the rows around it.
-    let seen = read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
+    let seen =
+        read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
     let starts = read.node.observers.events.node_starts_since(read.node.store.time().saturating_sub(RESTART_WINDOW_MS));
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);

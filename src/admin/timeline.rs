@@ -6,7 +6,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
     peer_requests,
-    request_response::{ReadResponse, ReadRequest},
+    request_response::{ReadRequest, ReadResponse},
 };
 use crate::{
     node::Node,

@@ -14,8 +14,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 
 use super::{
-    mutation::{MutationResponse, JsonBody, RequestBody},
-    request_response::{AdminFailure, ReadResponse, NameInPath, QueryParams, ReadRequest},
+    mutation::{JsonBody, MutationResponse, RequestBody},
+    request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest, ReadResponse},
 };
 use crate::node::Node;
 

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    mutation::{MutationResponse, JsonBody, NoData, RequestBody, execute_command},
+    mutation::{JsonBody, MutationResponse, NoData, RequestBody, execute_command},
     request_response::{AdminFailure, NameInPath, QueryParams, ReadRequest, scan_page},
     room_queries::ReadResult,
 };
@@ -119,7 +119,10 @@ pub async fn ban_user(
 }
 
 /// `POST /v1/users/{user}/unban`
-pub async fn unban_user(State(node): State<Arc<Node>>, NameInPath(name): NameInPath) -> Result<MutationResponse, AdminFailure> {
+pub async fn unban_user(
+    State(node): State<Arc<Node>>,
+    NameInPath(name): NameInPath,
+) -> Result<MutationResponse, AdminFailure> {
     execute_command(&node, Command::Unban { user: resolve_user(&node, &name)? }).await?;
     Ok(MutationResponse::new(NoData {}))
 }

@@ -96,7 +96,12 @@ impl Keyring {
         for (name, content) in files.into_iter().zip(watcher.contents()) {
             let keys = content.clone().and_then(|content| parse_public_keys(name, &content));
             let keys = keys.map_err(|why| format!("jwt.keys: {}: {why}", redacted_path(name.as_ref())))?;
-            sources.push(KeySource { name: name.clone(), keys, version: KeySourceVersion::of(content), is_usable: true });
+            sources.push(KeySource {
+                name: name.clone(),
+                keys,
+                version: KeySourceVersion::of(content),
+                is_usable: true,
+            });
         }
         for name in uris {
             let endpoint =
@@ -176,7 +181,9 @@ impl Keyring {
     async fn refresh_endpoints(&self) {
         while !self.endpoints.is_empty() {
             let LastKeyFetch { begun, has_failed, .. } = *self.last_fetch.lock().await;
-            if begun.is_none_or(|begun| begun.elapsed() >= if has_failed { FETCH_RETRY_DELAY } else { KEY_REFRESH_INTERVAL }) {
+            if begun.is_none_or(|begun| {
+                begun.elapsed() >= if has_failed { FETCH_RETRY_DELAY } else { KEY_REFRESH_INTERVAL }
+            }) {
                 self.fetch_endpoints(Instant::now(), false).await;
             }
             sleep(KEY_POLL_INTERVAL).await;

@@ -60,7 +60,8 @@ pub fn parse_keys(text: &str) -> Result<Vec<TokenKey>, String> {
 /// Reason why a text is no secret, as the end of a sentence that begins with the file's name.
 fn why_text_is_no_secret(text: &str) -> Option<&'static str> {
     let is_file = || {
-        KEY_FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending)) || text.starts_with('/') && Path::new(text).exists()
+        KEY_FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending))
+            || text.starts_with('/') && Path::new(text).exists()
     };
     let packed: String = text.split_whitespace().collect();
     match () {

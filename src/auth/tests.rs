@@ -233,7 +233,10 @@ fn key_accepts_each_algorithm_of_its_type() {
     let signed = |name: &str, algorithm| {
         let text = raw_token(&json!({ "alg": name }), &claims, b"");
         let text = text.trim_end_matches('.');
-        format!("{text}.{}", URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, TEST_SECRET.as_bytes()), text.as_bytes())))
+        format!(
+            "{text}.{}",
+            URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, TEST_SECRET.as_bytes()), text.as_bytes()))
+        )
     };
     let only = |algorithm: &str| {
         read_keys(&json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string())
@@ -330,16 +333,40 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         (&any, json!({ "sub": "ada", "exp": -1 }), Err("token expired")),
         // JavaScript's `Date.now()` has milliseconds.
         (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS - 99) * 1000 }), Err("token expired")),
-        (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9) * 1000, "nbf": NOW_UNIX_SECONDS * 1000 }), Ok("ada")),
+        (
+            &any,
+            json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9) * 1000, "nbf": NOW_UNIX_SECONDS * 1000 }),
+            Ok("ada"),
+        ),
         (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": NOW_UNIX_SECONDS + 30 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 99, "nbf": NOW_UNIX_SECONDS + 31 }), Err("token not valid yet")),
+        (
+            &any,
+            json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 99, "nbf": NOW_UNIX_SECONDS + 31 }),
+            Err("token not valid yet"),
+        ),
         (&any, json!({ "sub": "ada" }), Err("bad claim: exp is missing")),
         (&any, json!({ "sub": "ada", "exp": null }), Err("bad claim: exp is missing")),
-        (&any, json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9).to_string() }), Err("bad claim: exp is no number of seconds")),
-        (&any, json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": "0" }), Err("bad claim: nbf is no number of seconds")),
+        (
+            &any,
+            json!({ "sub": "ada", "exp": (NOW_UNIX_SECONDS + 9).to_string() }),
+            Err("bad claim: exp is no number of seconds"),
+        ),
+        (
+            &any,
+            json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "nbf": "0" }),
+            Err("bad claim: nbf is no number of seconds"),
+        ),
         (&any, json!({ "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is missing")),
-        (&any, json!({ "sub": ["ada"], "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is neither text nor a whole number")),
-        (&any, json!({ "sub": 1.5, "exp": NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is neither text nor a whole number")),
+        (
+            &any,
+            json!({ "sub": ["ada"], "exp": NOW_UNIX_SECONDS + 9 }),
+            Err("bad claim: sub is neither text nor a whole number"),
+        ),
+        (
+            &any,
+            json!({ "sub": 1.5, "exp": NOW_UNIX_SECONDS + 9 }),
+            Err("bad claim: sub is neither text nor a whole number"),
+        ),
         // Ids of some services have more digits than JavaScript can count.
         (&any, json!({ "sub": u64::MAX, "exp": NOW_UNIX_SECONDS + 9 }), Ok("18446744073709551615")),
         (
@@ -368,12 +395,15 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
     assert_eq!(renamed.check(claims.as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)).unwrap().user.as_str(), "7");
     // A login service signs tokens for many applications with one key, and may name the application without `aud`.
     let of = |program: &str| SignedClaims {
-        json: json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "iss": "login", program: "shop" }).to_string().into_bytes(),
+        json: json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, "iss": "login", program: "shop" })
+            .to_string()
+            .into_bytes(),
         is_key_published: true,
         key: None,
     };
     for program in ["client_id", "azp"] {
-        let check = |rules: &ClaimRules| rules.check_signed(&of(program), Duration::from_secs(NOW_UNIX_SECONDS)).map(|_| ());
+        let check =
+            |rules: &ClaimRules| rules.check_signed(&of(program), Duration::from_secs(NOW_UNIX_SECONDS)).map(|_| ());
         assert_eq!([check(&any), check(&strict)], [Err(TokenRefusal::NoAudience), Err(TokenRefusal::Audience)]);
         assert_eq!(check(&rules(&[], &["shop"])), Ok(()));
     }
@@ -388,7 +418,9 @@ fn claimed_rights_override_configured_defaults() {
     let rules = ClaimRules { rights: Arc::new(configured.clone()), ..ClaimRules::default() };
     let check = |name: &str, value: Value| {
         let claims = json!({ "sub": "ada", "exp": NOW_UNIX_SECONDS + 9, name: value });
-        rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS)).map(|identity| (*identity.rights).clone())
+        rules
+            .check(claims.to_string().as_bytes(), Duration::from_secs(NOW_UNIX_SECONDS))
+            .map(|identity| (*identity.rights).clone())
     };
     assert_eq!(check("other", json!(["c"])), Ok(configured.clone()));
     let renamed = check("https://chat.example/rooms", json!(["c"]));

@@ -62,7 +62,7 @@ use super::{
 };
 use crate::{
     client::Transport,
-    socketio::{SocketOutlet, PeerAdapter, SavedSocket, SocketRef, lifetimes, service},
+    socketio::{PeerAdapter, SavedSocket, SocketOutlet, SocketRef, lifetimes, service},
     workarounds::connect_reply,
 };
 
@@ -196,12 +196,13 @@ impl Chat {
     async fn handle_connect(&self, ConnectedSocket(connected): ConnectedSocket) {
         let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
         let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
-        let SessionAttachment { seat, transport_loss: resumed, mut replay, gaps, is_inherited, former, last_node, .. } =
-            match socket.extensions.get::<AdmissionSlot>().and_then(AdmissionSlot::take) {
-                Some(AdmissionOutcome::Seat(attachment)) => attachment,
-                Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
-                None => return,
-            };
+        let SessionAttachment {
+            seat, transport_loss: resumed, mut replay, gaps, is_inherited, former, last_node, ..
+        } = match socket.extensions.get::<AdmissionSlot>().and_then(AdmissionSlot::take) {
+            Some(AdmissionOutcome::Seat(attachment)) => attachment,
+            Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
+            None => return,
+        };
         let Some(transport) = service::transport_of(&socket).filter(|transport| !transport.is_closed()) else {
             return self.release_seat(&seat);
         };

@@ -12,9 +12,9 @@
 
 pub(crate) mod graceful_close;
 pub mod lost_sessions;
+pub mod message_trace;
 pub mod player;
 pub mod seat;
 mod seat_cleanup;
 pub mod seats;
-pub mod message_trace;
 mod volatile;

@@ -20,9 +20,9 @@ mod dispatch;
 pub mod history_quota;
 pub(super) mod inbox;
 mod profile;
+mod queries;
 pub mod read_marks;
 mod token;
-mod queries;
 
 use std::{sync::Arc, time::Instant};
 
@@ -41,10 +41,12 @@ use self::{
 use super::{
     Chat,
     app::SocketHandlers,
-    delivery::{seat::Seat, message_trace},
+    delivery::{message_trace, seat::Seat},
     wire::{
         payload::EventPayload,
-        refusal::{USER_BLOCKED, ChatRefusal, FORBIDDEN_IN_ROOM, NOT_MEMBER, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER},
+        refusal::{
+            ChatRefusal, FORBIDDEN_IN_ROOM, NOT_MEMBER, QUORUM_UNAVAILABLE, UNSUPPORTED_BY_CLUSTER, USER_BLOCKED,
+        },
     },
 };
 use crate::{auth::Rights, json, protocol::EventKind, socketio::Ack};

@@ -12,8 +12,8 @@
 
 pub mod admission;
 pub mod balancer_probes;
+mod connection_setup;
 mod http_connection;
 mod idle_connections;
 pub mod listener;
 pub mod origins;
-mod connection_setup;

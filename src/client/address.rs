@@ -100,7 +100,12 @@ mod tests {
 
     use super::*;
 
-    fn resolve_client_address(proxies: &TrustedProxies, peer: &str, header: &'static str, values: &[&'static str]) -> String {
+    fn resolve_client_address(
+        proxies: &TrustedProxies,
+        peer: &str,
+        header: &'static str,
+        values: &[&'static str],
+    ) -> String {
         let mut headers = HeaderMap::new();
         values.iter().for_each(|value| _ = headers.append(header, HeaderValue::from_static(value)));
         proxies.client_address(SocketAddr::new(peer.parse().unwrap(), 7), &headers).to_string()

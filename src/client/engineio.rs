@@ -47,8 +47,8 @@ use super::{
     polling_id,
     proxy::{Proxy, UPGRADING_STATUS},
     request::{
-        BAD_PROTOCOL, BAD_REQUEST, ProxiedMarker, RejectedHandshakeMarker, SessionOperation, SessionRequest, UNKNOWN_SID,
-        is_engineio_path, parse_session_request,
+        BAD_PROTOCOL, BAD_REQUEST, ProxiedMarker, RejectedHandshakeMarker, SessionOperation, SessionRequest,
+        UNKNOWN_SID, is_engineio_path, parse_session_request,
     },
     transport,
     transport::{
@@ -227,7 +227,8 @@ where
         let Some(permit) = self.transports.try_admit_polling(client.ip()) else {
             return empty_response(StatusCode::SERVICE_UNAVAILABLE);
         };
-        let transport = self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
+        let transport =
+            self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_permit(permit);
         transport.set_slot(parts.extensions.remove());
         parts.extensions.insert(TransportGuard::new(transport.clone()));

@@ -49,7 +49,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) use self::retry::UPGRADING_STATUS;
 pub use self::tunnel::DialFn;
-use self::tunnel::{TunnelBody, TunnelPool, prepare_tunnel_request, prepare_client_response};
+use self::tunnel::{TunnelBody, TunnelPool, prepare_client_response, prepare_tunnel_request};
 pub(crate) use self::websocket::ProxiedWebSocket;
 use super::{
     request::UNKNOWN_SID,

@@ -206,7 +206,11 @@ impl Config {
 type TomlValue<'i> = Spanned<DeValue<'i>>;
 
 /// Collects all values of a file, each with its full name and the position of that name.
-fn collect_toml_values<'a, 'i>(section: &str, table: &'a DeTable<'i>, found: &mut Vec<(String, &'a TomlValue<'i>, usize)>) {
+fn collect_toml_values<'a, 'i>(
+    section: &str,
+    table: &'a DeTable<'i>,
+    found: &mut Vec<(String, &'a TomlValue<'i>, usize)>,
+) {
     for (name, value) in table {
         let full =
             if section.is_empty() { name.get_ref().to_string() } else { format!("{section}.{}", name.get_ref()) };

@@ -318,7 +318,9 @@ pub mod name {
         if text.len() <= NAME_LENGTH_MAX && plain && !text.starts_with(['-', '.']) {
             Ok(text.to_string())
         } else {
-            Err(format!("\"{text}\" is no node name; use up to {NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""))
+            Err(format!(
+                "\"{text}\" is no node name; use up to {NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""
+            ))
         }
     }
 

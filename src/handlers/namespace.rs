@@ -259,7 +259,8 @@ impl Namespace {
         let Some(room) = room else { return Vec::new() };
         let before = before.and_then(|id| id.parse::<Position>().ok());
         let read = |state: &State, ns: &command::Namespace| {
-            let (entries, _) = state.history(ns, &room, None, before, limit.clamp(1, READ_BATCH_ROWS), EntryKind::Message);
+            let (entries, _) =
+                state.history(ns, &room, None, before, limit.clamp(1, READ_BATCH_ROWS), EntryKind::Message);
             entries.into_iter().map(|entry| (state.reactions(ns, &room, &entry, None), entry)).collect::<Vec<_>>()
         };
         let messages = self.read_state(read).unwrap_or_default();

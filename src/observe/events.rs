@@ -18,7 +18,7 @@ use moim_raft::{
     },
 };
 
-pub use self::buffer::{EventCursor, EventBatch, EventBuffer, EventScope};
+pub use self::buffer::{EventBatch, EventBuffer, EventCursor, EventScope};
 
 /// One event.
 #[derive(Debug)]

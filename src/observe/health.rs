@@ -20,7 +20,7 @@ use std::{
 };
 
 use moim_raft::{
-    NodeId, StoreStatus, Store,
+    NodeId, Store, StoreStatus,
     cluster::{
         clock::SKEW_MAX_MS,
         divergence::DIVERGENCE_ADVICE,
@@ -68,7 +68,16 @@ impl Health {
         let no = || AtomicBool::new(false);
         let draining = Mutex::default();
         let (closed, stopping, serving, catching_up, was_ready) = (no(), no(), no(), no(), no());
-        Self(Arc::new(HealthInner { store, capacity, draining, rejects_clients: closed, stopping, serving, catching_up, was_ready }))
+        Self(Arc::new(HealthInner {
+            store,
+            capacity,
+            draining,
+            rejects_clients: closed,
+            stopping,
+            serving,
+            catching_up,
+            was_ready,
+        }))
     }
 
     /// Begins or ends a drain. Idempotent: beginning it twice keeps the first start time.

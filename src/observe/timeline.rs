@@ -51,8 +51,10 @@ impl ClusterTimeline {
     }
 
     pub fn history(&self) -> ClusterHistory {
-        let moment =
-            |(at, nodes): &(Instant, Vec<NodeSample>)| ClusterSample { ago: at.elapsed().as_millis() as u64, nodes: nodes.clone() };
+        let moment = |(at, nodes): &(Instant, Vec<NodeSample>)| ClusterSample {
+            ago: at.elapsed().as_millis() as u64,
+            nodes: nodes.clone(),
+        };
         ClusterHistory { moments: self.0.lock().iter().map(moment).collect() }
     }
 }

@@ -6,9 +6,9 @@
 //! | `frame` | packets in WebSocket frames |
 //! | `polling_body` | packets in bodies of long-polling |
 
-pub mod polling_body;
 pub mod frame;
 pub(crate) mod head;
+pub mod polling_body;
 
 /// Path of the Socket.IO protocol that stock clients use.
 pub const SOCKET_IO_PATH: &str = "/socket.io";

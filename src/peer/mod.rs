@@ -14,7 +14,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
     legacy_json::JsonText,
-    message::{AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, RoomEvent, SocketSelection, SocketDescription},
+    message::{
+        AckOutcome, PeerEvent, PeerNotice, PeerRequest, PeerResponse, RoomEvent, SocketDescription, SocketSelection,
+    },
 };
 
 /// First byte of every message. No JSON text begins with it.

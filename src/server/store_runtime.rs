@@ -6,7 +6,7 @@
 
 use std::net::TcpListener;
 
-use moim_raft::{StoreConfig, Error, Feeds, Result, Store};
+use moim_raft::{Error, Feeds, Result, Store, StoreConfig};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -26,7 +26,7 @@ mod socket_state;
 pub use self::{
     adapter::{AckSender, Hub, PeerAdapter, SocketIo, SocketRef, TargetNodes, public_sid},
     namespaces::invalid_name_message,
-    outlet::{Ack, EncodedEvent, SocketOutlet, OutletError},
+    outlet::{Ack, EncodedEvent, OutletError, SocketOutlet},
     queue_limit::QueueLimit,
     server_side::ServerSideHandlers,
     socket_state::{SavedSocket, SocketData},

@@ -145,13 +145,16 @@ mod tests {
 
     #[test]
     fn an_expired_certificate_replaces_only_an_expired_one() {
-        let [old, short, long] = [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| test_certificate(from, to));
+        let [old, short, long] =
+            [(2020, 2021), (2020, 2030), (2020, 2040)].map(|(from, to)| test_certificate(from, to));
         let expiry = CertificateExpiry::new("browsers");
         let renew = |next: &[u8], now| expiry.renew_at(CERT_FILE_NAME.as_ref(), next, || Ok(()), now);
         renew(&short, SystemTime::now()).unwrap();
         let end = expiry.end().unwrap();
         assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has expired already");
-        assert!(expiry.renew_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY).is_err());
+        assert!(
+            expiry.renew_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY).is_err()
+        );
         assert_eq!(expiry.end(), Some(end));
         renew(&old, end + DAY).expect("neither is valid");
         renew(&long, end + DAY).unwrap();

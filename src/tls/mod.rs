@@ -107,7 +107,11 @@ impl PortTls {
 
 /// Calls `reload` with the texts of the files whenever they change, and warns daily of a certificate that expires soon. The first
 /// file holds that certificate. Never returns.
-async fn watch_certificate(watcher: &FileWatcher, expiry: &CertificateExpiry, reload: impl Fn(&[String]) -> Result<(), String>) {
+async fn watch_certificate(
+    watcher: &FileWatcher,
+    expiry: &CertificateExpiry,
+    reload: impl Fn(&[String]) -> Result<(), String>,
+) {
     let reloading = watcher.clone().run(|contents| {
         let reloaded = pem_texts(watcher, contents).and_then(|texts| reload(&texts));
         reloaded.map_err(|why| format!("{why}; the old certificate stays in use"))

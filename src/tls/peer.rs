@@ -31,8 +31,14 @@ impl PeerTls {
     pub fn open(cert: &Path, key: &Path, ca: Option<&Path>, names: &[String]) -> Result<Self, String> {
         let (cert, key, ca) = (cert.to_owned(), key.to_owned(), ca.map(Path::to_owned));
         let watcher = FileWatcher::open([&cert, &key].into_iter().chain(&ca).cloned().collect(), CERT_POLL_INTERVAL);
-        let opened =
-            Self { cert, key, ca, watcher, certificates: Certificates::default(), expiry: CertificateExpiry::new(PEER_CERT_VERIFIERS) };
+        let opened = Self {
+            cert,
+            key,
+            ca,
+            watcher,
+            certificates: Certificates::default(),
+            expiry: CertificateExpiry::new(PEER_CERT_VERIFIERS),
+        };
         opened.certificates.set_names(names.iter().map(parse_server_name).collect::<Result<_, _>>()?);
         opened.reload(&pem_texts(&opened.watcher, opened.watcher.contents())?)?;
         Ok(opened)

@@ -26,7 +26,8 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 16] = [
     ("direct.js", include_str!("direct.js")),
 ];
 
-static CHAT_PAGE: LazyLock<InlinedPage> = LazyLock::new(|| InlinedPage::new(include_str!("index.html"), &CHAT_PAGE_ASSETS));
+static CHAT_PAGE: LazyLock<InlinedPage> =
+    LazyLock::new(|| InlinedPage::new(include_str!("index.html"), &CHAT_PAGE_ASSETS));
 
 /// `GET /`
 pub async fn serve_chat_page() -> Response {

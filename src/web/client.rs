@@ -24,7 +24,9 @@ type Asset = (&'static [u8], bool);
 /// Routes of the client's files. Their path is below that of the Socket.IO protocol, so requests have to come here
 /// first.
 pub fn asset_routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new().route("/socket.io/{file}", get(serve_asset)).route("/socket.io/moim.d.ts", get(serve_typescript_types))
+    Router::new()
+        .route("/socket.io/{file}", get(serve_asset))
+        .route("/socket.io/moim.d.ts", get(serve_typescript_types))
 }
 
 /// Serves the TypeScript types of the chat's events. They change with moim's version, and not with the client's.
@@ -144,7 +146,8 @@ mod tests {
                 digest,
                 "{name}"
             );
-            let (_, headers, body) = request_asset(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
+            let (_, headers, body) =
+                request_asset(Method::GET, name, &[(header::ACCEPT_ENCODING, "br, gzip;q=0.8")]).await;
             match headers.get(header::CONTENT_ENCODING) {
                 Some(encoding) => {
                     assert!(encoding == "gzip" && inflate(&body) == plain && body.len() < plain.len() / 2);
@@ -172,7 +175,8 @@ mod tests {
             ("\"4.8.3\"", 200),
             ("4.8.4", 200),
         ] {
-            let (actual, headers, body) = request_asset(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
+            let (actual, headers, body) =
+                request_asset(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
             assert_eq!(actual, status, "{known}");
             assert_eq!(body.is_empty(), status == 304);
             assert_eq!(headers[header::ETAG], ASSET_ETAGS[0]);

@@ -21,7 +21,8 @@ const DASHBOARD_ASSETS: [(&str, &str); 13] = [
     ("dashboard.js", include_str!("dashboard/dashboard.js")),
 ];
 
-pub static DASHBOARD_PAGE: LazyLock<InlinedPage> = LazyLock::new(|| InlinedPage::new(include_str!("dashboard/index.html"), &DASHBOARD_ASSETS));
+pub static DASHBOARD_PAGE: LazyLock<InlinedPage> =
+    LazyLock::new(|| InlinedPage::new(include_str!("dashboard/index.html"), &DASHBOARD_ASSETS));
 
 #[cfg(test)]
 mod tests {

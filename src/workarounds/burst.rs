@@ -168,7 +168,11 @@ mod tests {
             r#"42/g,["left",{}]"#,
         ];
         assert_eq!(written, Some(text_frames(&wanted)));
-        assert_eq!(editor.edit_frames(&text_frames(&[&first, "2"]), || {}), Some(text_frames(&["2"])), "a burst is written once");
+        assert_eq!(
+            editor.edit_frames(&text_frames(&[&first, "2"]), || {}),
+            Some(text_frames(&["2"])),
+            "a burst is written once"
+        );
     }
 
     #[test]

@@ -18,8 +18,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::packet::{
+    head::{PacketHead, PacketHeadError, PacketKind},
     polling_body,
-    head::{PacketHeadError, PacketHead, PacketKind},
 };
 
 /// Mark that replaces the name of an event if that name cannot be written without an escape.
@@ -261,7 +261,10 @@ mod tests {
         let name = format!("42[\"{}", "\\u0061".repeat(NAME_SCAN_BYTES));
         let namespace = format!("42/{}", "x".repeat(NAME_SCAN_BYTES));
         assert_eq!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES - 1]), NameRewrite::Incomplete);
-        assert!(matches!(plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES]), NameRewrite::Replace { bytes: 3, .. }));
+        assert!(matches!(
+            plan_name_rewrite(&name.as_bytes()[..NAME_SCAN_BYTES]),
+            NameRewrite::Replace { bytes: 3, .. }
+        ));
         assert_eq!(plan_name_rewrite(&namespace.as_bytes()[..NAME_SCAN_BYTES]), NameRewrite::Unchanged);
     }
 }

@@ -142,7 +142,9 @@ impl InboundFrames {
                     at = bytes.len();
                 }
                 Err(ReadStopReason::TooLong) => return ForwardedBytes::TooLong(self.packet_bytes),
-                Err(ReadStopReason::Incomplete | ReadStopReason::Early | ReadStopReason::Malformed) => self.is_malformed = true,
+                Err(ReadStopReason::Incomplete | ReadStopReason::Early | ReadStopReason::Malformed) => {
+                    self.is_malformed = true
+                }
             }
         }
         edited.finish().map_or(ForwardedBytes::Unchanged, ForwardedBytes::Replace)

@@ -18,8 +18,8 @@ use super::{
     offsets::OffsetTracker,
 };
 use crate::packet::{
-    polling_body::{self, CLOSE_PACKET},
     frame::{self, FramedPacket, PacketEdit},
+    polling_body::{self, CLOSE_PACKET},
 };
 
 /// Number of pending substitutions at which the transport is cut. Each CONNECT in progress needs one, and no ordinary client has
@@ -76,7 +76,9 @@ impl OutboundEditor {
         let wake = self.is_pending().then_some(&wake);
         frame::edit(frames, |packet| match packet {
             FramedPacket::Text(CLOSE_PACKET) => Some(PacketEdit::Replace(Vec::new())),
-            FramedPacket::Text(text) if let Some(number) = burst::parse_placeholder(text) => Some(self.expand_burst(number)),
+            FramedPacket::Text(text) if let Some(number) = burst::parse_placeholder(text) => {
+                Some(self.expand_burst(number))
+            }
             packet => self.edit(packet, wake),
         })
     }
@@ -89,7 +91,9 @@ impl OutboundEditor {
 
     /// Edits one packet. `wake` is `None` if nothing is pending.
     fn edit(&self, packet: FramedPacket<'_>, wake: Option<&impl Fn()>) -> Option<PacketEdit> {
-        let FramedPacket::Text(packet) = packet else { return self.offsets.record_attachment().map(PacketEdit::Append) };
+        let FramedPacket::Text(packet) = packet else {
+            return self.offsets.record_attachment().map(PacketEdit::Append);
+        };
         match wake.and_then(|wake| self.take_substitute(packet, wake)) {
             Some(replacement) => Some(PacketEdit::Replace(replacement)),
             None => self.offsets.record_packet(packet).map(PacketEdit::Append),

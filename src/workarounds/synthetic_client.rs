@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Full};
 use socketioxide::socket::Sid;
 use tower::Service;
 
-use crate::packet::{SOCKET_IO_PATH, polling_body::CLOSE_PACKET, head::NamespacePrefix};
+use crate::packet::{SOCKET_IO_PATH, head::NamespacePrefix, polling_body::CLOSE_PACKET};
 
 /// URI under which socketioxide knows a session. `transport` is `polling` or `websocket`.
 pub fn session_uri(transport: &str, sid: Sid) -> Uri {

@@ -8,7 +8,7 @@ use std::{
 use moim::{
     client::{PortLimits, polling_id},
     limits::capacity::ConnectionCapacity,
-    socketio::{Ack, EncodedEvent, SocketOutlet, OutletError, SocketRef, service},
+    socketio::{Ack, EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
     workarounds::outbound::{SUBSTITUTIONS_MAX, Substitution},
 };
 use moim_raft::command::Sid;
@@ -58,7 +58,8 @@ async fn cut_in_middleware_closes_the_transport_without_connect_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn header_timeout_closes_slow_and_silent_connections() {
-    let node = ClientPortNode::start(PortLimits { header_timeout: Duration::from_millis(300), ..PortLimits::default() }).await;
+    let node =
+        ClientPortNode::start(PortLimits { header_timeout: Duration::from_millis(300), ..PortLimits::default() }).await;
     let mut silent = TcpStream::connect(&node.address).await.unwrap();
     read_response(&mut silent).await;
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
@@ -157,9 +158,11 @@ async fn unknown_transports_and_sids_get_socket_io_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connection_over_capacity_is_rejected_until_a_slot_is_free() {
-    let node =
-        ClientPortNode::start(PortLimits { capacity: ConnectionCapacity::new(2, Default::default()), ..PortLimits::default() })
-            .await;
+    let node = ClientPortNode::start(PortLimits {
+        capacity: ConnectionCapacity::new(2, Default::default()),
+        ..PortLimits::default()
+    })
+    .await;
     let ws = node.open_websocket().await;
     let _second = node.open_websocket().await;
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "full".to_owned()));
@@ -302,7 +305,9 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
                     Err(why) => break why,
                 }
                 if !stuck {
-                    stuck = timeout(Duration::from_millis(200), outlet.transport().wait_until_drained(100_000)).await.is_err();
+                    stuck = timeout(Duration::from_millis(200), outlet.transport().wait_until_drained(100_000))
+                        .await
+                        .is_err();
                 }
             };
             let small = EncodedEvent::from_json("message", r#"{"n":"after the gap"}"#.to_owned()).unwrap();

@@ -8,8 +8,9 @@ use http::{HeaderMap, HeaderValue};
 use moim::{
     client::{PortLimits, TrustedProxies},
     packet::{
-        polling_body, frame,
+        frame,
         frame::{FramedPacket, PacketEdit},
+        polling_body,
     },
     socketio::{AckSender, SocketRef},
     workarounds::event_name,

@@ -267,7 +267,8 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let mut stuck = false;
         while outlet.send_event(&filler).is_ok() {
-            stuck = stuck || timeout(Duration::from_millis(300), outlet.transport().wait_until_drained(100_000)).await.is_err();
+            stuck = stuck
+                || timeout(Duration::from_millis(300), outlet.transport().wait_until_drained(100_000)).await.is_err();
         }
     });
     let path = b.open_polling().await;

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use moim::{
     client::{PortLimits, polling_id},
-    socketio::{EncodedEvent, SocketOutlet, OutletError, SocketRef, service},
+    socketio::{EncodedEvent, OutletError, SocketOutlet, SocketRef, service},
 };
 use tokio::{sync::mpsc, time::timeout};
 

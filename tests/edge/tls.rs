@@ -145,7 +145,9 @@ async fn polls_work_also_behind_a_proxy_header() {
             .contains("\"upgrades\":[\"websocket\"]")
     );
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", true).unwrap();
-    let node = ClientPortNode::start(PortLimits { tls: Some(files.open_tls().unwrap()), proxies, ..PortLimits::default() }).await;
+    let node =
+        ClientPortNode::start(PortLimits { tls: Some(files.open_tls().unwrap()), proxies, ..PortLimits::default() })
+            .await;
     assert!(https_get(&node, &files, "", "/livez").await.starts_with("HTTP/1.1 200"));
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
     assert!(https_get(&node, &files, header, handshake).await.starts_with("HTTP/1.1 200"));

@@ -13,7 +13,7 @@ use axum::Router;
 use futures_util::{SinkExt, StreamExt};
 use moim::{
     client::{AdmissionGate, BalancerProbes, ConnectionSources, PortLimits, Proxy, Transports, serve},
-    socketio::{EncodedEvent, Hub, SocketOutlet, SocketIo, SocketRef, service},
+    socketio::{EncodedEvent, Hub, SocketIo, SocketOutlet, SocketRef, service},
     workarounds::connect_reply,
 };
 use socketioxide::handler::ConnectHandler;

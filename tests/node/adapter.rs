@@ -84,7 +84,11 @@ async fn broadcasts_select_by_room_sender_and_node() {
     c.call("to_room", json!(["few"])).await;
     assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..2]));
     c.call("to_room", json!(["few", "other"])).await;
-    assert_eq!(event_recipients(c, &clients, "to_room").await, client_sids(&clients[..2]), "a client in both rooms gets it once");
+    assert_eq!(
+        event_recipients(c, &clients, "to_room").await,
+        client_sids(&clients[..2]),
+        "a client in both rooms gets it once"
+    );
     a.call("to_room", json!(["few"])).await;
     assert_eq!(
         event_recipients(a, &clients, "to_room").await,
@@ -230,7 +234,10 @@ async fn slow_consumer_is_cut_without_affecting_others() {
     slow.wait_disconnected().await;
     let received = slow.take_events("text").len();
     assert!(received < EVENT_COUNT, "all {received} events were kept for it");
-    assert_eq!(unique_texts(&sender.call("fetch_sockets", json!(null)).await[0]), client_sids(&[sender, other, neighbour]));
+    assert_eq!(
+        unique_texts(&sender.call("fetch_sockets", json!(null)).await[0]),
+        client_sids(&[sender, other, neighbour])
+    );
     cluster.stop().await;
 }
 
@@ -238,7 +245,8 @@ async fn slow_consumer_is_cut_without_affecting_others() {
 async fn dead_node_does_not_block_the_others() {
     let mut cluster = ProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) = clients.into_iter().partition(|client| client.node != 2);
+    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) =
+        clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
         client.set_acking(false);
     }
@@ -262,7 +270,8 @@ async fn dead_node_does_not_block_the_others() {
 async fn hung_node_does_not_block_the_others() {
     let cluster = ProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) = clients.into_iter().partition(|client| client.node != 2);
+    let (here, there): (Vec<SocketIoClient>, Vec<SocketIoClient>) =
+        clients.into_iter().partition(|client| client.node != 2);
     for client in &there[1..] {
         client.set_acking(false);
     }

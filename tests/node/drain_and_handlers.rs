@@ -52,7 +52,8 @@ impl AppNode {
     async fn with_config(handlers: Handlers, change: impl FnOnce(&mut Config)) -> Self {
         let data = tempfile::tempdir().expect("a folder");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-        let mut config: Config = in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
+        let mut config: Config =
+            in_process::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         config.drain.window = DRAIN_WINDOW;
         config.drain.deadline = DRAIN_WINDOW * 2;
         change(&mut config);
@@ -209,7 +210,8 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     send_packet(&mut sender, r#"421["join","r"]"#).await;
     wait_for_packet(&mut sender, "431").await;
     for _ in 0..12 {
-        send_packet(&mut sender, &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(TEXT_BYTES))).await;
+        send_packet(&mut sender, &format!(r#"422["message",{{"room":"r","text":"{}"}}]"#, "x".repeat(TEXT_BYTES)))
+            .await;
         assert!(wait_for_packet(&mut sender, "432").await.contains(r#""ok":true"#));
     }
 

@@ -333,7 +333,8 @@ async fn connections_are_limited_per_proxy_protocol_address() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unconfigured_balancer_is_not_limited_as_one_client() {
     let limit = AddressLimit::new(2, Default::default());
-    let node = client_port::ClientPortNode::start(client::PortLimits { address_limit: limit, ..Default::default() }).await;
+    let node =
+        client_port::ClientPortNode::start(client::PortLimits { address_limit: limit, ..Default::default() }).await;
     let mut all = Vec::new();
     for _ in 0..10 {
         let mut tcp = send_handshake(&node, "", "203.0.113.9").await;

@@ -88,7 +88,8 @@ impl MembershipCluster {
     }
 
     async fn leader(&self) -> usize {
-        let nodes = self.wait_for_nodes(0, "a leader", |nodes| find_node_row(nodes, "leader", &json!(true)).is_some()).await;
+        let nodes =
+            self.wait_for_nodes(0, "a leader", |nodes| find_node_row(nodes, "leader", &json!(true)).is_some()).await;
         let leader = find_node_row(&nodes, "leader", &json!(true)).expect("it was there")["name"].clone();
         self.list_nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
     }
@@ -187,7 +188,10 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let (code, out, error) = c.run_node_command(leader, &["remove", &c.list_nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("is removed for good: 2 voters, 3 were expected; none of them may fail"), "{out}");
-    assert_eq!(c.list_nodes.remove(leader).running.exit_result(WAIT_TIMEOUT).await.expect("no error"), ExitReason::Removed);
+    assert_eq!(
+        c.list_nodes.remove(leader).running.exit_result(WAIT_TIMEOUT).await.expect("no error"),
+        ExitReason::Removed
+    );
     c.stop().await;
 }
 

@@ -80,7 +80,11 @@ async fn scrape_all(cluster: &ProcessCluster) -> Vec<MetricsScrape> {
 }
 
 /// Reconnects the clients of a stopped node to other nodes, after `RECONNECT_DELAY`.
-async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<SocketIoClient>, to: [usize; 2]) -> Vec<SocketIoClient> {
+async fn reconnect_elsewhere(
+    cluster: &ProcessCluster,
+    clients: Vec<SocketIoClient>,
+    to: [usize; 2],
+) -> Vec<SocketIoClient> {
     for client in &clients {
         client.wait_disconnected().await;
     }
@@ -88,7 +92,8 @@ async fn reconnect_elsewhere(cluster: &ProcessCluster, clients: Vec<SocketIoClie
     let mut moved = Vec::new();
     for (n, client) in clients.into_iter().enumerate() {
         let node = to[n % 2];
-        let back = SocketIoClient::connect_with_auth(cluster.connect_clients[node], node, &json!({ "pid": client.pid })).await;
+        let back =
+            SocketIoClient::connect_with_auth(cluster.connect_clients[node], node, &json!({ "pid": client.pid })).await;
         assert_eq!(back.sid, client.sid, "the same session");
         moved.push(back);
     }
@@ -162,7 +167,10 @@ async fn moved_clients_are_counted_on_their_new_node() {
     let there: Vec<SocketIoClient> = clients.extract_if(.., |client| client.node == 1).collect();
     cluster.kill(1).await;
     let moved = reconnect_elsewhere(&cluster, there, [0, 0]).await;
-    let all = [MetricsScrape::fetch(cluster.admin_addresses[0]).await, MetricsScrape::fetch(cluster.admin_addresses[2]).await];
+    let all = [
+        MetricsScrape::fetch(cluster.admin_addresses[0]).await,
+        MetricsScrape::fetch(cluster.admin_addresses[2]).await,
+    ];
     let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gaps("killed")).collect();
     assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
     assert!(gaps.iter().all(|(count, sum)| *sum >= count * RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");

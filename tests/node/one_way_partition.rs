@@ -44,7 +44,8 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
         let [client, admin, peer] = three.try_into().expect("three");
         links.set_target(i, &peer.to_string());
         let name = format!("node{i}");
-        let mut config: Config = in_process::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
+        let mut config: Config =
+            in_process::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
         (config.advertise_peer, config.join) = (Some(links.addrs[i].clone()), links.addrs.clone());
         (config.expect, config.node.isolation) = (Some(3), Duration::from_secs(6));
         running.push(RunningNode::start(config));

@@ -92,8 +92,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let adapter = RedisAdapterCtr::new_with_redis(&client).await?;
     let (layer, io) = SocketIo::builder().with_adapter::<RedisAdapter<_>>(adapter).build_layer();
     let redis = client.get_multiplexed_async_connection().await?;
-    io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<AuthPayload>| on_connect(socket, auth, redis.clone()))
-        .await?;
+    io.ns("/", async move |socket: SocketRef<_>, Data(auth): Data<AuthPayload>| {
+        on_connect(socket, auth, redis.clone())
+    })
+    .await?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     // The CONNECT reply and `ready` would otherwise be 41 ms apart. moim sets this option too.
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| _ = stream.set_nodelay(true));

@@ -19,7 +19,7 @@ use std::{
 use common::{entry, log_id, options, queue_append};
 use moim_raft::{
     disk::log::{Log, WalOptions},
-    raft::{LogEntry, LogId, BatchPayload},
+    raft::{BatchPayload, LogEntry, LogId},
     wire::WireVote,
 };
 use openraft::{
@@ -147,8 +147,11 @@ impl LogPair {
         let state = self.reference_contents.log_state();
         let first = state.purged().map_or(0, |id| id.1 + 1);
         let end = state.last().map_or(0, |id| id.1 + 1);
-        let entries =
-            if first < end { self.reference_contents.read(first, end).collect::<Result<_, _>>().unwrap() } else { vec![] };
+        let entries = if first < end {
+            self.reference_contents.read(first, end).collect::<Result<_, _>>().unwrap()
+        } else {
+            vec![]
+        };
         LogContents {
             entries,
             last: state.last().copied(),

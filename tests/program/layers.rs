@@ -80,7 +80,7 @@ fn paths_are_found_in_every_form_of_use() {
 fn a_re_export_has_the_layer_of_its_module() {
     let layers = Layers::read("src/client", "transport accept");
     let layer_of = |name: &str| layers.layer_of(&["client".to_owned(), name.to_owned()]);
-    assert_eq!(["Transport", "accept", "Gate", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
+    assert_eq!(["Transport", "accept", "AllowedOrigins", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
 }
 
 /// The layers of one folder.

@@ -104,8 +104,9 @@ fn user_files_have_a_single_reader() {
         each_file(Path::new(root), &mut |path, text| {
             let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let reads = ["fs::read(", "fs::read_to_string(", "File::open(", "pem_file_iter(", "from_pem_file("];
-            let is_exempt =
-                RAW_READER_PATHS.iter().any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
+            let is_exempt = RAW_READER_PATHS
+                .iter()
+                .any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
             if !is_exempt && reads.iter().any(|read| text.contains(read)) {
                 wrong.push(path.display().to_string());
             }

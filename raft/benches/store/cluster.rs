@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::{
     delayed_link,
-    node::{DATA_DIR_VAR, LISTEN_ADDR_VAR, CLUSTER_SECRET_VAR},
+    node::{CLUSTER_SECRET_VAR, DATA_DIR_VAR, LISTEN_ADDR_VAR},
 };
 
 /// Timeout of each wait. Nothing here takes that long, even on a busy machine.

@@ -177,12 +177,16 @@ impl StoreBench {
         let node = pick_node(&mut cluster);
         let from = cluster.open_sessions(node, SESSION_COUNT);
         let before = cluster.cpu_time();
-        let stats = cluster
-            .request(node, &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measure_duration().as_millis()));
+        let stats = cluster.request(
+            node,
+            &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measure_duration().as_millis()),
+        );
         // The first tenth of the time is not in the count of joins.
         let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
         let row = ReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(bound));
-        self.print_row(row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")));
+        self.print_row(
+            row.with_ratio(raw.rate, "raw fdatasyncs a second").with_note(format!("cpu of all nodes a join: {cpu}")),
+        );
         let note = format!("p50 {:.1} ms, max {:.0} ms", stats["p50"] / 1e3, stats["max"] / 1e3);
         let row = ReportRow::new(format!("{what}: p99"), stats["p99"] / 1e3, "ms").with_bound(Below(50.0));
         self.print_row(row.with_ratio(raw.p99 / 1e3, "raw fdatasync, p99").with_note(note));

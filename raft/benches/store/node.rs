@@ -8,7 +8,7 @@ use std::{
 };
 
 use moim_raft::{
-    StoreConfig, Feeds, Play, Secret, Store,
+    Feeds, Play, Secret, Store, StoreConfig,
     cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::{Limits, NodeInfo},
 };

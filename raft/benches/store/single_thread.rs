@@ -36,8 +36,11 @@ pub fn measure_joins(batches: u64) -> CommandCost {
     for nth in 0..batches {
         let one = |n: u64| load::join_command(n % 8192, n / 8192);
         let commands = batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(one).collect());
-        let encoded = add_elapsed_us(&mut cost.encode, || codec::encode(EnvelopeKind::Batch, &commands).expect("it is plain data"));
-        let decoded: Batch = add_elapsed_us(&mut cost.decode, || codec::decode(EnvelopeKind::Batch, &encoded).expect("as it was"));
+        let encoded = add_elapsed_us(&mut cost.encode, || {
+            codec::encode(EnvelopeKind::Batch, &commands).expect("it is plain data")
+        });
+        let decoded: Batch =
+            add_elapsed_us(&mut cost.decode, || codec::decode(EnvelopeKind::Batch, &encoded).expect("as it was"));
         add_elapsed_us(&mut cost.apply, || state.apply(&decoded));
     }
     let commands = (batches * COMMANDS_PER_BATCH) as f64;

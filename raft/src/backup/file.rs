@@ -106,7 +106,8 @@ impl Backup {
         let failed = |e: io::Error| Error::refused(format!("cannot read {}: {e}", path.display()));
         let mut input = BufReader::new(File::open(path).map_err(failed)?);
         let line = read_magic_line(&mut input).map_err(failed)?;
-        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok()) else {
+        let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok())
+        else {
             return Err(Error::refused(format!(
                 "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
                 path.display()

@@ -68,7 +68,12 @@ pub(super) fn check_space_for_node(dir: &Path, bytes: u64) -> Result<()> {
 fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> AppliedPoint {
     let membership = WireMembership { voters: vec![vec![node]], nodes: vec![(node, peer)] };
     let membership = WireStoredMembership { id: Some(FIRST_LOG_ID), membership };
-    AppliedPoint { applied: Some(FIRST_LOG_ID), membership, hash: durable.checksum().hash, pairs: durable.checksum().pairs }
+    AppliedPoint {
+        applied: Some(FIRST_LOG_ID),
+        membership,
+        hash: durable.checksum().hash,
+        pairs: durable.checksum().pairs,
+    }
 }
 
 /// Writes a log that continues after the snapshot. The vote is that of the term in which the snapshot was "written", so

@@ -47,7 +47,7 @@ use crate::{
     net::connect::handshake::{AddressOccupant, identify_occupant},
     observe::ObserverHandle,
     propose::Proposals,
-    raft::{LogId, NodeId, BatchPayload, Peer, StoredMembership},
+    raft::{BatchPayload, LogId, NodeId, Peer, StoredMembership},
     state::{Predecessor, Shifts, decode_value},
     store::node_files::NodeFiles,
 };

@@ -19,7 +19,7 @@ use crate::{
     command::{Batch, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{PeerApp, CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, LocalNode, RemoteNode},
+    net::{CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, LocalNode, PeerApp, RemoteNode},
     raft::Peer,
 };
 

@@ -70,7 +70,15 @@ struct ClockVerdict {
 impl Clock {
     pub fn new(node: NodeId, consensus: RaftHandle, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
         let time = Mutex::new(Timekeeper::new(Instant::now()));
-        Self { node, consensus, peers, replica, verdict: Mutex::default(), time_of_day: time, cached_time: Mutex::default() }
+        Self {
+            node,
+            consensus,
+            peers,
+            replica,
+            verdict: Mutex::default(),
+            time_of_day: time,
+            cached_time: Mutex::default(),
+        }
     }
 
     /// Difference between this node's clock and the median of the voters, positive if this clock is ahead. `None`

@@ -79,7 +79,11 @@ mod tests {
         for (last_response, silent) in
             [(None, 5), (Some(begin), 5), (Some(begin + 12 * SECOND), 3), (Some(begin + 20 * SECOND), 0)]
         {
-            assert_eq!(silence_duration(last_response, leads_since, begin + 15 * SECOND), silent * SECOND, "{last_response:?}");
+            assert_eq!(
+                silence_duration(last_response, leads_since, begin + 15 * SECOND),
+                silent * SECOND,
+                "{last_response:?}"
+            );
         }
     }
 }

@@ -38,7 +38,7 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 pub use self::foreign_cluster::{ForeignCluster, LocalCluster};
-use self::next_step::{FormationStep, ProbeResults, waiting_for_founder_message, next_formation_step};
+use self::next_step::{FormationStep, ProbeResults, next_formation_step, waiting_for_founder_message};
 use super::clock::wall_clock;
 use crate::{
     disk::identity::{ClusterBinding, ClusterId, FoundingMembers, Identity, new_cluster_id},
@@ -244,8 +244,10 @@ impl Formation {
         // responses.
         let founder = self.local.node();
         let held = ClusterBinding::Proposed { cluster: cluster.clone(), founder, members: members.clone() };
-        let exists = self
-            .compare_and_swap_binding(&held, ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() })?;
+        let exists = self.compare_and_swap_binding(
+            &held,
+            ClusterBinding::Settled { cluster: cluster.clone(), founding: members.clone() },
+        )?;
         Ok(exists.then_some(FormationOutcome::Found { cluster, members }))
     }
 
@@ -285,7 +287,11 @@ impl Formation {
             return Err(Error::refused("this node is in a cluster"));
         }
         if members.len() != self.expected_voters {
-            return Err(Error::refused(format!("{} members; this node expects {}", members.len(), self.expected_voters)));
+            return Err(Error::refused(format!(
+                "{} members; this node expects {}",
+                members.len(),
+                self.expected_voters
+            )));
         }
         let ids: Vec<NodeId> = members.iter().map(|(id, _)| *id).collect();
         if !ids.is_sorted_by(|a, b| a < b) || ids.first() != Some(&from) || !ids.contains(&me) {

@@ -74,8 +74,14 @@ const _: () = {
     assert!(is_shorter_duration(ELECTION_DELAY_MAX, READINESS_TIMEOUT), "a node stays ready through an election");
     assert!(is_shorter_duration(READINESS_TIMEOUT, NO_QUORUM_TIMEOUT), "a node that refuses proposals gets no clients");
     assert!(is_shorter_duration(ELECTION_DELAY_MAX, QUIET_LEADER_PERIOD), "a quiet leader can be replaced");
-    assert!(is_shorter_duration(CLOCK_CHECK_INTERVAL, DEAD_NODE_TIMEOUT), "a node is probed before it is considered dead");
-    assert!(is_shorter_duration(ELECTION_DELAY_MAX.saturating_mul(3), LEADERLESS_TIMEOUT), "nodes with right clocks come first");
+    assert!(
+        is_shorter_duration(CLOCK_CHECK_INTERVAL, DEAD_NODE_TIMEOUT),
+        "a node is probed before it is considered dead"
+    );
+    assert!(
+        is_shorter_duration(ELECTION_DELAY_MAX.saturating_mul(3), LEADERLESS_TIMEOUT),
+        "nodes with right clocks come first"
+    );
     assert!(is_shorter_duration(NODE_UP_TIMEOUT, LOG_HOLD_TIMEOUT), "the log is kept for every node that is up");
 };
 

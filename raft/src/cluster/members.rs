@@ -26,8 +26,8 @@ use tokio::{
 };
 
 use self::next_step::{
-    MemberStatus, MembershipStep, MembershipView, check_node_name_free, lost_entry_note, member_note, next_membership_step,
-    plan_membership_change,
+    MemberStatus, MembershipStep, MembershipView, check_node_name_free, lost_entry_note, member_note,
+    next_membership_step, plan_membership_change,
 };
 use super::{
     condition_timer::{ConditionTimer, silence_duration},
@@ -40,7 +40,7 @@ use crate::{
     command::{Command, NodeId},
     error::{Error, Result},
     machine::Replica,
-    net::{CallRequest, CallResponse, MembershipChange, FollowerAcks, FromLeader, Member, NODE_REMOVED_MESSAGE},
+    net::{CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE},
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
 };
@@ -139,7 +139,10 @@ impl MembershipManager {
     ///
     /// # Errors
     /// `Unavailable` when the change did not finish in time. It may still finish.
-    pub async fn execute_change(&self, change: &MembershipChange) -> Result<FromLeader<std::result::Result<(), String>>> {
+    pub async fn execute_change(
+        &self,
+        change: &MembershipChange,
+    ) -> Result<FromLeader<std::result::Result<(), String>>> {
         let Ok(_guard) = timeout(CHANGE_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
@@ -207,7 +210,11 @@ impl MembershipManager {
     }
 
     /// Like [`MembershipManager::execute_change`], whichever node leads.
-    pub async fn request_change(&self, change: &MembershipChange, within: Duration) -> Result<std::result::Result<(), String>> {
+    pub async fn request_change(
+        &self,
+        change: &MembershipChange,
+        within: Duration,
+    ) -> Result<std::result::Result<(), String>> {
         let read = |response| match response {
             CallResponse::Changed(changed) => Some(changed),
             _ => None,

@@ -18,6 +18,7 @@
 //! | `retention` | when a snapshot is written, and how much of the log is kept behind it |
 
 pub(crate) mod batch_sender;
+pub(crate) mod call_handler;
 pub mod clock;
 pub(crate) mod condition_timer;
 pub(crate) mod consensus;
@@ -28,7 +29,6 @@ pub(crate) mod leader_client;
 pub(crate) mod leadership;
 pub mod limits;
 pub(crate) mod members;
-pub(crate) mod call_handler;
 pub(crate) mod retention;
 pub(crate) mod timers;
 

@@ -185,7 +185,8 @@ impl ClusterTimers {
                 continue;
             }
             let last_response = self.consensus.last_response_of(node.id);
-            let timeout = self.node_timeout / if self.is_node_gone(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
+            let timeout = self.node_timeout
+                / if self.is_node_gone(node.id, last_response, now) { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
             if silence_duration(last_response, leading.since, now) >= timeout {
                 tracing::warn!(
                     node = %node.info.name,

@@ -21,8 +21,8 @@
 
 mod bulk_load;
 mod cpu_wait;
-mod sled_directory;
 mod reader;
+mod sled_directory;
 mod verifier;
 mod watchdog;
 mod writer;
@@ -40,8 +40,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch as latest};
 
-pub use sled_directory::LEAF_PAIRS;
 pub use reader::{CheckpointReader, SledBytes};
+pub use sled_directory::LEAF_PAIRS;
 pub use watchdog::SledTimeouts;
 
 use super::{

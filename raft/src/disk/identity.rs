@@ -96,7 +96,9 @@ impl Identity {
         let new = found.is_none();
         discard_unfinished_successor(dir, !new)?;
         let stored: StoredIdentity = match found {
-            Some(bytes) => codec::decode(EnvelopeKind::Identity, &bytes).map_err(|e| damaged_identity_error(dir, &e))?,
+            Some(bytes) => {
+                codec::decode(EnvelopeKind::Identity, &bytes).map_err(|e| damaged_identity_error(dir, &e))?
+            }
             None => StoredIdentity { node: random_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
         // Decided by the contents and not by whether the folder is new, so that the second start still knows that the

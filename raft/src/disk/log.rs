@@ -32,10 +32,10 @@ use openraft::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use self::tail::{LogTail, LogReadPlan};
+use self::tail::{LogReadPlan, LogTail};
 use super::wal::{
     self, JobCallback, QueuePermit, Wal,
-    record::{WalRecord, WalPosition},
+    record::{WalPosition, WalRecord},
 };
 pub use crate::disk::wal::WalOptions;
 use crate::{
@@ -85,8 +85,10 @@ impl Log {
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self> {
         let mut tail = LogTail::new(options.cache_bytes);
         let wal = Wal::open(dir, options, |record, position| replay_record(&mut tail, record, position))?;
-        let last =
-            tail.last_extent().map(|extent| wal::read_records(dir, &[extent], |record| decode_entry(&record))).transpose()?;
+        let last = tail
+            .last_extent()
+            .map(|extent| wal::read_records(dir, &[extent], |record| decode_entry(&record)))
+            .transpose()?;
         tail.set_last(last.iter().flatten().map(|entry| entry.log_id).next());
         Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail: Arc::new(Mutex::new(tail)) })))
     }

@@ -15,13 +15,15 @@
 
 pub mod checkpoint;
 mod file_helpers;
+pub mod folder_marker;
 pub mod identity;
 pub mod kv;
 pub mod log;
-pub mod folder_marker;
 pub mod snapshot;
 pub mod space;
 pub(crate) mod successor_node;
 pub mod wal;
 
-pub(crate) use file_helpers::{DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically};
+pub(crate) use file_helpers::{
+    DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically,
+};

@@ -18,8 +18,8 @@ use std::{
 };
 
 use super::{
-    identity::{self, ClusterBinding, StoredIdentity, folder::DataFolder},
     folder_marker::FolderMarker,
+    identity::{self, ClusterBinding, StoredIdentity, folder::DataFolder},
 };
 use crate::{
     codec::{self, EnvelopeKind},

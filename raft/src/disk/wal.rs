@@ -69,7 +69,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 pub use self::reader::{RecordExtent, read_records};
 use self::{
     flusher::WalFlusher,
-    record::{WalRecord, WalPosition},
+    record::{WalPosition, WalRecord},
 };
 use crate::error::{Error, Result};
 
@@ -260,7 +260,9 @@ impl Wal {
     /// Waits until `bytes` more may be queued. If that is more than the whole queue, it waits for the whole queue.
     pub async fn reserve_queue(&self, bytes: usize) -> QueuePermit {
         let permits = bytes.clamp(1, WAL_QUEUE_BYTES_MAX) as u32;
-        QueuePermit(Arc::clone(&self.queue_capacity).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
+        QueuePermit(
+            Arc::clone(&self.queue_capacity).acquire_many_owned(permits).await.expect("the semaphore is never closed"),
+        )
     }
 
     /// Queues records, to be written in this order after all earlier ones. Never blocks. A record must not be longer

@@ -2,7 +2,7 @@
 
 use super::{
     check_golden_body,
-    storage::{message_fields, sample_namespace, sample_room, session_epoch, sample_user},
+    storage::{message_fields, sample_namespace, sample_room, sample_user, session_epoch},
 };
 use crate::{
     command::{Command, DirectMessage, Position, ReadMark},
@@ -20,7 +20,12 @@ pub fn chat_commands() -> Vec<Command> {
         Command::Edit { by: session_epoch(), room: sample_room(), message, text: text(), fields: message_fields() },
         Command::Delete { by: session_epoch(), room: sample_room(), message },
         Command::React { by: session_epoch(), room: sample_room(), message, emoji: "👍".to_owned(), remove: true },
-        Command::DeleteReactions { ns: sample_namespace(), room: sample_room(), messages: vec![message], user: sample_user() },
+        Command::DeleteReactions {
+            ns: sample_namespace(),
+            room: sample_room(),
+            messages: vec![message],
+            user: sample_user(),
+        },
         Command::Read(vec![ReadMark { ns: sample_namespace(), user: sample_user(), room: sample_room(), message }]),
         Command::Direct { by: session_epoch(), message: Box::new(direct) },
         Command::Block { by: session_epoch(), user: sample_user(), remove: false },
@@ -41,7 +46,10 @@ fn golden_chat() {
     let changes = RoomChanges { deletions: 2, bytes: 128, floor, oldest: time, trimmed_edit, names: 4, closed };
     check_golden_body("state_room_changes", vec![changes]);
     check_golden_body("state_mark", vec![StoredReadMark { message: MESSAGE_ID, position: later }]);
-    check_golden_body("state_conversation", vec![Conversation { users: vec![sample_user()], guests: vec![sample_user()] }]);
+    check_golden_body(
+        "state_conversation",
+        vec![Conversation { users: vec![sample_user()], guests: vec![sample_user()] }],
+    );
     check_golden_body("state_conversations_of", vec![vec![sample_room()]]);
     check_golden_body("state_profile", vec![Profile { info: r#"{"name":"Ann"}"#.to_owned(), seen: Some(time) }]);
 }

@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::{
     GoldenCase, check_golden_body, check_golden_variants,
-    storage::{log_entries, log_id, sample_peer, snapshot_meta, sample_vote},
+    storage::{log_entries, log_id, sample_peer, sample_vote, snapshot_meta},
 };
 use crate::{
     codec,
     codec::EnvelopeKind,
     level::Levels,
     net::{
-        CallRequest, CallResponse, MembershipChange, ForwardResult, FromLeader, Lane, Member, ProbeResponse,
+        CallRequest, CallResponse, ForwardResult, FromLeader, Lane, Member, MembershipChange, ProbeResponse,
         protocol::{
             frame::{Frame, FrameBody},
             hello::{HandshakeStep, Hello},
@@ -65,8 +65,13 @@ fn golden_frame() {
     check_golden_variants("frame_what", what.to_vec());
     let samples = what.map(|what| Frame { id: 812, what }).to_vec();
     let encode = |frame: &Frame| codec::encode(EnvelopeKind::Frame, frame).expect("plain data");
-    GoldenCase { name: "frame", samples, encode, decode: |bytes: &[u8]| codec::decode::<Frame>(EnvelopeKind::Frame, bytes) }
-        .check();
+    GoldenCase {
+        name: "frame",
+        samples,
+        encode,
+        decode: |bytes: &[u8]| codec::decode::<Frame>(EnvelopeKind::Frame, bytes),
+    }
+    .check();
 }
 
 #[test]
@@ -141,7 +146,8 @@ fn golden_raft() {
             RaftRequest::Transfer { from: sample_vote(), to: 1, last: Some(log_id(812)) },
         ],
     );
-    let (last, changed) = (Some(log_id(812)), WireTransferResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() });
+    let (last, changed) =
+        (Some(log_id(812)), WireTransferResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() });
     check_golden_variants(
         "raft_reply",
         vec![

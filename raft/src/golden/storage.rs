@@ -18,7 +18,7 @@ use crate::{
         identity::{ClusterBinding, StoredIdentity},
         kv::KvChecksum,
         snapshot::{SnapshotReader, Snapshots},
-        wal::record::{WalRecord, SaltedOffset, parse},
+        wal::record::{SaltedOffset, WalRecord, parse},
     },
     error::Error,
     level::Levels,
@@ -72,7 +72,13 @@ fn sample_commands() -> Vec<Command> {
     vec![
         Command::Started(node_info()),
         Command::Down { node: 7, incarnation: 3 },
-        Command::Open { sid: session_epoch().sid, ns: sample_namespace(), user: sample_user(), guest: true, pid: [0xab; 32] },
+        Command::Open {
+            sid: session_epoch().sid,
+            ns: sample_namespace(),
+            user: sample_user(),
+            guest: true,
+            pid: [0xab; 32],
+        },
         Command::Resume { read: session_epoch(), ns: sample_namespace(), user: sample_user(), pid: [0xab; 32] },
         Command::Lost(vec![session_epoch()]),
         Command::Close(session_epoch()),
@@ -142,13 +148,21 @@ fn sample_broadcast() -> Broadcast {
 fn golden_sockets() {
     use SocketChange::{Data, Join, Leave, Overflow};
     let rooms = || vec!["table".to_owned()];
-    check_golden_variants("socket_change", vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow]);
+    check_golden_variants(
+        "socket_change",
+        vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow],
+    );
     let (position, floor, until) = (Position(812), Position(300), 1_700_000_000_000);
     check_golden_body("state_socket_room", vec![("table".to_owned(), position)]);
     check_golden_body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
     check_golden_body(
         "state_broadcast",
-        vec![StoredBroadcast { position, until, ns: Namespace::new("/").expect("a name"), broadcast: sample_broadcast() }],
+        vec![StoredBroadcast {
+            position,
+            until,
+            ns: Namespace::new("/").expect("a name"),
+            broadcast: sample_broadcast(),
+        }],
     );
     check_golden_body("state_broadcast_totals", vec![BroadcastTotals { bytes: 4096, floor, due: until }]);
 }
@@ -166,7 +180,10 @@ pub fn sample_peer(name: &str) -> Peer {
 }
 
 fn sample_membership() -> WireMembership {
-    WireMembership { voters: vec![vec![1], vec![1, 2]], nodes: vec![(1, sample_peer("n1")), (2, sample_peer("n2")), (3, sample_peer("n3"))] }
+    WireMembership {
+        voters: vec![vec![1], vec![1, 2]],
+        nodes: vec![(1, sample_peer("n1")), (2, sample_peer("n2")), (3, sample_peer("n3"))],
+    }
 }
 
 fn stored_membership() -> WireStoredMembership {
@@ -348,8 +365,14 @@ fn golden_state() {
         lost_at: Some(1_700_000_000_000),
     };
     check_golden_body("state_session", vec![session]);
-    let end =
-        |why, taken| EndedSession { sid: session_epoch().sid, ns: sample_namespace(), user: sample_user(), rooms: vec![sample_room()], why, taken };
+    let end = |why, taken| EndedSession {
+        sid: session_epoch().sid,
+        ns: sample_namespace(),
+        user: sample_user(),
+        rooms: vec![sample_room()],
+        why,
+        taken,
+    };
     let reasons = [UnseatReason::Closed, UnseatReason::Expired, UnseatReason::Evicted, UnseatReason::Disconnected];
     check_golden_body(
         "state_end",
@@ -372,7 +395,10 @@ fn golden_state() {
         MembershipSpan { joined: Position(812), left: None },
     ];
     check_golden_body("state_spans", vec![MembershipSpans { spans, dropped: floor }]);
-    check_golden_body("state_mid", vec![MidRecord { position: Position(812), at: 1_700_000_000_000, content: u64::MAX / 3 }]);
+    check_golden_body(
+        "state_mid",
+        vec![MidRecord { position: Position(812), at: 1_700_000_000_000, content: u64::MAX / 3 }],
+    );
     let summary = MidSummary { count: 3, oldest: Position(700), oldest_at: 1_700_000_000_000 };
     check_golden_body("state_mids_of", vec![summary]);
     let mut rooms = NameSet::default();

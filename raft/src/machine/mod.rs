@@ -238,7 +238,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> io::Result<()> {
-        let installed = receive_checkpoint_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
+        let installed =
+            receive_checkpoint_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
         if installed.is_err() {
             // The received file belongs to this node, and is not needed any more.
             _ = std::fs::remove_file(&file.path);

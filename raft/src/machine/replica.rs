@@ -27,7 +27,7 @@ use crate::{
     error::{Error, Result},
     level::{Level, Levels},
     propose::{Proposals, Ticket},
-    raft::{LogEntry, LogId, BatchPayload, StoredMembership},
+    raft::{BatchPayload, LogEntry, LogId, StoredMembership},
     state::{AppliedCommand, BatchOutcome, State},
     wire::{WireLogId, WireStoredMembership},
 };

@@ -23,8 +23,16 @@ fn open_machine(dir: &Path) -> StateMachine {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
     let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
     let (feed, _nobody) = mpsc::channel(1);
-    let opened =
-        StateMachine::open(2, level::KNOWN, checkpoints, found, snapshots, Arc::default(), feed, CancellationToken::new());
+    let opened = StateMachine::open(
+        2,
+        level::KNOWN,
+        checkpoints,
+        found,
+        snapshots,
+        Arc::default(),
+        feed,
+        CancellationToken::new(),
+    );
     opened.expect("what was found is usable").0
 }
 

@@ -54,7 +54,7 @@ pub(crate) use protocol::membership::NODE_REMOVED_MESSAGE;
 pub use protocol::{
     call::{CallHandler, CallRequest, CallResponse, ForwardResult, FromLeader, ProbeResponse},
     hello::Lane,
-    membership::{MembershipChange, Member},
+    membership::{Member, MembershipChange},
 };
 pub use replication::{
     consensus::{Consensus, RaftConsensus},

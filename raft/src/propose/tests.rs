@@ -28,7 +28,9 @@ fn publish_command(text: String) -> Command {
 
 /// A message whose other fields are as long as its text.
 fn publish_object_command(text: &str) -> Command {
-    let Command::Publish { by, room, text, mid } = publish_command(text.to_owned()) else { unreachable!("it is a message") };
+    let Command::Publish { by, room, text, mid } = publish_command(text.to_owned()) else {
+        unreachable!("it is a message")
+    };
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
@@ -199,7 +201,13 @@ fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
 fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     let (outcomes, proposals) = (TicketOutcomes::default(), Proposals::default());
     proposals.begin_incarnation(5);
-    proposals.start_batch(9, 5, 1, vec![Command::Started(Default::default())], vec![recording_ticket(&outcomes, "start")]);
+    proposals.start_batch(
+        9,
+        5,
+        1,
+        vec![Command::Started(Default::default())],
+        vec![recording_ticket(&outcomes, "start")],
+    );
     proposals.resume_from_snapshot(4, 30, true);
     assert!(
         !proposals.progress().borrow().over && outcomes.lock().unwrap().is_empty(),

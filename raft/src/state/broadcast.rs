@@ -173,7 +173,10 @@ impl State {
             }
             let (list, from) =
                 (keys::audience_index_prefix(&session.ns, audience), keys::audience_index(&session.ns, audience, from));
-            let listed = self.kv.scan_from(&list, Bound::Excluded(&from)).map(|(_, value)| decode_trusted_value::<Position>(&value));
+            let listed = self
+                .kv
+                .scan_from(&list, Bound::Excluded(&from))
+                .map(|(_, value)| decode_trusted_value::<Position>(&value));
             for position in listed.take_while(|position| *position <= seam) {
                 if positions.insert(position) {
                     budget.spend(1, 0)?;

@@ -167,7 +167,9 @@ impl State {
     /// would otherwise have to step over.
     fn mids_from(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
         let (prefix, from) = (keys::mid_order_prefix(user), keys::mid_order(user, oldest));
-        self.kv.scan_from(&prefix, Bound::Included(&from)).map(|(order, mid)| (order.to_vec(), decode_trusted_value(&mid)))
+        self.kv
+            .scan_from(&prefix, Bound::Included(&from))
+            .map(|(order, mid)| (order.to_vec(), decode_trusted_value(&mid)))
     }
 
     fn is_in_mid_window(&self, at: Stamp) -> bool {

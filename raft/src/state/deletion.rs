@@ -128,8 +128,12 @@ impl State {
             self.put(keys::session_silences(&sid), &silences);
         }
         let past = keys::entries_prefix(Table::LeaveIndex, ns, room);
-        let past: Vec<(KeyBytes, User)> =
-            self.kv.scan(&past).take(left).map(|(key, user)| (KeyBytes::from_slice(&key), decode_trusted_value(&user))).collect();
+        let past: Vec<(KeyBytes, User)> = self
+            .kv
+            .scan(&past)
+            .take(left)
+            .map(|(key, user)| (KeyBytes::from_slice(&key), decode_trusted_value(&user)))
+            .collect();
         for (row, user) in past {
             left -= 1;
             self.kv.delete(&row);

@@ -30,7 +30,8 @@ impl State {
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
             let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
-            let is_old = |state: &Self, old: &EntrySummary| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
+            let is_old =
+                |state: &Self, old: &EntrySummary| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
             let mut swept = self.remove_oldest_while(ns, room, &mut record.counters(), &mut remaining, is_old);
             if swept {
                 // The record is stored before member events are removed, because the gap that a dropped membership span

@@ -121,11 +121,22 @@ impl State {
             Table::Deletions => (limits.history_size.max(DELETIONS_RETAINED), u64::MAX),
             _ => (limits.history_size, limits.history_bytes),
         };
-        EntryListLimits { entries, bytes, ttl_ms: limits.history_ttl_ms, now: self.time_for_expiry(limits.history_ttl_ms) }
+        EntryListLimits {
+            entries,
+            bytes,
+            ttl_ms: limits.history_ttl_ms,
+            now: self.time_for_expiry(limits.history_ttl_ms),
+        }
     }
 
     /// Removes any entry. The floor stays, so a replay does not count the entry as missing.
-    pub(super) fn remove_entry(&mut self, ns: &Namespace, room: &Room, list: &mut EntryListCounters, entry: &RoomEntry) {
+    pub(super) fn remove_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut EntryListCounters,
+        entry: &RoomEntry,
+    ) {
         self.kv.delete(&keys::entry(list.table, ns, room, entry.position));
         *list.entries -= 1;
         *list.bytes -= entry_bytes(&entry.what);
@@ -137,7 +148,13 @@ impl State {
     }
 
     /// Removes the oldest entry; its position becomes the list's floor.
-    fn remove_oldest_entry(&mut self, ns: &Namespace, room: &Room, list: &mut EntryListCounters, oldest: &EntrySummary) {
+    fn remove_oldest_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut EntryListCounters,
+        oldest: &EntrySummary,
+    ) {
         self.kv.delete(&keys::entry(list.table, ns, room, oldest.position));
         *list.entries -= 1;
         *list.bytes -= oldest.bytes;
@@ -152,14 +169,26 @@ impl State {
     }
 
     /// The oldest entry, and the time of the next one; `None` if there are fewer than two.
-    fn pop_oldest_entry(&mut self, ns: &Namespace, room: &Room, list: &EntryListCounters) -> Option<(EntrySummary, Stamp)> {
+    fn pop_oldest_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &EntryListCounters,
+    ) -> Option<(EntrySummary, Stamp)> {
         let (kv, rows) = (&self.kv, keys::entries_prefix(list.table, ns, room));
         self.oldest_cache
             .pop_oldest(rows, *list.floor, || entries_above_floor(kv, ns, room, list).take(PREFETCH_ENTRIES).collect())
     }
 
     /// Drops the user's membership spans that ended from `from` to `last`, both included. One of them ended at `last`.
-    pub(super) fn drop_ended_memberships(&mut self, ns: &Namespace, room: &Room, user: &User, from: Position, last: Position) {
+    pub(super) fn drop_ended_memberships(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        user: &User,
+        from: Position,
+        last: Position,
+    ) {
         self.kv.delete(&keys::leave_index(ns, room, last));
         let (member, left) = (keys::member(ns, room, user), keys::former_member(ns, user, room));
         let again = self.kv.has(&member);

@@ -30,7 +30,9 @@ impl State {
     ) -> impl Iterator<Item = (Room, RoomRecord)> {
         let table = keys::rooms_prefix(ns);
         let rows = self.names_after(&table, prefix, after.map(Room::as_str));
-        rows.filter_map(move |(key, value)| Some((Room::new(keys::last_key_text(&table, &key)?)?, decode_trusted_value(&value))))
+        rows.filter_map(move |(key, value)| {
+            Some((Room::new(keys::last_key_text(&table, &key)?)?, decode_trusted_value(&value)))
+        })
     }
 
     /// Users that have a session in the namespace, or were a member of one of its rooms as far as that is still
@@ -313,7 +315,10 @@ mod tests {
     fn lists_continue_after_a_cursor_and_stay_in_their_namespace() {
         let state = sample_state();
         let rooms = |prefix, after: Option<&str>| -> Vec<String> {
-            state.rooms_after(&root_namespace(), prefix, after.map(room_named).as_ref()).map(|(room, _)| room.to_string()).collect()
+            state
+                .rooms_after(&root_namespace(), prefix, after.map(room_named).as_ref())
+                .map(|(room, _)| room.to_string())
+                .collect()
         };
         assert_eq!(rooms("", None), ["alone", "both", "left"]);
         assert_eq!(rooms("", Some("both")), ["left"]);
@@ -328,12 +333,14 @@ mod tests {
         assert_eq!((users("", Some("ann")), users("b", None)), (vec!["bo".to_owned()], vec!["bo".to_owned()]));
         for limit in 1..5 {
             let mut sessions = 0;
-            let users = sum_pages(|after| state.count_users(&root_namespace(), after, limit, |of_user| sessions += of_user));
+            let users =
+                sum_pages(|after| state.count_users(&root_namespace(), after, limit, |of_user| sessions += of_user));
             let rooms = sum_pages(|after| state.count_rooms(&root_namespace(), after, limit));
             assert_eq!((sessions, users, rooms), (3, 2, 3), "{limit} at a time");
             let mut cache = SessionCounts::default();
             for room in ["both", "alone", "left"].map(room_named) {
-                let members = sum_pages(|after| state.count_members_sids(&root_namespace(), &room, after, limit, &mut cache));
+                let members =
+                    sum_pages(|after| state.count_members_sids(&root_namespace(), &room, after, limit, &mut cache));
                 let entered = sum_pages(|after| state.count_entered_sids(&root_namespace(), &room, after, limit));
                 assert_eq!(members + entered, state.sids_in_room(&root_namespace(), &room).len(), "{limit} at a time");
             }

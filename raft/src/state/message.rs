@@ -16,7 +16,14 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
-        self.publish_once(&session.ns, room, &session.user, content, |state| state.receives_room(&session, room), effects)
+        self.publish_once(
+            &session.ns,
+            room,
+            &session.user,
+            content,
+            |state| state.receives_room(&session, room),
+            effects,
+        )
     }
 
     fn receives_room(&self, session: &Session, room: &Room) -> bool {

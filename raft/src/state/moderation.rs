@@ -81,7 +81,9 @@ impl State {
         let from = after.map(keys::ban);
         let from = from.as_deref().map_or(Bound::Included(BANS_PREFIX), Bound::Excluded);
         let rows = self.kv.scan_from(BANS_PREFIX, from);
-        let bans = rows.filter_map(|(key, ban)| Some((User::new(keys::last_key_text(BANS_PREFIX, &key)?)?, decode_trusted_value::<Ban>(&ban))));
+        let bans = rows.filter_map(|(key, ban)| {
+            Some((User::new(keys::last_key_text(BANS_PREFIX, &key)?)?, decode_trusted_value::<Ban>(&ban)))
+        });
         bans.filter(|(_, ban)| self.is_ban_active(ban, self.time()))
     }
 

@@ -145,7 +145,9 @@ impl State {
         self.put(keys::entry(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_changes(ns, room).unwrap_or_default();
         record.names = record.names - before + new.reactor_name_bytes();
-        while record.names > REACTOR_BYTES_PER_ROOM_MAX && self.close_oldest_reactions(ns, room, &mut record).is_some() {}
+        while record.names > REACTOR_BYTES_PER_ROOM_MAX && self.close_oldest_reactions(ns, room, &mut record).is_some()
+        {
+        }
         self.put_room_changes(ns, room, &record);
     }
 
@@ -181,7 +183,8 @@ impl State {
         limit: usize,
     ) -> (Vec<(RoomName, Position)>, Option<EntryCursor>) {
         self.scan_room_rows([Table::MessageChanges; 2], after, limit, |key, value| {
-            keys::position_of_entry(key).filter(|_| !decode_trusted_value::<MessageChanges>(value).emojis_of_user(user).is_empty())
+            keys::position_of_entry(key)
+                .filter(|_| !decode_trusted_value::<MessageChanges>(value).emojis_of_user(user).is_empty())
         })
     }
 }

@@ -203,9 +203,18 @@ impl State {
             if let Some(after) = after {
                 let start = keys::entry(table, ns, room, after);
                 let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
-                return rows.map(|(_, value)| decode_trusted_value(&value)).filter(wanted).take(max).collect::<Vec<RoomEntry>>();
+                return rows
+                    .map(|(_, value)| decode_trusted_value(&value))
+                    .filter(wanted)
+                    .take(max)
+                    .collect::<Vec<RoomEntry>>();
             }
-            self.kv.scan_back(&rows, &end).map(|(_, value)| decode_trusted_value(&value)).filter(wanted).take(max).collect()
+            self.kv
+                .scan_back(&rows, &end)
+                .map(|(_, value)| decode_trusted_value(&value))
+                .filter(wanted)
+                .take(max)
+                .collect()
         };
         let mut found = page(Table::History);
         if kind == EntryKind::Any {
@@ -246,7 +255,9 @@ impl State {
         });
         let prefix = keys::former_member_prefix(ns, user);
         let past = self.kv.scan(&prefix);
-        let past = past.filter_map(|(key, spans)| Some((Room::new(keys::last_key_text(&prefix, &key)?)?, decode_trusted_value(&spans))));
+        let past = past.filter_map(|(key, spans)| {
+            Some((Room::new(keys::last_key_text(&prefix, &key)?)?, decode_trusted_value(&spans)))
+        });
         present.chain(past).collect()
     }
 

@@ -203,7 +203,10 @@ fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
 }
 
 /// A range without the positions at which the session had silenced the room.
-fn subtract_silenced_range((from, upto): PositionRange, silence: &SilencedRange) -> impl Iterator<Item = PositionRange> {
+fn subtract_silenced_range(
+    (from, upto): PositionRange,
+    silence: &SilencedRange,
+) -> impl Iterator<Item = PositionRange> {
     let behind = silence.until.map(|until| (from.max(until), upto));
     [Some((from, upto.min(silence.since))), behind].into_iter().flatten().filter(|(from, upto)| from < upto)
 }

@@ -1,7 +1,7 @@
 //! The interface of the store: open it, propose, read, follow the feed, close it.
 
-pub(crate) mod node_files;
 mod gauges;
+pub(crate) mod node_files;
 mod open;
 mod snapshot;
 mod startup;
@@ -44,13 +44,13 @@ use crate::{
         members::MembershipManager,
     },
     command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp},
-    disk::{checkpoint::SledHealth, identity::ClusterId, log::Log, folder_marker, snapshot::Snapshots, space},
+    disk::{checkpoint::SledHealth, folder_marker, identity::ClusterId, log::Log, snapshot::Snapshots, space},
     error::{Error, Result},
     level::{self, Level},
     machine::{Play, Replica},
     net::{
-        CallRequest, CallResponse, Certificates, MembershipChange, FromLeader, Lane, Liveness, LocalNode, Member, Peers,
-        NODE_REMOVED_MESSAGE, Secret, dial,
+        CallRequest, CallResponse, Certificates, FromLeader, Lane, Liveness, LocalNode, Member, MembershipChange,
+        NODE_REMOVED_MESSAGE, Peers, Secret, dial,
     },
     observe::Observer,
     propose::{Proposals, Ticket},

@@ -12,10 +12,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{StoreConfig, Feeds, Store, StoreInner, node_files::NodeFiles, tasks::StoreTasks};
+use super::{Feeds, Store, StoreConfig, StoreInner, node_files::NodeFiles, tasks::StoreTasks};
 use crate::{
     cluster::{
         batch_sender::BatchSender,
+        call_handler::PeerCallHandler,
         clock::Clock,
         consensus::{self, RaftHandle},
         divergence::DivergenceChecker,
@@ -25,7 +26,6 @@ use crate::{
         leadership::Leadership,
         limits::LOST_CLUSTER_TIMEOUT,
         members::{MembershipChangeState, MembershipManager},
-        call_handler::PeerCallHandler,
         retention::LogRetention,
         timers::ClusterTimers,
     },
@@ -37,7 +37,7 @@ use crate::{
     },
     error::{Error, Result},
     level::{Level, Levels},
-    machine::{FEED_ENTRIES, StateMachine, Play, Replica},
+    machine::{FEED_ENTRIES, Play, Replica, StateMachine},
     net::{ClusterView, LeaderContact, LocalNode, PeerClientFactory, Peers, RaftConsensus, Runtimes, serve},
     propose::Proposals,
     raft::{NodeId, Peer},
@@ -104,7 +104,8 @@ impl RaftParts {
         local.certificates = config.certificates.clone();
         local.runtimes = caller_runtime.map(Runtimes::new).unwrap_or_default();
         let local = Arc::new(local);
-        let machine = StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
+        let machine =
+            StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (machine, machine_dropped) = machine?;
         let (replica, health) = (machine.replica(), machine.health());
         let network = PeerClientFactory::new(local.clone());
@@ -129,7 +130,13 @@ impl RaftParts {
     }
 
     /// Starts all tasks of the node.
-    fn run(self, config: StoreConfig, listener: TcpListener, tasks: StoreTasks, plays: mpsc::Receiver<Play>) -> (Store, Feeds) {
+    fn run(
+        self,
+        config: StoreConfig,
+        listener: TcpListener,
+        tasks: StoreTasks,
+        plays: mpsc::Receiver<Play>,
+    ) -> (Store, Feeds) {
         let Self {
             local,
             consensus,

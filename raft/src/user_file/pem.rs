@@ -40,7 +40,10 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
 
 /// The first marker in a text, and its position.
 fn next_pem_marker(text: &str) -> Option<(&'static str, usize)> {
-    [PEM_BEGIN_MARKER, PEM_END_MARKER].into_iter().filter_map(|mark| Some((mark, text.find(mark)?))).min_by_key(|(_, at)| *at)
+    [PEM_BEGIN_MARKER, PEM_END_MARKER]
+        .into_iter()
+        .filter_map(|mark| Some((mark, text.find(mark)?)))
+        .min_by_key(|(_, at)| *at)
 }
 
 /// Appends the lines between two markers. Those of an encrypted key begin with headers, and an empty line after them.

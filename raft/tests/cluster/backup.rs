@@ -15,7 +15,9 @@ use moim_raft::{
     command::{Command, Position, Reply, Room, User},
 };
 
-use crate::harness::{StoreCluster, StoreNode, lobby_room, lobby_texts, test_ns, publish_command, test_sid, wait_until};
+use crate::harness::{
+    StoreCluster, StoreNode, lobby_room, lobby_texts, publish_command, test_ns, test_sid, wait_until,
+};
 
 const MESSAGE_COUNT: usize = 40;
 
@@ -31,7 +33,8 @@ fn message_text(n: usize) -> String {
 async fn fill_state(node: &StoreNode) {
     let ann = node.open_in_lobby("ann").await;
     node.open_in_lobby("bob").await;
-    let guest = Command::Open { sid: test_sid("guest"), ns: test_ns(), user: test_user("guest-1"), guest: true, pid: [9; 32] };
+    let guest =
+        Command::Open { sid: test_sid("guest"), ns: test_ns(), user: test_user("guest-1"), guest: true, pid: [9; 32] };
     node.execute_with_retry(guest).await;
     let guest = moim_raft::command::SessionEpoch { sid: test_sid("guest"), generation: 1 };
     node.execute_with_retry(Command::Join { by: guest, room: lobby_room() }).await;
@@ -160,7 +163,10 @@ async fn a_backup_has_changes_marks_and_conversations_but_not_those_of_guests() 
         let changed = state.message(&test_ns(), &lobby_room(), message).unwrap();
         assert_eq!(changed.what.message().unwrap().text, message_text(99));
         assert_eq!(state.reactions(&test_ns(), &lobby_room(), &changed, Some(&test_user("ann"))).mine.unwrap(), ["x"]);
-        assert_eq!(["bob", "guest-1"].map(|name| state.read_mark(&test_ns(), &test_user(name), &lobby_room())), [Some(message), None]);
+        assert_eq!(
+            ["bob", "guest-1"].map(|name| state.read_mark(&test_ns(), &test_user(name), &lobby_room())),
+            [Some(message), None]
+        );
         assert_eq!(["ann", "guest-1"].map(|name| state.rooms_of_user(&test_ns(), &test_user(name)).len()), [2, 0]);
         assert_eq!(["ann", "guest-1"].map(|name| state.blocked_users(&test_ns(), &test_user(name)).len()), [1, 0]);
         assert_eq!(state.members(&test_ns(), &talk, None, 9), [test_user("ann")]);

@@ -14,7 +14,7 @@ use moim_raft::{
 };
 
 use crate::{
-    harness::{StoreCluster, ENTRIES_PER_SNAPSHOT, WAIT_TIMEOUT, publish_command, wait_until},
+    harness::{ENTRIES_PER_SNAPSHOT, StoreCluster, WAIT_TIMEOUT, publish_command, wait_until},
     mount::Mount,
 };
 

@@ -9,7 +9,7 @@ use moim_raft::{
     codec::EnvelopeKind,
     command::{Batch, Command},
     disk::log::{Log, WalOptions},
-    raft::{LogEntry, BatchPayload},
+    raft::{BatchPayload, LogEntry},
 };
 use openraft::{
     EntryPayload,
@@ -40,7 +40,8 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     assert_eq!(c.node(diverged).lobby_texts(), ["lies"]);
 
     wait_until(|| {
-        c.running_nodes().all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
+        c.running_nodes()
+            .all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
     })
     .await;
 
@@ -102,7 +103,8 @@ async fn forge_message(dir: &Path, text: &str, other: &str) {
             *text = other.to_owned();
         }
     }
-    rest[0].payload = EntryPayload::Normal(BatchPayload(Bytes::from(codec::encode(EnvelopeKind::Batch, &batch).unwrap())));
+    rest[0].payload =
+        EntryPayload::Normal(BatchPayload(Bytes::from(codec::encode(EnvelopeKind::Batch, &batch).unwrap())));
     log.truncate_after(Some(entries[at - 1].log_id)).await.unwrap();
     log.append(rest, IOFlushed::noop()).await.unwrap();
     log.close().await.unwrap();

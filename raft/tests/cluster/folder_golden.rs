@@ -9,7 +9,7 @@ use std::{
 };
 
 use moim_raft::{
-    StoreConfig, Secret, Store,
+    Secret, Store, StoreConfig,
     command::{Command, Limits, NodeInfo, Reply, User},
     level::KNOWN,
 };
@@ -18,7 +18,7 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use crate::harness::{StoreNode, WAIT_TIMEOUT, lobby_room, test_ns, ports, publish_command, wait_until};
+use crate::harness::{StoreNode, WAIT_TIMEOUT, lobby_room, ports, publish_command, test_ns, wait_until};
 
 /// Number of messages, each in its own entry: enough that the log is purged behind a snapshot.
 const MESSAGE_COUNT: usize = 40;

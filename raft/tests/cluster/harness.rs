@@ -18,7 +18,7 @@ use std::{
 };
 
 use moim_raft::{
-    StoreConfig, Feeds, Play, Result, Secret, Store,
+    Feeds, Play, Result, Secret, Store, StoreConfig,
     command::{Command, Limits, Namespace, NodeInfo, Reply, Room, SessionEpoch, Sid, User},
     level::{KNOWN, Levels},
     state::AppliedCommand,
@@ -384,7 +384,8 @@ impl StoreNode {
 }
 
 pub fn lobby_texts(state: &moim_raft::state::State) -> Vec<String> {
-    let (entries, _) = state.history(&test_ns(), &lobby_room(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
+    let (entries, _) =
+        state.history(&test_ns(), &lobby_room(), None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);
     let text = |entry: moim_raft::command::RoomEntry| match entry.what {
         moim_raft::command::EntryBody::Message { text, .. } => Some(text),
         _ => None,

@@ -125,7 +125,9 @@ async fn level_2_commands_are_proposed_only_from_level_2_on() {
     restart_with_levels(&mut c, 1, KNOWN).await;
     let by = c.node(0).open_in_lobby("client").await;
     let mid = Some("mid".to_owned());
-    c.node(0).execute_with_retry(Command::Publish { by: by.clone(), room: lobby_room(), text: "once".to_owned(), mid }).await;
+    c.node(0)
+        .execute_with_retry(Command::Publish { by: by.clone(), room: lobby_room(), text: "once".to_owned(), mid })
+        .await;
     let old = |c: &StoreCluster| c.store(1).read(|state| state.users_with_old_mids(None, 9).0.len());
     let ages = async {
         while old(&c) == 0 {
@@ -172,7 +174,8 @@ async fn append_unknown_command(c: &StoreCluster) -> u64 {
     let mut log = Log::open(&c.data_dir(0).join("log"), WalOptions::default()).unwrap();
     let last = WireLogId::from(&log.get_log_state().await.unwrap().last_log_id.expect("it has entries"));
     // A batch with one command of an unknown number.
-    let batch = codec::encode(EnvelopeKind::Batch, &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice())).unwrap();
+    let batch =
+        codec::encode(EnvelopeKind::Batch, &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice())).unwrap();
     let id = WireLogId { index: last.index + 1, ..last };
     let entry = WireEntry { id, payload: WirePayload::Normal(Bytes::from(batch)) };
     log.append([entry.try_into().unwrap()], IOFlushed::noop()).await.unwrap();

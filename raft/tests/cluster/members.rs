@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::{MembershipChange, Error, NodeId, Store, command::Command};
+use moim_raft::{Error, MembershipChange, NodeId, Store, command::Command};
 use tokio::time::timeout;
 
 use crate::fault_proxy::LinkMode;
-use crate::harness::{self, StoreCluster, NODE_REPLACE_DELAY, WAIT_TIMEOUT, publish_command, test_sid, wait_until};
+use crate::harness::{self, NODE_REPLACE_DELAY, StoreCluster, WAIT_TIMEOUT, publish_command, test_sid, wait_until};
 use crate::linked_cluster::linked_cluster;
 
 fn node_ids(c: &StoreCluster, nodes: impl IntoIterator<Item = usize>) -> Vec<NodeId> {
@@ -188,8 +188,9 @@ async fn removing_the_leader_transfers_leadership_first() {
     let leader = c.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     c.node(leader).open_session("client", "client").await;
-    let attached =
-        |i: usize| c.store(i).read(|state| state.session(&test_sid("client")).map(|session| state.is_attached(&session)));
+    let attached = |i: usize| {
+        c.store(i).read(|state| state.session(&test_sid("client")).map(|session| state.is_attached(&session)))
+    };
     assert_eq!(attached(leader), Some(true));
     let before = c.store(leader).status().term;
     try_change_members(&c.store(others[0]), MembershipChange::Remove { node: c.store(leader).node() }).await.unwrap();
@@ -315,8 +316,10 @@ async fn concurrent_removals_are_serialized() {
     let (one, two) = (c.store(gone[0]).node(), c.store(gone[1]).node());
     // The two changes are requested at different nodes.
     let (a, b) = (c.store(leader), c.store((leader + 3) % 5));
-    let (first, second) =
-        tokio::join!(try_change_members(&a, MembershipChange::Remove { node: one }), try_change_members(&b, MembershipChange::Remove { node: two }));
+    let (first, second) = tokio::join!(
+        try_change_members(&a, MembershipChange::Remove { node: one }),
+        try_change_members(&b, MembershipChange::Remove { node: two })
+    );
     assert_eq!((first, second), (Ok(()), Ok(())));
     for i in gone {
         wait_until_removed(&c.store(i)).await;

@@ -9,7 +9,7 @@ use moim_raft::{
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::fault_proxy::LinkMode;
-use crate::harness::{StoreCluster, WAIT_TIMEOUT, lobby_room, test_ns, publish_command, test_sid, wait_until};
+use crate::harness::{StoreCluster, WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
 use crate::linked_cluster::linked_cluster;
 
 /// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
@@ -44,7 +44,8 @@ async fn run_partition_scenario(leads: bool) {
     let mut pid = [0; 32];
     pid[..5].copy_from_slice(b"moves");
     let user = User::new("moves").unwrap();
-    let resumed = c.node(connected).execute_with_retry(Command::Resume { read: moves.clone(), ns: test_ns(), user, pid }).await;
+    let resumed =
+        c.node(connected).execute_with_retry(Command::Resume { read: moves.clone(), ns: test_ns(), user, pid }).await;
     assert!(matches!(resumed.reply, Reply::Seated { generation: 2, .. }), "{resumed:?}");
     let moved = SessionEpoch { generation: 2, ..moves };
     c.node(connected).execute_with_retry(publish_command(&moved, "from here")).await;

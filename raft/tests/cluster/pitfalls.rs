@@ -223,7 +223,7 @@ const PITFALLS: &[Pitfall] = &[
         solution: "apply continues in memory while a checkpoint is written; snapshots are staggered",
         tests: &[
             ("tests/process/disk_faults.rs", "three_concurrent_checkpoints_block_no_commit"),
-            ("src/cluster/retention/policy.rs", "nodes_take_turns"),
+            ("src/cluster/retention/policy.rs", "snapshots_of_nodes_are_staggered"),
         ],
     },
     Pitfall {
@@ -368,7 +368,10 @@ fn every_pitfall_names_tests_that_exist() {
         assert!(!design.is_empty() && !shown_by.is_empty(), "{trap}");
         for (file, name) in *shown_by {
             let source = fs::read_to_string(crate_folder().join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
-            assert!(has_test_function(&source, name), "\"{trap}\" is said to be shown by {name}, which is no test in {file}");
+            assert!(
+                has_test_function(&source, name),
+                "\"{trap}\" is said to be shown by {name}, which is no test in {file}"
+            );
         }
     }
 }
@@ -388,7 +391,9 @@ fn has_test_function(source: &str, name: &str) -> bool {
 fn only_functions_with_a_test_attribute_count_as_tests() {
     let source = "#[test]\nfn one() {}\n\nfn two() {}\n\n#[tokio::test]\n#[ignore]\nasync fn three() {}\n";
     assert!(has_test_function(source, "one") && has_test_function(source, "three"));
-    assert!(!has_test_function(source, "two") && !has_test_function(source, "on") && !has_test_function(source, "four"));
+    assert!(
+        !has_test_function(source, "two") && !has_test_function(source, "on") && !has_test_function(source, "four")
+    );
 }
 
 /// All sources of the crate, without comments.

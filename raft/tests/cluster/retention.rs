@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::harness::{StoreCluster, ENTRIES_PER_SNAPSHOT, ports, publish_command, wait_until};
+use crate::harness::{ENTRIES_PER_SNAPSHOT, StoreCluster, ports, publish_command, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_briefly_absent_node_catches_up_from_the_log() {

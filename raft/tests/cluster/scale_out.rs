@@ -59,7 +59,7 @@ async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues()
     newcomer.reopen(0).await;
     // The same holds after the serving node restarts, when the newcomer is already up.
     for _ in 0..2 {
-        let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("goes on"));
+        let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("keeps serving"));
         wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("two chats")).await;
         assert_eq!(serves.store(0).status().elsewhere, "");
         serves.stop(0).await;

@@ -15,7 +15,7 @@ use moim_raft::{
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use tokio::time::timeout;
 
-use crate::harness::{StoreCluster, ENTRIES_PER_SNAPSHOT, StoreNode, WAIT_TIMEOUT, wait_until};
+use crate::harness::{ENTRIES_PER_SNAPSHOT, StoreCluster, StoreNode, WAIT_TIMEOUT, wait_until};
 
 /// Complete snapshot files, newest first.
 fn snapshot_files(data: &Path) -> Vec<PathBuf> {

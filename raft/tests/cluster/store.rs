@@ -21,8 +21,8 @@ use tokio::time::timeout;
 
 use crate::{
     harness::{
-        StoreCluster, ENTRIES_PER_SNAPSHOT, StoreNode, PRESENCE_GRACE, WAIT_TIMEOUT, lobby_room, lobby_texts, test_ns, ports, publish_command, test_sid,
-        wait_until,
+        ENTRIES_PER_SNAPSHOT, PRESENCE_GRACE, StoreCluster, StoreNode, WAIT_TIMEOUT, lobby_room, lobby_texts, ports,
+        publish_command, test_ns, test_sid, wait_until,
     },
     test_size::test_size,
 };
@@ -31,7 +31,8 @@ use crate::{
 async fn three_nodes_form_one_cluster_and_play_one_order() {
     let c = StoreCluster::new(3).await;
     assert!(
-        c.running_nodes().all(|node| node.store.cluster() == c.store(0).cluster() && node.store.status().voters.len() == 3)
+        c.running_nodes()
+            .all(|node| node.store.cluster() == c.store(0).cluster() && node.store.status().voters.len() == 3)
     );
     let mut clients = Vec::new();
     for i in 0..3 {
@@ -162,7 +163,10 @@ async fn a_batch_that_waits_for_a_player_is_in_the_log_once() {
     }
     let outcomes = Arc::new(AtomicUsize::new(0));
     let (store, captured) = (c.store(slow), outcomes.clone());
-    store.propose(publish_command(&local_session, "mine"), Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)));
+    store.propose(
+        publish_command(&local_session, "mine"),
+        Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)),
+    );
     wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == "mine")).await;
     let before = c.store(leader).status().committed;
     // This is longer than the timeout for a leader's response.

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use moim_raft::{
     disk::log::{Log, WalOptions},
-    raft::{LogEntry, LogId, BatchPayload, TypeConfig, Vote},
+    raft::{BatchPayload, LogEntry, LogId, TypeConfig, Vote},
     wire::{WireEntry, WireLogId, WirePayload, WireVote},
 };
 use openraft::{

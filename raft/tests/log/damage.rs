@@ -334,8 +334,11 @@ async fn a_log_in_use_refuses_a_second_owner() {
 #[tokio::test]
 async fn sync_mark_catches_up_when_the_log_is_idle() {
     let dir = temp_folder::temp_dir();
-    let quick =
-        || moim_raft::disk::log::WalOptions { mark_every: Duration::from_millis(5), ahead_bytes: 0, ..options(1 << 20) };
+    let quick = || moim_raft::disk::log::WalOptions {
+        mark_every: Duration::from_millis(5),
+        ahead_bytes: 0,
+        ..options(1 << 20)
+    };
     let mut rig = LogTestRig::new(Log::open(dir.path(), quick()).unwrap());
     rig.append(1, 0..3).await;
     // (The commit point is written together with the mark, so the file still grows once.)

@@ -15,7 +15,7 @@ use hmac::{Hmac, Mac};
 use moim_raft::{
     Error, NodeId, Result,
     level::{KNOWN, Level, Levels},
-    net::{CallResponse, ClusterView, Lane, Secret, PeerStream, dial, protocol::frame},
+    net::{CallResponse, ClusterView, Lane, PeerStream, Secret, dial, protocol::frame},
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme,
@@ -31,8 +31,8 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::ports;
 use crate::network_node::NetworkNode;
+use crate::ports;
 use crate::temp_folder;
 
 const CLUSTER_SECRET: &str = "secret";
@@ -120,8 +120,10 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
 #[tokio::test]
 async fn an_eavesdropper_sees_no_plaintext() {
     let temp = temp_folder::temp_dir();
-    let (a, b) =
-        (start_member(&temp.path().join("alice"), CLUSTER_SECRET).await, start_member(&temp.path().join("bob"), CLUSTER_SECRET).await);
+    let (a, b) = (
+        start_member(&temp.path().join("alice"), CLUSTER_SECRET).await,
+        start_member(&temp.path().join("bob"), CLUSTER_SECRET).await,
+    );
     let seen = Arc::new(Mutex::new(Vec::new()));
     let recorded = seen.clone();
     let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
@@ -155,8 +157,10 @@ async fn an_eavesdropper_sees_no_plaintext() {
 #[tokio::test]
 async fn an_altered_byte_ends_the_connection() {
     let temp = temp_folder::temp_dir();
-    let (a, b) =
-        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
+    let (a, b) = (
+        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+    );
     let alter = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
     let switches = alter.clone();
     let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
@@ -205,8 +209,13 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     for (step, files) in steps.into_iter().enumerate() {
         let dir = temp.path().join(format!("n{step}"));
         nodes.push(
-            NetworkNode::start_member_with(&dir, &ports::reserve_address().to_string(), "one", Secret::open(files).unwrap())
-                .await,
+            NetworkNode::start_member_with(
+                &dir,
+                &ports::reserve_address().to_string(),
+                "one",
+                Secret::open(files).unwrap(),
+            )
+            .await,
         );
     }
     for (i, from) in nodes.iter().enumerate() {
@@ -279,8 +288,10 @@ fn impostor_tls() -> (TlsAcceptor, TlsConnector) {
 #[tokio::test]
 async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     let temp = temp_folder::temp_dir();
-    let (a, b) =
-        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
+    let (a, b) = (
+        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+    );
     let passed = Arc::new(AtomicUsize::new(0));
     let (counted, (acceptor, connector)) = (passed.clone(), impostor_tls());
     let (addr, _task) = start_proxy(&b, move |dialer, node| {
@@ -309,8 +320,10 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
 #[tokio::test]
 async fn a_downgrade_to_plaintext_is_refused() {
     let temp = temp_folder::temp_dir();
-    let (a, b) =
-        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
+    let (a, b) = (
+        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+    );
     let plain = Arc::new(AtomicUsize::new(0));
     let counted = plain.clone();
     let (addr, _task) = start_proxy(&b, move |mut dialer, mut node| {
@@ -409,7 +422,9 @@ async fn old_listener(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
     let OldHandshakeStep::Proof(got) = read_handshake_step(stream).await else { panic!() };
     assert_eq!(got, old_proof(CLUSTER_SECRET, "dialer", &theirs, &mine));
     stream
-        .write_all(&frame::encode(&OldHandshakeStep::Proof(old_proof(CLUSTER_SECRET, "listener", &theirs, &mine))).unwrap())
+        .write_all(
+            &frame::encode(&OldHandshakeStep::Proof(old_proof(CLUSTER_SECRET, "listener", &theirs, &mine))).unwrap(),
+        )
         .await
         .unwrap();
 }
@@ -449,11 +464,17 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
     });
     let tried = async |node: &NetworkNode| {
         let dialed = dial(&node.local, &addr, Lane::Raft, Some(7)).await;
-        (dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_))), std::mem::take(&mut *understood.lock().unwrap()))
+        (
+            dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_))),
+            std::mem::take(&mut *understood.lock().unwrap()),
+        )
     };
     let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
-    let (known, unknown, late) =
-        (start_member(&known, CLUSTER_SECRET).await, start_member(&unknown, CLUSTER_SECRET).await, start_member(&late, CLUSTER_SECRET).await);
+    let (known, unknown, late) = (
+        start_member(&known, CLUSTER_SECRET).await,
+        start_member(&unknown, CLUSTER_SECRET).await,
+        start_member(&late, CLUSTER_SECRET).await,
+    );
     known.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
     let (dialed, understood) = tried(&known).await;
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[true][..]));
@@ -470,8 +491,10 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
 #[tokio::test]
 async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
     let temp = temp_folder::temp_dir();
-    let (a, b) =
-        (start_member(&temp.path().join("a"), CLUSTER_SECRET).await, start_member(&temp.path().join("b"), CLUSTER_SECRET).await);
+    let (a, b) = (
+        start_member(&temp.path().join("a"), CLUSTER_SECRET).await,
+        start_member(&temp.path().join("b"), CLUSTER_SECRET).await,
+    );
     a.local.set_view(FixedLevelsView(2, PRE_TLS_LEVELS));
     let (stream, _) = dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
     assert!(matches!(stream, PeerStream::Tls(_)));

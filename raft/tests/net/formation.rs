@@ -11,8 +11,8 @@ use std::{
 use moim_raft::{
     cluster::formation::{Formation, FormationOutcome},
     disk::{
-        identity::{ClusterBinding, Identity},
         folder_marker,
+        identity::{ClusterBinding, Identity},
     },
     error::{Error, Result},
     net::{CallRequest, CallResponse, Lane, RemoteNode},
@@ -21,7 +21,7 @@ use moim_raft::{
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 
-use crate::{ports, network_node::NetworkNode, temp_folder};
+use crate::{network_node::NetworkNode, ports, temp_folder};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
@@ -281,7 +281,8 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     bind_to_proposal(&founder, "other").await;
     founder.wait_for_status("waiting for the founder").await;
     assert!(
-        matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }) && !founder.formation.is_finished()
+        matches!(founder.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. })
+            && !founder.formation.is_finished()
     );
 }
 
@@ -296,7 +297,11 @@ async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
     wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await; // The response is delayed by half a second.
     bind_to_proposal(&forming, "other").await;
     forming.wait_for_status("waiting for the founder").await;
-    assert!(matches!(forming.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }), "{:?}", forming.cluster_binding());
+    assert!(
+        matches!(forming.cluster_binding(), ClusterBinding::Proposed { founder: 1, .. }),
+        "{:?}",
+        forming.cluster_binding()
+    );
 }
 
 async fn wait_until(done: impl Fn() -> bool) {

@@ -13,8 +13,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use moim_raft::{
     error::Error,
-    net::{CallRequest, CallResponse, Lane, PeerClientFactory, SnapshotFile, PeerStream, connect::accept::accept, dial},
-    raft::{LogId, BatchPayload, Peer, SnapshotMeta, TypeConfig, Vote},
+    net::{
+        CallRequest, CallResponse, Lane, PeerClientFactory, PeerStream, SnapshotFile, connect::accept::accept, dial,
+    },
+    raft::{BatchPayload, LogId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload,
@@ -31,8 +33,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::ports;
 use crate::network_node::NetworkNode;
+use crate::ports;
 use crate::temp_folder;
 
 const ONE_SECOND: Duration = Duration::from_secs(1);
@@ -66,10 +68,9 @@ fn log_id(index: u64) -> LogId {
 }
 
 fn append_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig> {
-    let entries = payloads
-        .iter()
-        .zip(5..)
-        .map(|(payload, index)| openraft::Entry::new(log_id(index), EntryPayload::Normal(BatchPayload(payload.clone()))));
+    let entries = payloads.iter().zip(5..).map(|(payload, index)| {
+        openraft::Entry::new(log_id(index), EntryPayload::Normal(BatchPayload(payload.clone())))
+    });
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 7),
         prev_log_id: Some(log_id(4)),

@@ -1,9 +1,9 @@
 //! Connections between nodes, and their users without a store: forming a cluster, and Raft with storage in memory.
 
 mod memory_storage;
+mod network_node;
 #[path = "../common/ports.rs"]
 mod ports;
-mod network_node;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 

@@ -14,7 +14,7 @@ use futures_util::{Stream, TryStreamExt};
 use moim_raft::{
     codec,
     net::SnapshotFile,
-    raft::{EmptyResponse, LogEntry, LogId, BatchPayload, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{BatchPayload, EmptyResponse, LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,

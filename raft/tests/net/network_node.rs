@@ -16,7 +16,10 @@ use moim_raft::{
     cluster::formation::Formation,
     disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
-    net::{PeerApp, CallRequest, CallResponse, Consensus, FromLeader, LocalNode, Peers, RemoteNode, Secret, SnapshotFile, serve},
+    net::{
+        CallRequest, CallResponse, Consensus, FromLeader, LocalNode, PeerApp, Peers, RemoteNode, Secret, SnapshotFile,
+        serve,
+    },
     raft::{NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::raft::{

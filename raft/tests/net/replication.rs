@@ -7,8 +7,11 @@ use futures_util::future::BoxFuture;
 use moim_raft::{
     disk::identity::{ClusterBinding, Identity},
     error::{Error, Result},
-    net::{PeerApp, CallRequest, CallResponse, LeaderContact, LocalNode, PeerClientFactory, RaftConsensus, RemoteNode, Secret, serve},
-    raft::{NodeId, BatchPayload, Peer, TypeConfig},
+    net::{
+        CallRequest, CallResponse, LeaderContact, LocalNode, PeerApp, PeerClientFactory, RaftConsensus, RemoteNode,
+        Secret, serve,
+    },
+    raft::{BatchPayload, NodeId, Peer, TypeConfig},
 };
 use openraft::{Config, Raft, SnapshotPolicy, async_runtime::WatchReceiver};
 use tempfile::TempDir;

@@ -100,7 +100,12 @@ async fn start_proxy(to: &str) -> BreakingProxy {
     BreakingProxy { addr, forwarded, breaks_at }
 }
 
-async fn send_snapshot(network: &PeerClientFactory, to: &NetworkNode, addr: &str, what: TestSnapshot) -> Result<(), String> {
+async fn send_snapshot(
+    network: &PeerClientFactory,
+    to: &NetworkNode,
+    addr: &str,
+    what: TestSnapshot,
+) -> Result<(), String> {
     let peer = Peer { name: "peer".into(), addr: addr.to_owned() };
     let mut client = network.clone().new_snapshot_client(to.id, &peer).await;
     let never = std::future::pending::<ReplicationClosed>();

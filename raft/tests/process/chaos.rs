@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use crate::{
     child_handle::parse_field,
     fault_proxy::LinkMode,
-    fleet::{ProcessFleet, FleetOptions},
+    fleet::{FleetOptions, ProcessFleet},
     load::LoadOptions,
     random::FaultRng,
 };

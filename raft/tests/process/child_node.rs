@@ -41,7 +41,7 @@ use std::{
 };
 
 use moim_raft::{
-    StoreConfig, Feeds, Play, Secret, Store,
+    Feeds, Play, Secret, Store, StoreConfig,
     command::{Command, EntryBody, Limits, Namespace, NodeInfo, Sid, User},
     state::AppliedCommand,
 };
@@ -251,7 +251,8 @@ impl ChildNode {
             "status" => Ok(self.status()),
             "hash" => self.state_hash(words.parse().map_err(|_| "no index")?).await,
             "load" => {
-                let running = RunningLoad::start(self.store.clone(), self.unique_name.clone(), LoadOptions::parse(words));
+                let running =
+                    RunningLoad::start(self.store.clone(), self.unique_name.clone(), LoadOptions::parse(words));
                 let before = self.load.lock().unwrap().replace(running);
                 if before.is_some() { Err("there was a load".to_owned()) } else { Ok(String::new()) }
             }

@@ -6,7 +6,7 @@ use std::{os::unix::process::ExitStatusExt, time::Instant};
 
 use crate::{
     child_handle::parse_field,
-    fleet::{ProcessFleet, FleetOptions},
+    fleet::{FleetOptions, ProcessFleet},
     load::LoadOptions,
     random::FaultRng,
     test_size::test_size,
@@ -33,7 +33,8 @@ impl CrashRun {
     async fn new() -> Self {
         let load = LoadOptions { proposers: 2, pause_ms: 30, ..LoadOptions::default() };
         let fleet =
-            ProcessFleet::new(FleetOptions { load, snapshot_every: ENTRIES_PER_SNAPSHOT, ..FleetOptions::default() }).await;
+            ProcessFleet::new(FleetOptions { load, snapshot_every: ENTRIES_PER_SNAPSHOT, ..FleetOptions::default() })
+                .await;
         Self { fleet, random: FaultRng::new(0) }
     }
 

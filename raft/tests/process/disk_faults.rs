@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT},
-    fleet::{ProcessFleet, FleetOptions},
+    fleet::{FleetOptions, ProcessFleet},
     load::LoadOptions,
     mount::{self, Mount},
     random::FaultRng,
@@ -139,7 +139,8 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
         let dir = tempfile::tempdir().unwrap();
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
         let data = (0..nodes).map(|i| if i == 0 { disk.path.join("data") } else { dir.path().join(format!("n{i}")) });
-        let mut fleet = ProcessFleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..fleet_options() }).await;
+        let mut fleet =
+            ProcessFleet::new(FleetOptions { nodes, data_dirs: Some(data.collect()), ..fleet_options() }).await;
         fleet.make_leader(0).await;
         fleet.start_all_loads().await;
         fleet.wait_for_acks(50).await;

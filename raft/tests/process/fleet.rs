@@ -14,9 +14,9 @@ use tokio::time::sleep;
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, field_value, parse_field},
     fault_proxy::Links,
-    write_ledger::WriteLedger,
     load::LoadOptions,
     ports, temp_folder,
+    write_ledger::WriteLedger,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

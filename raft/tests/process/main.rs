@@ -5,7 +5,6 @@ mod child_handle;
 mod child_node;
 mod fault_proxy;
 mod fleet;
-mod write_ledger;
 mod load;
 mod mount;
 #[path = "../common/ports.rs"]
@@ -15,6 +14,7 @@ mod random;
 mod temp_folder;
 #[path = "../common/test_size.rs"]
 mod test_size;
+mod write_ledger;
 
 mod chaos;
 mod crash;

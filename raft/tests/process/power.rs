@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{
     fault_proxy::LinkMode,
-    fleet::{ProcessFleet, FleetOptions},
+    fleet::{FleetOptions, ProcessFleet},
     load::LoadOptions,
     mount::{self, DiskImage},
     random::FaultRng,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, parse_field},
     fault_proxy::LinkMode,
-    fleet::{ProcessFleet, FleetOptions},
+    fleet::{FleetOptions, ProcessFleet},
     load::LoadOptions,
 };
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::{
     child_handle::{WAIT_TIMEOUT, field_value, parse_field},
     fault_proxy::LinkMode,
-    fleet::{ProcessFleet, FleetOptions},
+    fleet::{FleetOptions, ProcessFleet},
     load::LoadOptions,
     test_size::test_size,
 };

@@ -16,7 +16,7 @@ use moim_raft::{
         snapshot::Snapshots,
     },
     level,
-    machine::{StateMachine, PendingSnapshot},
+    machine::{PendingSnapshot, StateMachine},
     net::SnapshotFile,
     propose::Proposals,
     raft::{LogEntry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},

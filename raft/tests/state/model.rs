@@ -19,7 +19,7 @@ use moim_raft::{
     },
 };
 use naive::{
-    HISTORY_SIZE, MID_WINDOW_MS, MIDS_PER_USER, NaiveModel, ModelCommand, ModelEntry, NODE_COUNT, PRESENCE_LIMIT,
+    HISTORY_SIZE, MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelEntry, NODE_COUNT, NaiveModel, PRESENCE_LIMIT,
     ROOM_COUNT, USER_COUNT, is_guest,
 };
 
@@ -124,9 +124,13 @@ impl ModelRun {
         let pid = |n: u64| [n as u8; 32];
         let owner = |n: &u64| nth_user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
         match model_command {
-            ModelCommand::Open(n, who) => {
-                Command::Open { sid: nth_sid(*n), ns: test_ns(), user: nth_user(*who), guest: is_guest(*who), pid: pid(*n) }
-            }
+            ModelCommand::Open(n, who) => Command::Open {
+                sid: nth_sid(*n),
+                ns: test_ns(),
+                user: nth_user(*who),
+                guest: is_guest(*who),
+                pid: pid(*n),
+            },
             ModelCommand::Resume(by) => {
                 Command::Resume { read: epoch(by), ns: test_ns(), user: owner(&by.0), pid: pid(by.0) }
             }
@@ -148,7 +152,8 @@ impl ModelRun {
             ModelCommand::Level(level) => Command::SetLevel(*level),
             ModelCommand::Shift(seen, ms) => Command::Shift { seen: *seen, ms: *ms },
             ModelCommand::Offline(users) => {
-                let away = |(who, at): &(u64, u64)| AwayUser { ns: test_ns(), user: nth_user(*who), attached: Position(*at) };
+                let away =
+                    |(who, at): &(u64, u64)| AwayUser { ns: test_ns(), user: nth_user(*who), attached: Position(*at) };
                 Command::Offline(users.iter().map(away).collect())
             }
         }
@@ -225,7 +230,8 @@ impl ModelRun {
         assert_eq!(state.position().0, model.position);
         assert_eq!(state.sessions_after(None).count(), model.sessions.len());
         for r in 0..ROOM_COUNT {
-            let members: BTreeSet<User> = state.members(&test_ns(), &nth_room(r), None, usize::MAX).into_iter().collect();
+            let members: BTreeSet<User> =
+                state.members(&test_ns(), &nth_room(r), None, usize::MAX).into_iter().collect();
             let expected = model.members.iter().filter(|(room, _)| *room == r).map(|(_, who)| nth_user(*who)).collect();
             assert_eq!(members, expected);
             let sids: Vec<Sid> = state.sids_in_room(&test_ns(), &nth_room(r));
@@ -305,7 +311,8 @@ impl ModelRun {
                     // If the state has no other record of a room any more, the client learns from its list of rooms
                     // that it is not in that room.
                     let has_entered = |r| seat.entered.contains_key(&r) || seat.exited.iter().any(|exit| exit.0 == r);
-                    let has_spans = |r| state.membership_spans(&test_ns(), &nth_user(seat.user), &nth_room(r)).is_some();
+                    let has_spans =
+                        |r| state.membership_spans(&test_ns(), &nth_user(seat.user), &nth_room(r)).is_some();
                     let is_known = |r| !model.has_split_lists() || has_spans(r) || has_entered(r);
                     let is_replayed = |entry: &&&ModelEntry| {
                         entry.is_message || !omitted.contains(&nth_room(entry.room)) && is_known(entry.room)

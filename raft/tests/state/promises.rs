@@ -126,7 +126,8 @@ impl StateDriver {
     }
 
     fn open_as(&mut self, name: &str, who: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
-        let open = Command::Open { sid: test_sid(name), ns: test_ns(), user: test_user(who), guest, pid: test_pid(name) };
+        let open =
+            Command::Open { sid: test_sid(name), ns: test_ns(), user: test_user(who), guest, pid: test_pid(name) };
         match self.reply_to(open) {
             Reply::Seated { generation, .. } => Ok(SessionEpoch { sid: test_sid(name), generation }),
             Reply::Refused(why) => Err(why),

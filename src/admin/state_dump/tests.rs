@@ -8,7 +8,7 @@ use std::{
 };
 
 use moim_raft::{
-    StoreConfig, Feeds, Play,
+    Feeds, Play, StoreConfig,
     cluster::limits::{ELECTION_TIMEOUT, HEARTBEAT_INTERVAL},
     command::{Batch, Command, NodeInfo, SessionEpoch},
 };
@@ -40,8 +40,10 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     const USER_COUNT: u64 = 250;
     let mut commands = vec![Command::Started(NodeInfo::default())];
     commands.extend((0..USER_COUNT).flat_map(|nth| open_and_join(nth, if nth % 5 == 0 { "few" } else { "many" })));
-    let apart =
-        Command::Enter { by: SessionEpoch { sid: nth_sid(3), generation: 1 }, room: Room::new("apart").expect("a name") };
+    let apart = Command::Enter {
+        by: SessionEpoch { sid: nth_sid(3), generation: 1 },
+        room: Room::new("apart").expect("a name"),
+    };
     commands.push(apart);
     let mut state = State::default();
     state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp: 1, commands });

@@ -42,7 +42,8 @@ pub async fn fetch_with_options(
     options: RequestOptions,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    let exchange = async { read_response(start_request(method, address, path, options).await?, RESPONSE_BYTES_MAX).await };
+    let exchange =
+        async { read_response(start_request(method, address, path, options).await?, RESPONSE_BYTES_MAX).await };
     let late = |_| Err(format!("no response within {} ms", duration.as_millis()));
     timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
 }
@@ -66,7 +67,8 @@ pub async fn download_body(
     let silent = |_| "timed out waiting for data".to_owned();
     let exchange = async {
         let options = RequestOptions { body: Bytes::new(), authorization };
-        let response = timeout(timeouts.head, start_request(Method::GET, address, path, options)).await.map_err(silent)??;
+        let response =
+            timeout(timeouts.head, start_request(Method::GET, address, path, options)).await.map_err(silent)??;
         if response.status() != StatusCode::OK {
             return timeout(timeouts.chunk, read_response(response, RESPONSE_BYTES_MAX)).await.map_err(silent)?;
         }

@@ -117,7 +117,11 @@ impl Chat {
         }
     }
 
-    async fn open_session(&self, client: &IdentifiedClient, transport: &Transport) -> Result<SessionAttachment, AttachError> {
+    async fn open_session(
+        &self,
+        client: &IdentifiedClient,
+        transport: &Transport,
+    ) -> Result<SessionAttachment, AttachError> {
         if self.is_at_user_limit(&client.ns, &client.user) {
             return Err(AttachError::TooManySessions);
         }

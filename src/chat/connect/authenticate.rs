@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     auth::{
-        AuthMode, AuthBackend,
+        AuthBackend, AuthMode,
         hook::{AdmittedClient, HookDenial},
     },
     chat::{Chat, wire::connect_error::ConnectRefusal},

@@ -123,7 +123,8 @@ impl<'a> ConnectRequest<'a> {
     /// # Errors
     /// If `auth` is nested too deep to be forwarded.
     pub fn hook_request(&self, address: IpAddr) -> Result<HookRequest<'_>, ConnectRefusal> {
-        let members = self.auth.iter().flat_map(RawObject::members).filter(|(name, _)| !SESSION_AUTH_FIELDS.contains(name));
+        let members =
+            self.auth.iter().flat_map(RawObject::members).filter(|(name, _)| !SESSION_AUTH_FIELDS.contains(name));
         let auth = members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",");
         if json::is_too_deep(&auth) {
             return Err(ConnectRefusal::Unauthorized(format!("auth: {}", json::TOO_DEEP_MESSAGE)));

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
-    attach::{AttachError, SessionAttachment, ResumeOutcome},
+    attach::{AttachError, ResumeOutcome, SessionAttachment},
     identity::IdentifiedClient,
 };
 use crate::{

@@ -19,7 +19,12 @@ use crate::{
 ///
 /// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
 /// last would be cut (see `Hub::add_adapter`).
-pub(crate) fn register_namespace(chat: &Chat, io: &SocketIo, ns: &str, inherited: &BTreeSet<Namespace>) -> Result<(), String> {
+pub(crate) fn register_namespace(
+    chat: &Chat,
+    io: &SocketIo,
+    ns: &str,
+    inherited: &BTreeSet<Namespace>,
+) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }

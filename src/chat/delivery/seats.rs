@@ -6,8 +6,8 @@
 //! - Only the [player](crate::chat::delivery::player) adds, moves and removes seats. All other code only reads.
 
 mod broadcast;
-mod message_changes;
 mod fanout;
+mod message_changes;
 mod play;
 mod tables;
 

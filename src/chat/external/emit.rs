@@ -42,11 +42,11 @@ pub struct EmitRequest {
     #[serde(default = "main_namespace")]
     ns: Namespace,
     /// Chat rooms. Every socket that receives messages in them gets the event.
-    #[serde(default, deserialize_with = "names::rooms")]
-    #[schemars(with = "Vec<SentName>")]
+    #[serde(default, deserialize_with = "names::deserialize_rooms")]
+    #[schemars(with = "Vec<UncheckedName>")]
     rooms: Vec<Room>,
-    #[serde(default, deserialize_with = "names::users")]
-    #[schemars(with = "Vec<SentName>")]
+    #[serde(default, deserialize_with = "names::deserialize_users")]
+    #[schemars(with = "Vec<UncheckedName>")]
     users: Vec<User>,
     #[serde(default)]
     sids: Vec<Sid>,

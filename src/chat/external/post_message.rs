@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn fields_must_be_an_object_without_reserved_names() {
-        let Ok(Command::Post { text, fields, .. }) = test_post_command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
+        let Ok(Command::Post { text, fields, .. }) =
+            test_post_command(Some(r#"{ "type": "note", "n": [1.0] }"#), None, 100)
         else {
             panic!("it is a message")
         };

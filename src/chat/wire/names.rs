@@ -34,15 +34,17 @@ impl JsonSchema for UncheckedName {
 
 /// Reads a list of rooms.
 pub fn deserialize_rooms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Room>, D::Error> {
-    let room =
-        |UncheckedName(name)| Room::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a room's name", &name)));
+    let room = |UncheckedName(name)| {
+        Room::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a room's name", &name)))
+    };
     Vec::deserialize(deserializer)?.into_iter().map(room).collect()
 }
 
 /// Reads a list of users.
 pub fn deserialize_users<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<User>, D::Error> {
-    let user =
-        |UncheckedName(name)| User::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a user's name", &name)));
+    let user = |UncheckedName(name)| {
+        User::new(&name).ok_or_else(|| D::Error::custom(invalid_name_message("a user's name", &name)))
+    };
     Vec::deserialize(deserializer)?.into_iter().map(user).collect()
 }
 

@@ -89,7 +89,8 @@ impl ChatRefusal {
     /// Refuses a payload that is invalid for `event`. The message shows a valid example.
     pub fn bad_request(event: &str, wrong: impl Display) -> Self {
         let payload = EventKind::named(event).unwrap_or(EventKind::Relayed).spec().example;
-        let example = format!("socket.emit({}{}{payload})", quote_client_text(event), if payload.is_empty() { "" } else { ", " });
+        let example =
+            format!("socket.emit({}{}{payload})", quote_client_text(event), if payload.is_empty() { "" } else { ", " });
         Self::new("bad_request", format!("{wrong}; this event is sent like this: {example}"))
     }
 
@@ -100,7 +101,10 @@ impl ChatRefusal {
 
     /// Refuses an event whose arguments the application's handler cannot deserialize.
     pub fn bad_arguments(event: &str, wrong: impl Display) -> Self {
-        Self::new("bad_request", format!("the server's handler of {} takes other arguments: {wrong}", quote_client_text(event)))
+        Self::new(
+            "bad_request",
+            format!("the server's handler of {} takes other arguments: {wrong}", quote_client_text(event)),
+        )
     }
 
     /// Refuses an event that the application's middleware has rejected.
@@ -143,7 +147,10 @@ impl ChatRefusal {
 
     pub fn unknown_event(event: &str) -> Self {
         let message = match reserved_names::is_reserved(event) {
-            true => format!("only the server sends an event with the name {}; choose another name", quote_client_text(event)),
+            true => format!(
+                "only the server sends an event with the name {}; choose another name",
+                quote_client_text(event)
+            ),
             false => format!(
                 "this server does not know the event {}; its operator can list it in the setting \"relay\"",
                 quote_client_text(event)

@@ -228,7 +228,10 @@ pub const ERROR_EVENT: &str = "moim:error";
 /// Reports a refusal without an ack. It concerns the named event, or the connection if `event` is `None`.
 pub fn error(event: Option<&str>, refused: &ChatRefusal) -> EncodedEvent {
     let ChatRefusal { code, message, .. } = refused;
-    EncodedEvent::new(ERROR_EVENT, &[&to_raw_json(&ErrorEvent { event: event.map(truncate_client_text), code, message })])
+    EncodedEvent::new(
+        ERROR_EVENT,
+        &[&to_raw_json(&ErrorEvent { event: event.map(truncate_client_text), code, message })],
+    )
 }
 
 /// Body of a relayed event. `others` are the members that the client sent, as JSON without braces.

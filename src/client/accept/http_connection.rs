@@ -16,11 +16,11 @@ use tower::Service;
 
 use super::{
     admission::{AdmissionGate, is_health_probe, reject_session},
+    connection_setup::{PeerKind, ReadyConnection},
     idle_connections::ConnectionIdleState,
     listener::PortLimits,
     origins,
     origins::{OriginContext, OriginVerdict, preflight_response},
-    connection_setup::{PeerKind, ReadyConnection},
 };
 use crate::{
     client::{

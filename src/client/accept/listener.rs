@@ -27,10 +27,10 @@ use tower::Service;
 
 use super::{
     admission::AdmissionGate,
-    http_connection,
-    idle_connections::{IdleConnections, ConnectionIdleState},
-    origins::AllowedOrigins,
     connection_setup::set_up_connection,
+    http_connection,
+    idle_connections::{ConnectionIdleState, IdleConnections},
+    origins::AllowedOrigins,
 };
 use crate::{
     client::{

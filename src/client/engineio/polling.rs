@@ -20,7 +20,7 @@ use crate::{
         transport::{PollingError, Transport, connection::Connection},
         warnings,
     },
-    packet::{polling_body, head::is_ack},
+    packet::{head::is_ack, polling_body},
     workarounds::{connect_tracker::packet_head, event_name, synthetic_client::session_uri},
 };
 
@@ -47,7 +47,9 @@ where
             Err(PollingError::Upgraded) => BAD_REQUEST.response(),
             Err(PollingError::Paused) if proxied => empty_response(UPGRADING_STATUS),
             // The connection is closed after this response, so the client's next poll waits for the successor.
-            Err(PollingError::Paused) => long_poll::text_response(Body::from(polling_body::NOOP_PACKET), polling_body::NOOP_PACKET.len()),
+            Err(PollingError::Paused) => {
+                long_poll::text_response(Body::from(polling_body::NOOP_PACKET), polling_body::NOOP_PACKET.len())
+            }
             Err(PollingError::Overlapping) => {
                 transport.set_final_packet(polling_body::CLOSE_PACKET);
                 transport.cut();
@@ -66,7 +68,8 @@ where
         if body.starts_with(b"b") && connects.is_empty() {
             warnings::warn_wrong_parser(transport.peer());
         }
-        if !transport.is_websocket() && !polling_body::packets(&body).all(|packet| connects.record_inbound(packet_head(packet)))
+        if !transport.is_websocket()
+            && !polling_body::packets(&body).all(|packet| connects.record_inbound(packet_head(packet)))
         {
             transport.cut();
             return UNKNOWN_SID.response();

@@ -48,7 +48,8 @@ impl Proxy {
     ) -> Result<Response<Body>, axum::BoxError> {
         let mut has_to_wait = self.is_upgrading(to);
         for _ in 0..FORWARD_ATTEMPTS_MAX {
-            let in_flight = self.register(ProxiedRequest { target_node: to, id: id.to_owned(), kind: TrafficKind::Request });
+            let in_flight =
+                self.register(ProxiedRequest { target_node: to, id: id.to_owned(), kind: TrafficKind::Request });
             if has_to_wait {
                 let waited = in_flight
                     .watch_ended

@@ -16,7 +16,7 @@ use moim_raft::level::Level;
 use super::{
     InheritedState, UpgradeRefused,
     next_settings::NextSettings,
-    program::{self, TAKE_OVER_CHECK_FLAG, ProgramCapabilities, Program, TAKE_OVER_SETTINGS_FLAG, TAKE_OVER_FLAG},
+    program::{self, Program, ProgramCapabilities, TAKE_OVER_CHECK_FLAG, TAKE_OVER_FLAG, TAKE_OVER_SETTINGS_FLAG},
     record::predecessor_settings,
 };
 use crate::{config::Config, node::Node};

@@ -97,8 +97,9 @@ pub(super) async fn serve_within_limits<F: Future<Output = io::Result<()>> + Sen
     client: SocketAddr,
     serve: impl FnOnce(OwnedSemaphorePermit, AddressSlot) -> F + Send + 'static,
 ) {
-    let serve =
-        Box::new(|slot, permit| serve(slot, permit).map(|served| _ = served.inspect_err(|e| log_dropped_connection(e))).boxed());
+    let serve = Box::new(|slot, permit| {
+        serve(slot, permit).map(|served| _ = served.inspect_err(|e| log_dropped_connection(e))).boxed()
+    });
     // An error means that the node stops.
     _ = serving.send(InheritedConnection { client: client.ip(), serve }).await;
 }

@@ -117,7 +117,9 @@ impl Program {
             Ok(Ok(output)) if self.is_app => app::parse_check_output(output, level, node),
             Ok(Ok(output)) => parse_check_output(&output, level),
             Ok(Err(error)) => Err(UpgradeRefused::NotNow(format!("cannot be run: {error}"))),
-            Err(_) => Err(UpgradeRefused::NotNow(format!("does not respond within {} s", PROGRAM_CHECK_TIMEOUT.as_secs()))),
+            Err(_) => {
+                Err(UpgradeRefused::NotNow(format!("does not respond within {} s", PROGRAM_CHECK_TIMEOUT.as_secs())))
+            }
         };
         let named = |why| format!("{} {why}", self.path.display());
         result.map_err(|refused| match refused {
@@ -153,8 +155,10 @@ impl Program {
             return error;
         }
         notify_reloading();
-        let flags =
-            [format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd()), format!("{TAKE_OVER_SETTINGS_FLAG}={}", settings.as_raw_fd())];
+        let flags = [
+            format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd()),
+            format!("{TAKE_OVER_SETTINGS_FLAG}={}", settings.as_raw_fd()),
+        ];
         self.command(Path::new(&format!("/proc/self/fd/{}", program.as_raw_fd())), &flags).exec()
     }
 
@@ -199,7 +203,9 @@ pub(super) fn parse_check_output(
         (true, Ok(capabilities)) => capabilities.check_compatible(level).map(|()| capabilities.settings),
         (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or not a whole one".to_owned())),
         // Versions without the upgrade in place print this.
-        (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => Err(incompatible_version()),
+        (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => {
+            Err(incompatible_version())
+        }
         (false, _) => {
             let stderr = stderr.trim().trim_start_matches("moim: ");
             let why = if stderr.is_empty() { output.status.to_string() } else { stderr.to_owned() };
@@ -232,8 +238,12 @@ mod tests {
 
     #[test]
     fn successor_must_support_record_format_and_level() {
-        let capabilities =
-            |record, format, max| ProgramCapabilities { record, format, levels: Levels { min: 1, max }, settings: None };
+        let capabilities = |record, format, max| ProgramCapabilities {
+            record,
+            format,
+            levels: Levels { min: 1, max },
+            settings: None,
+        };
         let (record, format) = (record::RECORD_VERSION, codec::FORMAT_VERSION);
         assert!(capabilities(record, format, 3).check_compatible(Some(3)).is_ok());
         assert!(capabilities(record, format, 3).check_compatible(None).is_ok());

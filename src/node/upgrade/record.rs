@@ -119,7 +119,9 @@ impl UpgradeRecord {
         let record: Self = serde_json::from_str(&io::read_to_string(file)?)?;
         match record.version {
             RECORD_VERSION => Ok(record),
-            other => Err(io::Error::other(format!("the record has version {other}, and this program knows {RECORD_VERSION}"))),
+            other => Err(io::Error::other(format!(
+                "the record has version {other}, and this program knows {RECORD_VERSION}"
+            ))),
         }
     }
 }

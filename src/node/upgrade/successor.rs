@@ -117,8 +117,9 @@ impl InheritedState {
     }
 
     pub(super) fn roll_back_with(&self, program: &Program, why: &str) -> io::Error {
-        let Some(InheritedStateInner { mut record, listener, sockets, proxied, predecessor: Some(predecessor), .. }) =
-            self.0.lock().take()
+        let Some(InheritedStateInner {
+            mut record, listener, sockets, proxied, predecessor: Some(predecessor), ..
+        }) = self.0.lock().take()
         else {
             return io::Error::other("there is no predecessor to roll back to");
         };
@@ -149,7 +150,9 @@ pub(crate) async fn take_over_clients(
         node.upgrade.join_refusal.send_replace(Some(why));
         return;
     }
-    let Some(InheritedStateInner { record, mut sockets, mut proxied, .. }) = inheritance.0.lock().take() else { return };
+    let Some(InheritedStateInner { record, mut sockets, mut proxied, .. }) = inheritance.0.lock().take() else {
+        return;
+    };
     let UpgradeRecord { played, online, silent_since, closed, clients, mut polling, failed, .. } = record;
     let total = clients.len() + polling.len() + proxied.websockets() + closed;
     match ready {

@@ -14,7 +14,7 @@ use moim_raft::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::{ClusterEvent, EVENT_TYPES, ClusterEventKind};
+use super::{ClusterEvent, ClusterEventKind, EVENT_TYPES};
 
 /// Maximum number of concurrent readers. Each holds a connection of the admin port.
 const EVENT_READERS_MAX: usize = 64;
@@ -66,7 +66,11 @@ struct EventRing {
 
 impl Default for EventBuffer {
     fn default() -> Self {
-        Self { readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)), rings: Mutex::default(), subscribe: watch::channel(0).0 }
+        Self {
+            readers: Arc::new(Semaphore::new(EVENT_READERS_MAX)),
+            rings: Mutex::default(),
+            subscribe: watch::channel(0).0,
+        }
     }
 }
 
@@ -321,7 +325,10 @@ mod tests {
         let [up, lost] = ["up", "lost"].map(str::to_owned);
         let read = |types: &[String]| events.read(&mut events.cursor_at_start(EventScope::for_types(types)), 1);
         assert_eq!(event_positions(&read(std::slice::from_ref(&up))), [1]);
-        assert_eq!((events.node_starts_since(1), events.node_starts_since(2)), (BTreeMap::from([(7, 1)]), BTreeMap::new()));
+        assert_eq!(
+            (events.node_starts_since(1), events.node_starts_since(2)),
+            (BTreeMap::from([(7, 1)]), BTreeMap::new())
+        );
         assert_eq!([event_positions(&read(&[])), event_positions(&read(&[up, lost]))], [[3], [3]]);
         let types = EVENT_TYPES.map(|name| EventScope::for_types(&[name.to_owned()]));
         assert_eq!(types.iter().filter(|scope| **scope == EventScope::Nodes).count(), 5);

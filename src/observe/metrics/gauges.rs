@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use moim_raft::{StoreStatus, StoreGauges};
+use moim_raft::{StoreGauges, StoreStatus};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
 use super::MetricFactory;
@@ -114,7 +114,8 @@ impl Gauges {
     }
 
     pub fn set(&self, now: &GaugeValues) {
-        let GaugeValues { status, sockets, ready, bus_dropped, clients, store_gauges: measures, starts, certificates } = now;
+        let GaugeValues { status, sockets, ready, bus_dropped, clients, store_gauges: measures, starts, certificates } =
+            now;
         let set = |gauge: &IntGauge, value: u64| gauge.set(value.try_into().unwrap_or(i64::MAX));
         let raise = |counter: &IntCounter, to: u64| counter.inc_by(to.saturating_sub(counter.get()));
         for (nth, transport) in TRANSPORT_LABELS.iter().enumerate() {

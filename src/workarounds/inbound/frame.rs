@@ -32,8 +32,9 @@ impl ClientFrame {
     /// that a client may not send are an error.
     pub fn parse(bytes: &[u8]) -> Result<(Self, usize), ReadStopReason> {
         let mut cursor = Cursor::new(bytes);
-        let (header, remaining) =
-            FrameHeader::parse(&mut cursor).map_err(|_| ReadStopReason::Malformed)?.ok_or(ReadStopReason::Incomplete)?;
+        let (header, remaining) = FrameHeader::parse(&mut cursor)
+            .map_err(|_| ReadStopReason::Malformed)?
+            .ok_or(ReadStopReason::Incomplete)?;
         let is_reserved = header.rsv1 || header.rsv2 || header.rsv3;
         let mask = header.mask.filter(|_| !is_reserved).ok_or(ReadStopReason::Malformed)?;
         Ok((Self { header, mask, remaining, fragment_remaining: remaining }, cursor.position() as usize))

@@ -168,9 +168,19 @@ fn a_packet_with_its_attachments_is_bounded() {
         ForwardedBytes::TooLong((head.len() + after / 2 * 3) as u64)
     );
     assert_eq!(tries(&[text_frame(&"x".repeat(1000))]), ForwardedBytes::Unchanged);
-    assert_eq!(tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]), ForwardedBytes::TooLong(1001), "before it has come");
-    assert_eq!(tries(&[client_frame(TEXT_OPCODE, &[b'2'; 600]), client_frame(FIN_BIT, &[b'2'; 600])]), ForwardedBytes::TooLong(1200));
-    assert_eq!(tries(&[client_frame(TEXT_OPCODE, b"4"), client_frame(FIN_BIT, &[b'2'; 1000])]), ForwardedBytes::TooLong(1001));
+    assert_eq!(
+        tries(&[text_frame(&"x".repeat(1001))[..20].to_vec()]),
+        ForwardedBytes::TooLong(1001),
+        "before it has come"
+    );
+    assert_eq!(
+        tries(&[client_frame(TEXT_OPCODE, &[b'2'; 600]), client_frame(FIN_BIT, &[b'2'; 600])]),
+        ForwardedBytes::TooLong(1200)
+    );
+    assert_eq!(
+        tries(&[client_frame(TEXT_OPCODE, b"4"), client_frame(FIN_BIT, &[b'2'; 1000])]),
+        ForwardedBytes::TooLong(1001)
+    );
 }
 
 #[test]
@@ -179,7 +189,8 @@ fn malformed_frames_pass_unchanged_and_use_bounded_memory() {
     let mut seed = 7_u32;
     for _ in 0..100_000 {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        if let ForwardedBytes::TooLong(_) = inbound.read(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {}) {
+        if let ForwardedBytes::TooLong(_) = inbound.read(&seed.to_be_bytes()[..2], PACKET_BYTES_MAX, |_| false, |_| {})
+        {
             inbound = InboundFrames::default();
         }
         assert!(inbound.held.len() <= HELD_BYTES_MAX);

@@ -106,7 +106,10 @@ async fn missing_handler_state_fails_the_start() {
     let data = tempfile::tempdir().expect("a folder");
     let addresses = ports::reserve_addresses(3).try_into().expect("three");
     let run = |handlers| {
-        RunningNode::with_handlers(in_process::single_node_config("node1", data.path().join("data"), addresses), handlers)
+        RunningNode::with_handlers(
+            in_process::single_node_config("node1", data.path().join("data"), addresses),
+            handlers,
+        )
     };
     let error = run(handlers.clone()).exit_result(WAIT_TIMEOUT).await.expect_err("refused").to_string();
     assert!(error.contains("/game") && error.contains("State<u64>"), "{error}");
@@ -119,12 +122,15 @@ async fn missing_handler_state_fails_the_start() {
 async fn a_namespace_may_be_without_the_chat() {
     // The slash may be left out.
     const TENANT_NAMESPACE: &str = "t/{tenant}/game";
-    let handlers =
-        Handlers::default().without_chat(TENANT_NAMESPACE).event(TENANT_NAMESPACE, "where", async |socket: SocketRef, ack: AckSender| {
+    let handlers = Handlers::default().without_chat(TENANT_NAMESPACE).event(
+        TENANT_NAMESPACE,
+        "where",
+        async |socket: SocketRef, ack: AckSender| {
             let rights = ["team-1", "news", "other"].map(|room| (socket.may_read(room), socket.may_write(room)));
             ack.send(&json!({ "ns": socket.ns(), "recovered": socket.recovered(), "rights": rights }))
                 .expect("connected");
-        });
+        },
+    );
     let node = AppNode::with_config(handlers, |config| {
         let patterns = |all: &[&str]| all.iter().map(|pattern| (*pattern).to_owned()).collect();
         config.rights.namespaces = patterns(&["*"]);

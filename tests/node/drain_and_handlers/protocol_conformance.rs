@@ -175,8 +175,9 @@ async fn a_packet_that_breaks_the_protocol_ends_the_connection() {
 async fn events_of_one_post_are_handled_in_their_order() {
     let node = start_echo_node().await;
     let request = async |method: &str, path: &str, body: &str| {
-        let (status, body) =
-            http::try_request(node.connect_client, method, path, http::LOCALHOST_HEADER, body).await.expect("a response");
+        let (status, body) = http::try_request(node.connect_client, method, path, http::LOCALHOST_HEADER, body)
+            .await
+            .expect("a response");
         assert_eq!(status, 200, "{body}");
         body
     };

@@ -123,7 +123,10 @@ impl SocketIoClient {
         let id = self.next_ack_id.fetch_add(1, SeqCst);
         let (sender, receiver) = oneshot::channel();
         self.shared.acks.lock().unwrap().insert(id, sender);
-        self.shared.send_queue.send(Message::text(format!("42{ADAPTER_NAMESPACE},{id}{}", json!([name, arg])))).unwrap();
+        self.shared
+            .send_queue
+            .send(Message::text(format!("42{ADAPTER_NAMESPACE},{id}{}", json!([name, arg]))))
+            .unwrap();
         receiver
     }
 
@@ -211,7 +214,9 @@ impl ClientState {
         if let Some(id) = id
             && self.acking.load(SeqCst)
         {
-            self.send_queue.send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {me}")])))).ok();
+            self.send_queue
+                .send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {me}")]))))
+                .ok();
         }
     }
 }

@@ -38,7 +38,8 @@ impl ProcessCluster {
             })
         });
         let settings = settings.collect();
-        let mut cluster = Self { nodes: vec![None, None, None], settings, connect_clients: clients, admin_addresses, _data: data };
+        let mut cluster =
+            Self { nodes: vec![None, None, None], settings, connect_clients: clients, admin_addresses, _data: data };
         (0..3).for_each(|n| cluster.spawn(n));
         cluster.wait_ready().await;
         cluster

@@ -91,7 +91,9 @@ impl Timekeeper {
 
     /// The time of day: the state's clock with its shift, or the wall clocks as long as there is neither.
     pub fn time_of_day(&mut self, log: ReplicatedTime, now: Instant) -> Option<Stamp> {
-        Some(self.state_clock(log, now)).filter(|clock| *clock > 0).map(|clock| clock.saturating_add_signed(log.shift.ms))
+        Some(self.state_clock(log, now))
+            .filter(|clock| *clock > 0)
+            .map(|clock| clock.saturating_add_signed(log.shift.ms))
     }
 
     /// Records that the wall clocks show `wall`. Returns a leap that is new and not accepted yet.

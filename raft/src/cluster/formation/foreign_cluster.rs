@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{Formation, FORMATION_REQUEST_TIMEOUT};
+use super::{FORMATION_REQUEST_TIMEOUT, Formation};
 use crate::{
     disk::identity::{ClusterBinding, ClusterId},
     error::Error,
@@ -62,7 +62,8 @@ impl Formation {
     pub async fn watch_foreign_cluster(self: Arc<Self>, join: Vec<String>, local_cluster: impl Fn() -> LocalCluster) {
         let ClusterBinding::Settled { cluster, .. } = self.cluster_binding() else { return };
         let has_served = self.local.identity().has_served();
-        let (mut warned, mut seniority) = (false, if has_served { ServiceHistory::Served } else { ServiceHistory::Unknown(0) });
+        let (mut warned, mut seniority) =
+            (false, if has_served { ServiceHistory::Served } else { ServiceHistory::Unknown(0) });
         loop {
             let refusals = join_all(join.iter().map(|addr| probe_refusal(&self.peers, addr))).await;
             let refusals: Vec<String> = refusals.into_iter().flatten().collect();
@@ -104,7 +105,9 @@ impl Formation {
         if responses.iter().any(is_other) {
             return ServiceHistory::Newcomer;
         }
-        if polls < UNREACHABLE_POLLS_MIN && responses.iter().any(|response| matches!(response, AddressOccupant::Unreachable)) {
+        if polls < UNREACHABLE_POLLS_MIN
+            && responses.iter().any(|response| matches!(response, AddressOccupant::Unreachable))
+        {
             return ServiceHistory::Unknown(polls);
         }
         if let Err(error) = self.local.identity().set_served() {
@@ -115,7 +118,12 @@ impl Formation {
 }
 
 /// Implements the table above for a node that is alone.
-fn resolve_cluster_conflict(cluster: &str, refusals: &[String], served: bool, predecessors: &[ClusterId]) -> ForeignCluster {
+fn resolve_cluster_conflict(
+    cluster: &str,
+    refusals: &[String],
+    served: bool,
+    predecessors: &[ClusterId],
+) -> ForeignCluster {
     let lives_on =
         |why: &&String| why.contains(HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before));
     let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
@@ -158,7 +166,8 @@ mod tests {
         let (newcomer, old) = ("b is in clusterb".to_owned(), "b is in clusterx".to_owned());
         let alive = format!("{old}{HAS_MAJORITY_SUFFIX}");
         let ready = |why: &String, served| {
-            let found = resolve_cluster_conflict("clustera", std::slice::from_ref(why), served, &["clusterx".to_owned()]);
+            let found =
+                resolve_cluster_conflict("clustera", std::slice::from_ref(why), served, &["clusterx".to_owned()]);
             assert_ne!(found.gives_way.is_empty(), found.warning.is_empty(), "{found:?}");
             found.gives_way.is_empty()
         };

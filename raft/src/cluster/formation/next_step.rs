@@ -136,7 +136,11 @@ mod tests {
         ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed_node(id, 3) }
     }
 
-    fn step_for_probes(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>, missing: usize) -> FormationStep {
+    fn step_for_probes(
+        me: ProbeResponse,
+        others: impl IntoIterator<Item = ProbeResponse>,
+        missing: usize,
+    ) -> FormationStep {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
         next_formation_step(&me, &ProbeResults { nodes, missing: vec!["it does not respond".to_owned(); missing] })
     }
@@ -153,32 +157,55 @@ mod tests {
 
     #[test]
     fn the_node_with_the_lowest_id_proposes_the_lowest_ids() {
-        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 3), [unformed_node(4, 3), unformed_node(2, 3), unformed_node(3, 3)], 0)), [1, 2, 3]);
-        assert!(wait_reason(step_for_probes(unformed_node(2, 3), [unformed_node(1, 3), unformed_node(3, 3)], 0)).contains("n1"));
+        assert_eq!(
+            proposed_members(step_for_probes(
+                unformed_node(1, 3),
+                [unformed_node(4, 3), unformed_node(2, 3), unformed_node(3, 3)],
+                0
+            )),
+            [1, 2, 3]
+        );
+        assert!(
+            wait_reason(step_for_probes(unformed_node(2, 3), [unformed_node(1, 3), unformed_node(3, 3)], 0))
+                .contains("n1")
+        );
         assert_eq!(proposed_members(step_for_probes(unformed_node(1, 1), [], 0)), [1]);
     }
 
     /// The nodes that are not seen could form a cluster at the same moment.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
-        assert_eq!(proposed_members(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 2)), [1, 2, 3]);
-        assert!(wait_reason(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 3)).contains("all 6 nodes"));
+        assert_eq!(
+            proposed_members(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 2)),
+            [1, 2, 3]
+        );
+        assert!(
+            wait_reason(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3)], 3))
+                .contains("all 6 nodes")
+        );
         assert!(wait_reason(step_for_probes(unformed_node(1, 1), [], 1)).contains("all 2 nodes"));
         assert_eq!(proposed_members(step_for_probes(unformed_node(1, 1), [unformed_node(2, 1)], 0)), [1]);
     }
 
     #[test]
     fn a_missing_expect_flag_is_reported() {
-        let why = wait_reason(step_for_probes(unformed_node(1, EXPECT_JOIN_ONLY), [unformed_node(2, EXPECT_JOIN_ONLY)], 1));
+        let why =
+            wait_reason(step_for_probes(unformed_node(1, EXPECT_JOIN_ONLY), [unformed_node(2, EXPECT_JOIN_ONLY)], 1));
         assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
-        let why = wait_reason(step_for_probes(unformed_node(1, 3), [unformed_node(2, EXPECT_JOIN_ONLY), unformed_node(3, 3)], 0));
+        let why = wait_reason(step_for_probes(
+            unformed_node(1, 3),
+            [unformed_node(2, EXPECT_JOIN_ONLY), unformed_node(3, 3)],
+            0,
+        ));
         assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
     }
 
     #[test]
     fn duplicate_names_prevent_forming() {
-        let named =
-            |id, name: &str| ProbeResponse { peer: Peer { name: name.to_owned(), ..unformed_node(id, 3).peer }, ..unformed_node(id, 3) };
+        let named = |id, name: &str| ProbeResponse {
+            peer: Peer { name: name.to_owned(), ..unformed_node(id, 3).peer },
+            ..unformed_node(id, 3)
+        };
         let why = wait_reason(step_for_probes(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
         assert_eq!(why, "a@127.0.0.1:1 and a@127.0.0.1:3 have the same name: give each node its own --name");
     }
@@ -186,15 +213,21 @@ mod tests {
     #[test]
     fn joining_a_cluster_is_preferred_to_forming_one() {
         let join = FormationStep::Join { cluster: "one".to_owned() };
-        assert_eq!(step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3), formed_node(4, "one")], 0), join);
+        assert_eq!(
+            step_for_probes(unformed_node(1, 3), [unformed_node(2, 3), unformed_node(3, 3), formed_node(4, "one")], 0),
+            join
+        );
         assert_eq!(step_for_probes(formed_node(1, "one"), [formed_node(4, "one")], 0), join);
         assert!(
             wait_reason(step_for_probes(unformed_node(1, 3), [formed_node(4, "one"), formed_node(5, "two")], 0))
                 .contains("two clusters")
         );
-        assert!(wait_reason(step_for_probes(formed_node(1, "one"), [formed_node(4, "two")], 0)).contains("another cluster"));
         assert!(
-            wait_reason(step_for_probes(formed_node(1, "one"), [unformed_node(2, 3), unformed_node(3, 3)], 0)).contains("a node of its cluster")
+            wait_reason(step_for_probes(formed_node(1, "one"), [formed_node(4, "two")], 0)).contains("another cluster")
+        );
+        assert!(
+            wait_reason(step_for_probes(formed_node(1, "one"), [unformed_node(2, 3), unformed_node(3, 3)], 0))
+                .contains("a node of its cluster")
         );
     }
 
@@ -202,7 +235,13 @@ mod tests {
     fn a_barred_node_joins_but_forms_nothing() {
         let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed_node(id, 3) };
         assert_eq!(wait_reason(step_for_probes(barred(1), [unformed_node(2, 3), unformed_node(3, 3)], 0)), "lost");
-        assert!(wait_reason(step_for_probes(unformed_node(1, 3), [barred(2), unformed_node(3, 3)], 0)).contains("n2@127.0.0.1:2: lost"));
-        assert_eq!(step_for_probes(barred(1), [formed_node(2, "one")], 0), FormationStep::Join { cluster: "one".to_owned() });
+        assert!(
+            wait_reason(step_for_probes(unformed_node(1, 3), [barred(2), unformed_node(3, 3)], 0))
+                .contains("n2@127.0.0.1:2: lost")
+        );
+        assert_eq!(
+            step_for_probes(barred(1), [formed_node(2, "one")], 0),
+            FormationStep::Join { cluster: "one".to_owned() }
+        );
     }
 }

@@ -15,7 +15,7 @@ use std::{
 
 use crate::{
     cluster::{
-        limits::{DEAD_NODE_TIMEOUT, CAUGHT_UP_LAG_MAX, NODE_UP_TIMEOUT, PROMOTION_DELAY},
+        limits::{CAUGHT_UP_LAG_MAX, DEAD_NODE_TIMEOUT, NODE_UP_TIMEOUT, PROMOTION_DELAY},
         majority,
     },
     net::MembershipChange,
@@ -89,7 +89,10 @@ pub(super) fn next_membership_step(view: &MembershipView) -> Option<MembershipSt
 ///
 /// # Errors
 /// The reason why the change would not be safe, or is not possible now.
-pub(super) fn plan_membership_change(view: &MembershipView, change: &MembershipChange) -> Result<Option<MembershipStep>, String> {
+pub(super) fn plan_membership_change(
+    view: &MembershipView,
+    change: &MembershipChange,
+) -> Result<Option<MembershipStep>, String> {
     if view.is_joint() {
         return Err("another change is half done, and is being finished; try again when it is".to_owned());
     }
@@ -275,7 +278,9 @@ impl MembershipView {
         });
         // A learner that lost its disk has no vote to transfer, so it is only removed.
         let has_replacement = |old: &NodeId| {
-            self.members.keys().any(|id| id != old && self.member_name(*id) == self.member_name(*old) && self.is_up(*id))
+            self.members
+                .keys()
+                .any(|id| id != old && self.member_name(*id) == self.member_name(*old) && self.is_up(*id))
         };
         let is_over = |old: &NodeId| dead(old) && has_replacement(old) || self.is_orphaned_learner(*old);
         voters.or_else(|| self.learners().find(is_over).map(MembershipStep::Remove))
@@ -329,7 +334,11 @@ impl MembershipView {
             return Err("there is no such node to be replaced".to_owned());
         }
         if self.is_voter(new) {
-            return Err(format!("{} is a voter already: remove {} instead", self.member_name(new), self.member_name(old)));
+            return Err(format!(
+                "{} is a voter already: remove {} instead",
+                self.member_name(new),
+                self.member_name(old)
+            ));
         }
         self.check_promotable(new)?;
         if !self.is_voter(old) {

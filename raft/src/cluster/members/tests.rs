@@ -79,8 +79,10 @@ async fn interrupt_joint_change() {
         let [joint, _] = joint_and_final_configs(&store, new_id, old_id);
         append_membership_config(&store, joint).await;
         assert_eq!(store.membership_manager().consensus.voter_sets().0.len(), 2);
-        wait_until(|| c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2))
-            .await;
+        wait_until(|| {
+            c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2)
+        })
+        .await;
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert_eq!(
             store.membership_manager().consensus.voter_sets().0.len(),
@@ -137,7 +139,8 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     c.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
     let [joint, alone] = joint_and_final_configs(&store, new_id, old_id);
     append_membership_config(&store, joint).await;
-    wait_until(|| c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2)).await;
+    wait_until(|| c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2))
+        .await;
     wait_until(|| c.store(old).read(|state| state.is_removed(old_id))).await;
     let other = halt_raft(&c.store(other)).await;
     store.linearizable().await.unwrap();

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     SledCallHeartbeat, SledDirectory,
-    sled_directory::{self, SLED_BATCH_PAIRS, SledDb, APPLIED_POINT_KEY, open_db},
+    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SledDb, open_db},
 };
 use crate::{
     codec::{self, EnvelopeKind},

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     SledHealth,
-    sled_directory::{self, SledDb, APPLIED_POINT_KEY, SledRows},
+    sled_directory::{self, APPLIED_POINT_KEY, SledDb, SledRows},
 };
 use crate::disk::kv::KeyRange;
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{AppliedPoint, SledCallHeartbeat, CheckpointReader, SledHealth, bulk_load::load_snapshot};
+use super::{AppliedPoint, CheckpointReader, SledCallHeartbeat, SledHealth, bulk_load::load_snapshot};
 use crate::{
     codec::{self, EnvelopeKind},
     disk::{
@@ -235,8 +235,11 @@ fn open_if_usable(dir: &Path, path: &Path) -> Result<Option<SledDirectory>> {
 fn load_directory(path: &Path) -> Result<SledDirectory> {
     let io = |e| classify_open_error(path, &e);
     let db = open_sled_files(path).map_err(io)?;
-    let point =
-        db.get(APPLIED_POINT_KEY).map_err(io)?.map(|bytes| codec::decode::<AppliedPoint>(EnvelopeKind::Meta, &bytes)).transpose()?;
+    let point = db
+        .get(APPLIED_POINT_KEY)
+        .map_err(io)?
+        .map(|bytes| codec::decode::<AppliedPoint>(EnvelopeKind::Meta, &bytes))
+        .transpose()?;
     let found = SledDirectory { db, path: path.to_path_buf(), point };
     let unknown = found.point.is_none() && found.rows().next().transpose().map_err(io)?.is_some();
     match unknown {

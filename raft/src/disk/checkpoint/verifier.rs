@@ -51,7 +51,8 @@ impl CheckpointVerifier {
         let began = Instant::now();
         let mut rows = if self.cursor.is_empty() { current.rows() } else { current.rows_from(&self.cursor) };
         for _ in 0..VERIFY_BATCH_PAIRS {
-            let Some((key, value)) = rows.next().transpose().map_err(|e| Error::refused(sled_directory::sled_error_text(&e)))?
+            let Some((key, value)) =
+                rows.next().transpose().map_err(|e| Error::refused(sled_directory::sled_error_text(&e)))?
             else {
                 return self.check_sum(current);
             };

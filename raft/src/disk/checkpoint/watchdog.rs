@@ -166,7 +166,11 @@ mod tests {
             heartbeat.report_progress();
             assert_eq!(after(SLED_CALL_TIMEOUT), None, "the call made progress");
             heartbeat.run_unwatched(|| {
-                assert_eq!([after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)], [None; 2], "this part may take any time")
+                assert_eq!(
+                    [after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT)],
+                    [None; 2],
+                    "this part may take any time"
+                )
             });
             assert_eq!(
                 [after(SLED_CALL_TIMEOUT), after(SLED_CALL_TIMEOUT / 2), after(SLED_CALL_TIMEOUT / 2)],
@@ -179,7 +183,8 @@ mod tests {
     #[test]
     fn a_call_that_waits_for_a_stalled_disk_is_not_stuck() {
         let heartbeat = SledCallHeartbeat::default();
-        let mut calls = [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT), WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
+        let mut calls =
+            [WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT), WatchedSledCall::new(&heartbeat, SLED_CALL_TIMEOUT)];
         heartbeat.watch_call(|| {
             assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || true), None, "the calls have just begun");
             assert_eq!(find_stuck_call(&mut calls, SLED_CALL_TIMEOUT, || false), None, "the disk has stalled");

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::{
     AppliedPoint, LoadedState, SledBytes, SledDirectory, SledHealth,
-    sled_directory::{self, SLED_BATCH_PAIRS, APPLIED_POINT_KEY},
+    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS},
     verifier::CheckpointVerifier,
 };
 use crate::{
@@ -186,7 +186,8 @@ impl CheckpointWriter {
     /// until it is retired.
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedState> {
         let dir = self.dir();
-        let built = sled_directory::build_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
+        let built =
+            sled_directory::build_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();

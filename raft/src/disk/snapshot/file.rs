@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{SNAPSHOT_PART_BYTES, RowEncoder, decode_rows};
+use super::rows::{RowEncoder, SNAPSHOT_PART_BYTES, decode_rows};
 use crate::{
     codec::{self, ENVELOPE_BODY_BYTES_MAX, ENVELOPE_HEADER_BYTES, EnvelopeKind},
     disk::{self, checkpoint::AppliedPoint, kv::KvChecksum},

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use super::{
     CommitHint, GROUP_BYTES_MAX, LogFailure, WalJob, WalOptions, WriteProgress,
-    record::{self, WalRecord, WalPosition},
+    record::{self, WalPosition, WalRecord},
     recovery::RecoveredLog,
     segment::{self, SegmentHeader},
     state::WalState,

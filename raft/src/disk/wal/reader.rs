@@ -6,7 +6,7 @@
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
 use super::{
-    record::{self, WalRecord, WalPosition},
+    record::{self, WalPosition, WalRecord},
     segment,
 };
 use crate::error::{Error, Result};
@@ -32,7 +32,11 @@ impl RecordExtent {
 /// # Errors
 /// `Fatal` if the file cannot be read or a record is not what was written there. An error of `decode` is returned as it
 /// is.
-pub fn read_records<T>(dir: &Path, extents: &[RecordExtent], mut decode: impl FnMut(WalRecord<'_>) -> Result<T>) -> Result<Vec<T>> {
+pub fn read_records<T>(
+    dir: &Path,
+    extents: &[RecordExtent],
+    mut decode: impl FnMut(WalRecord<'_>) -> Result<T>,
+) -> Result<Vec<T>> {
     let mut out = Vec::with_capacity(extents.len());
     let mut bytes = Vec::new();
     for in_segment in extents.chunk_by(|a, b| a.place.segment == b.place.segment) {
@@ -41,7 +45,8 @@ pub fn read_records<T>(dir: &Path, extents: &[RecordExtent], mut decode: impl Fn
         let Some(header) = segment::read_segment_header(dir, number)? else {
             return Err(lost(format!("the header of segment {number} is damaged")));
         };
-        let file = File::open(segment::segment_path(dir, number)).map_err(|e| lost(format!("segment {number}: {e}")))?;
+        let file =
+            File::open(segment::segment_path(dir, number)).map_err(|e| lost(format!("segment {number}: {e}")))?;
         let mut rest = in_segment;
         while !rest.is_empty() {
             let window;
@@ -56,7 +61,8 @@ pub fn read_records<T>(dir: &Path, extents: &[RecordExtent], mut decode: impl Fn
                 let Some((kind, body)) = found else {
                     return Err(lost(format!("{} is damaged", extent.place)));
                 };
-                let record = WalRecord::read(kind, body)?.ok_or_else(|| lost(format!("{} is no entry", extent.place)))?;
+                let record =
+                    WalRecord::read(kind, body)?.ok_or_else(|| lost(format!("{} is no entry", extent.place)))?;
                 out.push(decode(record)?);
             }
         }

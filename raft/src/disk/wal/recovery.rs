@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    record::{self, WalRecord, WalPosition},
+    record::{self, WalPosition, WalRecord},
     refuse_damaged_log,
     segment::{self, SegmentHeader},
     state::WalState,
@@ -34,7 +34,10 @@ pub struct RecoveredLog {
 /// Removes segments that were not finished or not fully removed, and truncates the torn end of the last one. Then
 /// writes the end of the log again and syncs it, because the bytes that were just read may only be in the page cache: a
 /// killed process or a failed sync can leave them there.
-pub fn recover_log(dir: &Path, mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>) -> Result<RecoveredLog> {
+pub fn recover_log(
+    dir: &Path,
+    mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
+) -> Result<RecoveredLog> {
     let mut numbers = list_segments(dir)?;
     let mark = SyncMark::open(dir, numbers.is_empty())?;
     if remove_unfinished_segment(dir, &numbers, mark.position())? {
@@ -126,7 +129,10 @@ fn first_contiguous_segment(numbers: &[u64]) -> usize {
 /// Checks that a segment follows the one that ends at `end`. If that one was not read, its segment is 0.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
     if end.segment != 0 && end.offset != header.previous_len {
-        return refuse_damaged_log(dir, format!("it ends at {end}, but {} bytes were synced there", header.previous_len));
+        return refuse_damaged_log(
+            dir,
+            format!("it ends at {end}, but {} bytes were synced there", header.previous_len),
+        );
     }
     if end.segment != 0 && state.span != header.span {
         return refuse_damaged_log(dir, format!("segment {} does not continue segment {}", header.number, end.segment));

@@ -17,7 +17,7 @@ use std::{
 };
 
 use super::{
-    record::{self, WalRecord, SaltedOffset, WalPosition},
+    record::{self, SaltedOffset, WalPosition, WalRecord},
     state::{IndexSpan, LatestRecords},
 };
 use crate::error::{Error, Result};

@@ -6,7 +6,7 @@ use super::{
     duplicate_id::verify_process,
     handshake::{
         HANDSHAKE_TIMEOUT, ProofContext, RemoteNode, check_encryption, check_hellos, is_same_cluster, make_hello,
-        receive_hello, receive_handshake_step, remote_from_hello, send_handshake_step, unexpected_step_error,
+        receive_handshake_step, receive_hello, remote_from_hello, send_handshake_step, unexpected_step_error,
     },
     successor_cluster,
 };
@@ -53,7 +53,9 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let theirs = receive_hello(stream).await?;
     let mine = make_hello(local, theirs.lane, None)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
-    let HandshakeStep::Proof(proof) = receive_handshake_step(stream).await? else { return Err(unexpected_step_error()) };
+    let HandshakeStep::Proof(proof) = receive_handshake_step(stream).await? else {
+        return Err(unexpected_step_error());
+    };
     let proofs = ProofContext::new(local, stream, &theirs)?;
     let proved = proofs.verify(b"dialer", Some(&mine).filter(|_| !stream.is_encrypted()), &proof);
     if let (Ok(()), Some(is_alone)) = (&proved, successor_cluster::as_successor_of(local, &theirs)) {
@@ -68,7 +70,8 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         .and_then(|()| local.check_certificate(stream, &theirs.name));
     if let Err(Error::Refused(why)) = &agreed {
         let are_settled = is_proved && mine.settled && theirs.settled;
-        let why = if are_settled { successor_cluster::explain_cluster_mismatch(local, &theirs, why) } else { why.clone() };
+        let why =
+            if are_settled { successor_cluster::explain_cluster_mismatch(local, &theirs, why) } else { why.clone() };
         send_handshake_step(stream, &HandshakeStep::Refuse(why)).await?;
     }
     agreed?;

@@ -33,7 +33,12 @@ use crate::{
 /// # Errors
 /// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other;
 /// during the backoff after that, the address is refused without dialing.
-pub async fn dial(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(PeerStream, RemoteNode)> {
+pub async fn dial(
+    local: &LocalNode,
+    addr: &str,
+    lane: Lane,
+    wanted: Option<NodeId>,
+) -> Result<(PeerStream, RemoteNode)> {
     if let Some(node) = wanted
         && let Some(at) = local.address_hints.newer_address(node, addr)
     {
@@ -45,7 +50,12 @@ pub async fn dial(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<Node
     dial_with_backoff(local, addr, lane, wanted).await
 }
 
-async fn dial_with_backoff(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(PeerStream, RemoteNode)> {
+async fn dial_with_backoff(
+    local: &LocalNode,
+    addr: &str,
+    lane: Lane,
+    wanted: Option<NodeId>,
+) -> Result<(PeerStream, RemoteNode)> {
     let target = (addr.to_owned(), wanted, lane);
     if let Some(why) = local.refusals.backoff_reason(&target) {
         return Err(Error::refused(why));
@@ -60,7 +70,12 @@ async fn dial_with_backoff(local: &LocalNode, addr: &str, lane: Lane, wanted: Op
 }
 
 /// Connects to exactly this address, and ignores any backoff.
-pub(super) async fn dial_at(local: &LocalNode, addr: &str, lane: Lane, wanted: Option<NodeId>) -> Result<(PeerStream, RemoteNode)> {
+pub(super) async fn dial_at(
+    local: &LocalNode,
+    addr: &str,
+    lane: Lane,
+    wanted: Option<NodeId>,
+) -> Result<(PeerStream, RemoteNode)> {
     let timed_out = |_| Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"));
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;

@@ -53,7 +53,9 @@ impl LivenessTracker {
         let mut all = self.last.lock();
         let seen = all.entry(node).or_default();
         // The first of several disconnects is nearest to the end of the process.
-        let same = |gone: Instant| now - gone < DISCONNECT_MERGE_WINDOW && seen.last_frame.is_none_or(|last_frame| last_frame < gone);
+        let same = |gone: Instant| {
+            now - gone < DISCONNECT_MERGE_WINDOW && seen.last_frame.is_none_or(|last_frame| last_frame < gone)
+        };
         if !seen.last_disconnect.is_some_and(same) {
             seen.last_disconnect = Some(now);
         }

@@ -233,7 +233,9 @@ impl LocalNode {
     pub(super) fn check_certificate(&self, stream: &PeerStream, other: &str) -> Result<()> {
         match stream {
             PeerStream::Plain(_) => Ok(()),
-            PeerStream::Tls(stream) => self.certificates.check_peer(&self.peer.name, other, tls::peer_certificates(stream)),
+            PeerStream::Tls(stream) => {
+                self.certificates.check_peer(&self.peer.name, other, tls::peer_certificates(stream))
+            }
         }
     }
 

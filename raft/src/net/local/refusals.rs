@@ -122,6 +122,9 @@ mod tests {
             refusals.record(dial_target(&n.to_string()), "foreign");
             refusals.should_log(&n.to_string());
         }
-        assert!(refusals.by_target.lock().len() <= REMEMBERED_REFUSALS_MAX && refusals.logged_at.lock().len() <= REMEMBERED_REFUSALS_MAX);
+        assert!(
+            refusals.by_target.lock().len() <= REMEMBERED_REFUSALS_MAX
+                && refusals.logged_at.lock().len() <= REMEMBERED_REFUSALS_MAX
+        );
     }
 }

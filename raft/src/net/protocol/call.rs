@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::membership::{MembershipChange, Member};
+use super::membership::{Member, MembershipChange};
 use crate::{
     disk::identity::{ClusterId, FoundingMembers},
     net::transport::tunnel::parking::TunnelId,

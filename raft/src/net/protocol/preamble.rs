@@ -49,10 +49,12 @@ impl Preamble {
     pub fn check(self) -> Result<()> {
         match self {
             Self::Foreign => Err(Error::refused("this is not a moim peer")),
-            Self::Moim { min, max } if max < PROTOCOL_VERSIONS.0 || min > PROTOCOL_VERSIONS.1 => Err(Error::refused(format!(
-                "no common protocol version: {min} to {max} there, {} to {} here",
-                PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1
-            ))),
+            Self::Moim { min, max } if max < PROTOCOL_VERSIONS.0 || min > PROTOCOL_VERSIONS.1 => {
+                Err(Error::refused(format!(
+                    "no common protocol version: {min} to {max} there, {} to {} here",
+                    PROTOCOL_VERSIONS.0, PROTOCOL_VERSIONS.1
+                )))
+            }
             Self::Moim { .. } => Ok(()),
         }
     }

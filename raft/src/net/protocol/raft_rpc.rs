@@ -142,9 +142,10 @@ impl From<TransferLeaderResponse<TypeConfig>> for RaftResponse {
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
                 WireTransferResponse::VoteChanged { expected: (&expected).into(), actual: (&actual).into() }
             }
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                WireTransferResponse::LogNotFlushed { expected: log_id_to_wire(&expected), actual: log_id_to_wire(&actual) }
-            }
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => WireTransferResponse::LogNotFlushed {
+                expected: log_id_to_wire(&expected),
+                actual: log_id_to_wire(&actual),
+            },
         })
     }
 }
@@ -172,9 +173,10 @@ impl RaftResponse {
             WireTransferResponse::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            WireTransferResponse::LogNotFlushed { expected, actual } => {
-                Err(TransferLeaderError::LogNotFlushed { expected: log_id_from_wire(expected), actual: log_id_from_wire(actual) })
-            }
+            WireTransferResponse::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+                expected: log_id_from_wire(expected),
+                actual: log_id_from_wire(actual),
+            }),
         })
     }
 }

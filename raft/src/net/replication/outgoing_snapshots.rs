@@ -184,7 +184,11 @@ mod tests {
         inner.end(number, now + TRANSFER_LINGER_TIME * 2);
         let later = now + TRANSFER_LINGER_TIME * 4;
         inner.begin(1, 10, later);
-        assert_eq!(inner.oldest_index(timeout, later + timeout - TRANSFER_LINGER_TIME), Some(10), "the one before is long over");
+        assert_eq!(
+            inner.oldest_index(timeout, later + timeout - TRANSFER_LINGER_TIME),
+            Some(10),
+            "the one before is long over"
+        );
     }
 
     #[test]

@@ -44,7 +44,7 @@ use crate::{
         },
         rpc::link_slot::LinkSlot,
     },
-    raft::{LogEntry, NodeId, BatchPayload, Peer, TypeConfig, Vote},
+    raft::{BatchPayload, LogEntry, NodeId, Peer, TypeConfig, Vote},
 };
 
 /// Payload bytes in one append; the rest goes with the next one, because openraft only limits the number of entries. A

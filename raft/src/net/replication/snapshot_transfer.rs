@@ -34,7 +34,7 @@ use crate::{
     disk::check_free_space,
     error::{Error, Result},
     net::{
-        local::snapshot_progress::{SnapshotProgressGuard, SnapshotProgress},
+        local::snapshot_progress::{SnapshotProgress, SnapshotProgressGuard},
         protocol::frame,
         transport::stream::PeerStream,
     },
@@ -96,7 +96,8 @@ pub(crate) async fn send_snapshot_file(
 ) -> Result<Vote> {
     let mut from = File::open(&file.path).map_err(|e| snapshot_file_error("open", &file.path, &e))?;
     let len = from.metadata().map_err(|e| snapshot_file_error("read", &file.path, &e))?.len();
-    write_snapshot_message(stream, &SnapshotMessage::Offer { vote: vote.into(), meta: meta.into(), len }, step_timeout).await?;
+    write_snapshot_message(stream, &SnapshotMessage::Offer { vote: vote.into(), meta: meta.into(), len }, step_timeout)
+        .await?;
     let (mut offset, mut crc) = match read_snapshot_message(stream, step_timeout).await? {
         SnapshotMessage::Have { bytes, crc } => {
             resume_offset(&mut from, len, bytes, crc).await.map_err(|e| snapshot_file_error("read", &file.path, &e))?
@@ -174,7 +175,8 @@ impl SnapshotReceiver {
 
     /// Receives one snapshot into `dir`, installs it through `consensus`, and responds to the sender.
     pub async fn receive(&self, stream: &mut PeerStream, dir: &Path, consensus: &dyn Consensus) -> Result<()> {
-        let SnapshotMessage::Offer { vote, meta, len } = read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? else {
+        let SnapshotMessage::Offer { vote, meta, len } = read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await?
+        else {
             return Err(unexpected_message_error());
         };
         let mut mine = None;
@@ -243,7 +245,12 @@ async fn receive_snapshot_file(
     let have = to.metadata().map_err(io)?.len();
     let mut crc;
     (to, crc) = run_blocking(move || prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
-    write_snapshot_message(stream, &SnapshotMessage::Have { bytes: have, crc: crc.clone().finalize() }, TRANSFER_IDLE_TIMEOUT).await?;
+    write_snapshot_message(
+        stream,
+        &SnapshotMessage::Have { bytes: have, crc: crc.clone().finalize() },
+        TRANSFER_IDLE_TIMEOUT,
+    )
+    .await?;
     let mut got = match read_snapshot_message(stream, TRANSFER_IDLE_TIMEOUT).await? {
         SnapshotMessage::From { offset } if offset == have => have,
         SnapshotMessage::From { offset: 0 } => {
@@ -286,7 +293,9 @@ async fn write_snapshot_message(stream: &mut PeerStream, part: &SnapshotMessage,
 }
 
 async fn read_snapshot_message(stream: &mut PeerStream, within: Duration) -> Result<SnapshotMessage> {
-    let part = timeout(within, frame::read(stream, BULK_FRAME_BYTES_MAX)).await.map_err(|_| transfer_stalled_error(within))??;
+    let part = timeout(within, frame::read(stream, BULK_FRAME_BYTES_MAX))
+        .await
+        .map_err(|_| transfer_stalled_error(within))??;
     part.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
 }
 
@@ -365,6 +374,9 @@ mod tests {
         for (len, parts) in refused {
             assert!(matches!(run_receiver_with(len, parts).await, Err(Error::Refused(_))));
         }
-        assert!(matches!(run_receiver_with(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))), "broken off");
+        assert!(
+            matches!(run_receiver_with(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))),
+            "broken off"
+        );
     }
 }

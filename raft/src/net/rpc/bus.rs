@@ -123,8 +123,14 @@ impl Bus {
     fn spawn_sender(&self, local: Arc<LocalNode>, node: NodeId, peer: Peer) -> BusPeer {
         let (queue, frames) = mpsc::unbounded_channel();
         let backlog = Arc::<BusBacklog>::default();
-        let task =
-            tokio::spawn(run_bus_sender(local, node, peer.addr.clone(), frames, backlog.clone(), self.dropped_frames.clone()));
+        let task = tokio::spawn(run_bus_sender(
+            local,
+            node,
+            peer.addr.clone(),
+            frames,
+            backlog.clone(),
+            self.dropped_frames.clone(),
+        ));
         BusPeer { peer, queue, backlog, _task: AbortOnDropHandle::new(task) }
     }
 }

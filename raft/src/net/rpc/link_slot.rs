@@ -51,7 +51,13 @@ impl LinkSlot {
 }
 
 impl LinkSlotState {
-    async fn link(&mut self, local: &Arc<LocalNode>, addr: &str, lane: Lane, target: Option<NodeId>) -> Result<Arc<Link>> {
+    async fn link(
+        &mut self,
+        local: &Arc<LocalNode>,
+        addr: &str,
+        lane: Lane,
+        target: Option<NodeId>,
+    ) -> Result<Arc<Link>> {
         // Dialing that ended after its caller had stopped waiting.
         if let Some(Ok(Ok(link))) = self.dialing.try_join_next() {
             self.link = Some(Arc::new(link));

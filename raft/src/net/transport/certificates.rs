@@ -65,7 +65,12 @@ impl Certificates {
     }
 
     /// Checks the certificate that the node named `other` has presented to the node named `own`.
-    pub(in crate::net) fn check_peer(&self, own: &str, other: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<()> {
+    pub(in crate::net) fn check_peer(
+        &self,
+        own: &str,
+        other: &str,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Result<()> {
         let (authorities, names) = {
             let state = self.0.read();
             let Some(authorities) = state.authorities.clone() else { return Ok(()) };

@@ -34,8 +34,12 @@ impl PeerStream {
         let Self::Tls(stream) = self else { return Ok(Vec::new()) };
         let bytes = vec![0; CHANNEL_BINDING_BYTES];
         let exported = match &**stream {
-            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[])),
-            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[])),
+            TlsStream::Client(stream) => {
+                stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[]))
+            }
+            TlsStream::Server(stream) => {
+                stream.get_ref().1.export_keying_material(bytes, CHANNEL_BINDING_LABEL, Some(&[]))
+            }
         };
         exported.map_err(Error::fatal)
     }

@@ -87,7 +87,13 @@ pub async fn pump(
 }
 
 /// Copies bytes between `node` and the layers above until one of them closes.
-pub(in crate::net) async fn run_tunnel(tunnels: &Tunnels, node: NodeId, id: TunnelId, mut there: PeerStream, mut here: TcpStream) {
+pub(in crate::net) async fn run_tunnel(
+    tunnels: &Tunnels,
+    node: NodeId,
+    id: TunnelId,
+    mut there: PeerStream,
+    mut here: TcpStream,
+) {
     // An error means that the layers above have closed their end already.
     let Ok((_registration, mut commands)) = tunnels.register(id, node, &here) else { return };
     loop {

@@ -9,8 +9,8 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::{
-    FixedLevelsView, ALL_LANES, NetworkNode, PRE_TLS_LEVELS, CLUSTER_SECRET, crypto_provider, old_dialer, old_hello, refusal_reason,
-    start_member,
+    ALL_LANES, CLUSTER_SECRET, FixedLevelsView, NetworkNode, PRE_TLS_LEVELS, crypto_provider, old_dialer, old_hello,
+    refusal_reason, start_member,
 };
 
 use crate::temp_folder;

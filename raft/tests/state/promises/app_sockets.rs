@@ -34,8 +34,12 @@ impl StateDriver {
     }
 
     fn events_since(&self, by: &SessionEpoch, offset: Position) -> Result<Vec<String>, ReplayFailure> {
-        let replay =
-            self.state.replay(&self.state.session(&by.sid).unwrap(), offset, self.state.position(), LARGE_REPLAY_LIMIT)?;
+        let replay = self.state.replay(
+            &self.state.session(&by.sid).unwrap(),
+            offset,
+            self.state.position(),
+            LARGE_REPLAY_LIMIT,
+        )?;
         Ok(replay.broadcasts.into_iter().map(|(_, broadcast)| broadcast.json).collect())
     }
 }
@@ -47,7 +51,8 @@ fn rooms_and_data_come_back_with_the_session() {
     s.change_socket(&ada, SocketChange::Data("{\"team\":1}".into()));
     s.change_socket(&ada, SocketChange::Leave(to_strings(&["left", "never joined"])));
     s.proposer = 2;
-    let resumed = s.apply(Command::Resume { read: ada.clone(), ns: test_ns(), user: test_user("ada"), pid: test_pid("ada") });
+    let resumed =
+        s.apply(Command::Resume { read: ada.clone(), ns: test_ns(), user: test_user("ada"), pid: test_pid("ada") });
     let rooms = Effect::SocketRooms { sid: test_sid("ada"), rooms: to_strings(&["", "a\0b"]), joined: true };
     assert_eq!(resumed.effects.last(), Some(&rooms));
     assert_eq!(s.change_socket(&ada, SocketChange::Data("{}".into())), Reply::Refused(Refusal::Moved));

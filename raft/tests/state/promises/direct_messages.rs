@@ -7,7 +7,8 @@ use super::*;
 impl StateDriver {
     pub(super) fn send_direct(&mut self, by: &SessionEpoch, to: &str, text: &str) -> Result<Room, Refusal> {
         let name = Some(test_room(&format!("moim:{}", self.state.position())));
-        let message = DirectMessage { to: test_user(to), name, text: text.to_owned(), fields: String::new(), mid: None };
+        let message =
+            DirectMessage { to: test_user(to), name, text: text.to_owned(), fields: String::new(), mid: None };
         match self.reply_to(Command::Direct { by: by.clone(), message: Box::new(message) }) {
             Reply::Direct { room: Some(room), .. } => Ok(room),
             Reply::Refused(why) => Err(why),
@@ -44,7 +45,8 @@ fn a_user_can_have_any_number_of_conversations_and_lists_the_newest_thousand() {
 fn a_user_can_block_a_thousand_others() {
     let mut s = StateDriver::at_newest_level(|_| {});
     let by = s.open("ann", "ann");
-    let mut block = |n: u32, remove| s.reply_to(Command::Block { by: by.clone(), user: test_user(&n.to_string()), remove });
+    let mut block =
+        |n: u32, remove| s.reply_to(Command::Block { by: by.clone(), user: test_user(&n.to_string()), remove });
     assert!((0..1000).all(|n| block(n, false) == Reply::Done));
     assert_eq!([block(1000, false), block(7, false)], [Reply::Refused(Refusal::TooManyBlocks), Reply::Done]);
     assert_eq!([block(7, true), block(1000, false)], [Reply::Done, Reply::Done]);

@@ -13,7 +13,13 @@ impl StateDriver {
     }
 
     pub(super) fn react(&mut self, by: &SessionEpoch, name: &str, message: Position, emoji: &str) -> Reply {
-        self.reply_to(Command::React { by: by.clone(), room: test_room(name), message, emoji: emoji.to_owned(), remove: false })
+        self.reply_to(Command::React {
+            by: by.clone(),
+            room: test_room(name),
+            message,
+            emoji: emoji.to_owned(),
+            remove: false,
+        })
     }
 
     pub(super) fn delete(&mut self, by: &SessionEpoch, name: &str, message: Position) -> Reply {
@@ -184,7 +190,12 @@ fn a_message_writes_the_same_rows_whatever_its_readers_have_marked() {
         let message = s.publish(&ann, "r", "first").position;
         for n in 0..readers {
             s.open_member(&n.to_string(), &n.to_string());
-            s.apply(Command::Read(vec![ReadMark { ns: test_ns(), user: test_user(&n.to_string()), room: test_room("r"), message }]));
+            s.apply(Command::Read(vec![ReadMark {
+                ns: test_ns(),
+                user: test_user(&n.to_string()),
+                room: test_room("r"),
+                message,
+            }]));
         }
         s.state.kv_mut().freeze();
         s.publish(&ann, "r", "second");

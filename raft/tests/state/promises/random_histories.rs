@@ -57,7 +57,9 @@ impl RandomHistoryRun {
             19..24 => Command::Edit { by, room: of, message, text, fields: String::new() },
             24..30 => Command::React { by, room: of, message, emoji: self.pick(&["a", "b"]).to_owned(), remove },
             30..32 => Command::Delete { by, room: of, message },
-            32..34 => Command::Read(vec![ReadMark { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: of, message }]),
+            32..34 => {
+                Command::Read(vec![ReadMark { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: of, message }])
+            }
             34 => Command::Block { by, user: test_user(other), remove: !remove },
             35 => Command::Describe { by, info: Some(text) },
             36 => Command::Grant { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: any },
@@ -111,9 +113,9 @@ impl RandomHistoryRun {
         before: &BTreeMap<Position, String>,
     ) -> Option<BTreeMap<Position, String>> {
         let (state, mut messages) = (&self.driver.state, before.clone());
-        let session = state
-            .session(&session.sid)
-            .filter(|_| state.joined_at(&test_ns(), &test_user("ann"), &test_room("r")).is_some_and(|at| at < offset))?;
+        let session = state.session(&session.sid).filter(|_| {
+            state.joined_at(&test_ns(), &test_user("ann"), &test_room("r")).is_some_and(|at| at < offset)
+        })?;
         let replay = state
             .replay(&session, offset, state.position(), LARGE_REPLAY_LIMIT)
             .ok()

@@ -75,7 +75,11 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
     for i in 0..5 {
         s.publish(&other, "r", &i.to_string());
     }
-    assert_eq!(s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("r")), None, "the forgotten stay has no row");
+    assert_eq!(
+        s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("r")),
+        None,
+        "the forgotten stay has no row"
+    );
     assert_eq!(s.replay("m", offset), Err(ReplayFailure::Trimmed));
     assert_eq!(s.replay("m", left).unwrap(), [""; 0], "the client has seen the end of the stay");
     let fresh = s.open("n", "me");

@@ -56,8 +56,12 @@ fn the_gap_of_a_session_begins_with_the_end_of_its_own_incarnation() {
         [_, Effect::Seated(attached)] => attached.gap_ms,
         other => panic!("{other:?}"),
     };
-    let resume =
-        |read: SessionEpoch, name: &str, who: &str| Command::Resume { read, ns: test_ns(), user: test_user(who), pid: test_pid(name) };
+    let resume = |read: SessionEpoch, name: &str, who: &str| Command::Resume {
+        read,
+        ns: test_ns(),
+        user: test_user(who),
+        pid: test_pid(name),
+    };
     assert_eq!(gap(s.apply(resume(first, "a", "alice"))), Some(9000), "lost with the first restart");
     assert_eq!(gap(s.apply(resume(epoch_at_generation(&second, 2), "b", "bob"))), Some(2000), "lost with the second");
 }
@@ -157,7 +161,12 @@ fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
     for generation in 1..=3 {
         s.take_over(&read, generation);
     }
-    let again = Command::Resume { read: epoch_at_generation(&read, 4), ns: test_ns(), user: test_user("alice"), pid: test_pid("a") };
+    let again = Command::Resume {
+        read: epoch_at_generation(&read, 4),
+        ns: test_ns(),
+        user: test_user("alice"),
+        pid: test_pid("a"),
+    };
     let done = s.apply_all(vec![again.clone(), Command::SetLevel(2), again]);
     assert_eq!(done[0].reply, Reply::Refused(Refusal::Contested));
     assert!(matches!(done[2].reply, Reply::Seated { generation: 5, .. }), "{done:?}");

@@ -117,10 +117,11 @@ impl StateScript {
     /// `None` if the line is a query.
     fn parse_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
         let held = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
-        let in_room = |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
-            let by = self.parse_epoch(args)?;
-            Ok((held(&by), command(by, args.room()?)))
-        };
+        let in_room =
+            |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
+                let by = self.parse_epoch(args)?;
+                Ok((held(&by), command(by, args.room()?)))
+            };
         Ok(Some(match line {
             "down" => {
                 let node = args.node()?;

@@ -138,8 +138,10 @@ impl FanoutRun {
     }
 
     fn message_json(&self, due: At) -> String {
-        let stamp =
-            format!("{TIMESTAMP_DELIMITER}{}{TIMESTAMP_DELIMITER}", due.into_std().duration_since(self.start).as_micros());
+        let stamp = format!(
+            "{TIMESTAMP_DELIMITER}{}{TIMESTAMP_DELIMITER}",
+            due.into_std().duration_since(self.start).as_micros()
+        );
         format!("{{\"room\":\"{}\",\"text\":\"{stamp:x<width$}\"}}", self.room, width = self.text_length)
     }
 

@@ -20,9 +20,9 @@ use std::{num::ParseIntError, str::FromStr, time::Duration};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::cli::{CliError, print_stdout, print_progress};
+use crate::cli::{CliError, print_progress, print_stdout};
 use client::{BenchClient, ConnectTarget};
-use figures::{FigureLimit, BenchFigures};
+use figures::{BenchFigures, FigureLimit};
 use server_usage::ServerProcesses;
 
 /// Largest number of connections that are opened at the same time during setup.
@@ -114,7 +114,8 @@ impl CommonBenchArgs {
     fn connect_target(&self, number: usize) -> ConnectTarget {
         let user = format!("bench-{}-{number}", std::process::id());
         let token = self.token_key.as_ref();
-        let token = token.map(|key| key.sign_token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
+        let token =
+            token.map(|key| key.sign_token(&user, self.token_audience.as_deref(), self.token_issuer.as_deref()));
         ConnectTarget { url: self.url[number % self.url.len()].clone(), ns: self.ns.clone(), user, token }
     }
 

@@ -121,7 +121,12 @@ impl RollingRestartBench {
         Ok(())
     }
 
-    fn collect_figures(&self, run: &RestartBenchState, gaps: &LatencyHistogram, members: &[ReconnectingClient]) -> BenchFigures {
+    fn collect_figures(
+        &self,
+        run: &RestartBenchState,
+        gaps: &LatencyHistogram,
+        members: &[ReconnectingClient],
+    ) -> BenchFigures {
         let acked = run.acked.lock();
         let (mut due, mut lost, mut doubled) = (0_u64, 0_u64, 0_u64);
         for member in members {
@@ -175,7 +180,8 @@ mod tests {
             let member = bench.new_client(run.clone(), number, gaps.clone());
             ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
         });
-        let report: serde_json::Value = serde_json::from_str(&bench.collect_figures(&run, &gaps, &members).to_json()).unwrap();
+        let report: serde_json::Value =
+            serde_json::from_str(&bench.collect_figures(&run, &gaps, &members).to_json()).unwrap();
         let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];
         // Message 2 did not reach the second member of the first room. Message 4 was never acknowledged, so it is due
         // to nobody.

@@ -15,15 +15,15 @@ use serde_json::Value;
 pub use self::{
     args::AdminArgs,
     cluster_status::{
-        ClusterStatus, NO_LEADER_TEXT, NodeStatus, UpgradeOutcome, describe_upgrade, is_unique_address, no_quorum_reason,
-        node_readiness,
+        ClusterStatus, NO_LEADER_TEXT, NodeStatus, UpgradeOutcome, describe_upgrade, is_unique_address,
+        no_quorum_reason, node_readiness,
     },
 };
 use super::CliError;
 use crate::http_request::{
     DownloadTimeouts, RequestOptions, download_body,
     events::{self, ServerSentEvent},
-    start_request, fetch_with_options,
+    fetch_with_options, start_request,
 };
 
 /// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.

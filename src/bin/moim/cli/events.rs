@@ -152,7 +152,10 @@ mod tests {
         let message =
             sample_event("message", r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#);
         assert_eq!(format_event_line(&message), "22:13:20Z  message    a [2J in lobby: two lines\n");
-        assert_eq!(format_event_line(&sample_event("draining", r#"{"at":0,"node":"n2"}"#)), "00:00:00Z  draining   n2\n");
+        assert_eq!(
+            format_event_line(&sample_event("draining", r#"{"at":0,"node":"n2"}"#)),
+            "00:00:00Z  draining   n2\n"
+        );
         assert_eq!(
             format_event_json(&sample_event("up", r#"{"at":0,"node":"n2"}"#)),
             "{\"at\":0,\"node\":\"n2\",\"type\":\"up\"}\n"

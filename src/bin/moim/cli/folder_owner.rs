@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use moim_raft::disk::{identity, folder_marker};
+use moim_raft::disk::{folder_marker, identity};
 
 use super::CliError;
 

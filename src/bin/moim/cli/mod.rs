@@ -25,7 +25,7 @@ mod upgrade;
 mod user;
 
 pub use admin::AdminArgs;
-pub use output::{print_stdout, print_progress};
+pub use output::{print_progress, print_stdout};
 pub use rolling_restart::{RestartMethods, restart_all_nodes};
 pub use upgrade::upgrade_at_address;
 

@@ -372,7 +372,10 @@ b (learner): it waits
         assert_eq!(render_nodes(&nodes), expected);
         let left = list_without_node(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
         assert_eq!(super::voter_summary(&left), "1 voter, 3 were expected; none of them may fail");
-        assert_eq!(super::voter_summary(&list_with_voter(left, "33")), "2 voters, 3 were expected; none of them may fail");
+        assert_eq!(
+            super::voter_summary(&list_with_voter(left, "33")),
+            "2 voters, 3 were expected; none of them may fail"
+        );
         let unled = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
         let text = render_nodes(&NodeList { nodes: unled, ..nodes });
         assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("may fail"), "{text}");

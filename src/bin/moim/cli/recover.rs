@@ -8,7 +8,9 @@ use moim_raft::{
     cluster::clock::wall_clock,
 };
 
-use super::{CliError, backup::describe_backup_contents, folder_owner, format_table, print_stdout, status::format_duration};
+use super::{
+    CliError, backup::describe_backup_contents, folder_owner, format_table, print_stdout, status::format_duration,
+};
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -69,7 +71,9 @@ impl RecoverCommand {
             recovered.cluster,
             describe_backup_contents(&recovered.counts),
         ));
-        print_stdout(&format!("Empty the data folders of {others} before you start them: then they join this cluster.\n"));
+        print_stdout(&format!(
+            "Empty the data folders of {others} before you start them: then they join this cluster.\n"
+        ));
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use self::report::{NodeRestart, print_report};
 use super::{
     CliError,
     admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, node_readiness},
-    print_stdout, print_error, print_progress,
+    print_error, print_progress, print_stdout,
     upgrade::warn_if_irreversible,
 };
 
@@ -55,7 +55,8 @@ impl RollingRestartCommand {
             (None, false) => return Err(CliError::Usage(RESTART_USAGE.into())),
             (command, in_place) => RestartMethods { command, in_place },
         };
-        let report_progress: fn(&str) = if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) };
+        let report_progress: fn(&str) =
+            if self.json { print_progress } else { |text| print_stdout(&format!("{text}\n")) };
         let run = Restarter {
             admin: self.admin.open_client()?,
             methods,
@@ -79,7 +80,11 @@ pub struct RestartMethods {
 ///
 /// # Errors
 /// `Unsafe` if a restart would be unsafe; that node is then untouched. `Failed` at the first other problem.
-pub async fn restart_all_nodes(admin: AdminArgs, methods: RestartMethods, report_progress: fn(&str)) -> Result<(), CliError> {
+pub async fn restart_all_nodes(
+    admin: AdminArgs,
+    methods: RestartMethods,
+    report_progress: fn(&str),
+) -> Result<(), CliError> {
     let timeout = Duration::from_secs(DEFAULT_TIMEOUT_SECONDS);
     Restarter { admin: admin.open_client()?, methods, timeout, report_progress }.restart_nodes().await.map(|_| ())
 }
@@ -147,7 +152,10 @@ impl Restarter {
             let step = match done {
                 // Only a failed step needs a description of the node's condition, because an unsafe one was not started.
                 Err(CliError::Failed(why)) => {
-                    return Err(CliError::Failed(format!("{why}. {}", self.recovery_advice(&others, &next.name).await)));
+                    return Err(CliError::Failed(format!(
+                        "{why}. {}",
+                        self.recovery_advice(&others, &next.name).await
+                    )));
                 }
                 done => done?,
             };
@@ -268,7 +276,10 @@ mod tests {
     #[test]
     fn the_leader_is_last_wherever_leadership_goes() {
         let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-        assert_eq!(next_node_to_restart(&cluster_led_by("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()), Some("b"));
+        assert_eq!(
+            next_node_to_restart(&cluster_led_by("a"), &names(&["a", "b", "c"])).map(|n| n.name.as_str()),
+            Some("b")
+        );
         assert_eq!(next_node_to_restart(&cluster_led_by("c"), &names(&["a", "c"])).map(|n| n.name.as_str()), Some("a"));
         assert_eq!(next_node_to_restart(&cluster_led_by("a"), &names(&["a"])).map(|n| n.name.as_str()), Some("a"));
         assert!(next_node_to_restart(&cluster_led_by("a"), &names(&["d"])).is_none());

@@ -8,7 +8,7 @@ use moim::{
     handlers::Handlers,
     node::upgrade::{
         InheritedState, UpgradeContext,
-        program::{ProgramCapabilities, Program},
+        program::{Program, ProgramCapabilities},
         record::predecessor_settings,
     },
     server,
@@ -87,7 +87,10 @@ impl ServeCommand {
             Ok(Ended::Upgrade(leaving)) => {
                 // Flushes the buffered log lines before the new program replaces this one.
                 drop(log.take());
-                return Err(CliError::failed(format!("the new program could not be started: {}", leaving.exec_successor())));
+                return Err(CliError::failed(format!(
+                    "the new program could not be started: {}",
+                    leaving.exec_successor()
+                )));
             }
             Ok(Ended::Exit(reason)) => Ok(reason),
             Err(error) => Err(error),

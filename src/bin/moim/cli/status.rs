@@ -66,9 +66,9 @@ impl StatusCommand {
 /// Writes the table, with colours in a terminal.
 fn print_status(cluster: &ClusterStatus) {
     match stdout().is_terminal() {
-        true => {
-            print_stdout(&colour_lines(&wrap_lines(&render_status(cluster), line_width()), |line| line_colour(cluster, line)))
-        }
+        true => print_stdout(&colour_lines(&wrap_lines(&render_status(cluster), line_width()), |line| {
+            line_colour(cluster, line)
+        })),
         false => print_stdout(&render_status(cluster)),
     }
 }

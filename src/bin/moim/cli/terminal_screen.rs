@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     CliError,
-    output::{line_width, print_stdout, print_or_exit, wrap_lines},
+    output::{line_width, print_or_exit, print_stdout, wrap_lines},
 };
 
 /// Colours of a line.

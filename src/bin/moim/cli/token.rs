@@ -127,12 +127,13 @@ impl CreateTokenCommand {
                 claims[name] = patterns.into_iter().filter(|pattern| !pattern.is_empty()).collect();
             }
         }
-        let token = read_token_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
-            CliError::Usage(format!(
-                "--key {} holds no key that can sign: it takes the private half, as PEM, or a secret",
-                self.key.display()
-            ))
-        })?;
+        let token =
+            read_token_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
+                CliError::Usage(format!(
+                    "--key {} holds no key that can sign: it takes the private half, as PEM, or a secret",
+                    self.key.display()
+                ))
+            })?;
         print_stdout(&format!("{token}\n"));
         Ok(())
     }
@@ -151,7 +152,11 @@ impl CheckTokenCommand {
             token::verify(user_file::secret_value(&token), keys.iter()).and_then(|claims| rules.check(&claims, now));
         let identity = identity.map_err(|why| CliError::failed(format!("refused: {why}")))?;
         let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
-        print_stdout(&format!("The token lets {} in for another {}.\n", identity.user.as_str(), value::duration::show(&left)));
+        print_stdout(&format!(
+            "The token lets {} in for another {}.\n",
+            identity.user.as_str(),
+            value::duration::show(&left)
+        ));
         Ok(())
     }
 }

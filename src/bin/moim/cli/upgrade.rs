@@ -11,7 +11,7 @@ use super::{
     CliError,
     admin::{AdminArgs, AdminClient, ClusterStatus, NodeStatus, UpgradeOutcome, describe_upgrade, node_readiness},
     node::parse_node_name,
-    print_stdout, print_error,
+    print_error, print_stdout,
 };
 
 /// Timeout for the new process to become ready.

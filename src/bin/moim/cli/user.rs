@@ -138,7 +138,12 @@ async fn change_membership(
     change_user(admin, name, &format!("{what}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
 }
 
-async fn change_user(admin: &AdminClient, name: &str, what: &str, body: &Value) -> Result<UserChangeResponse, CliError> {
+async fn change_user(
+    admin: &AdminClient,
+    name: &str,
+    what: &str,
+    body: &Value,
+) -> Result<UserChangeResponse, CliError> {
     if name.is_empty() {
         return Err(CliError::Usage("the user's name is empty".to_owned()));
     }

@@ -54,7 +54,12 @@ struct Balancer {
 }
 
 /// Serves `listener` until `shutdown`; then every connection is cut. Requests to `local_routes` are not proxied.
-pub async fn run_balancer(listener: TcpListener, backends: Vec<SocketAddr>, local_routes: Router, shutdown: CancellationToken) {
+pub async fn run_balancer(
+    listener: TcpListener,
+    backends: Vec<SocketAddr>,
+    local_routes: Router,
+    shutdown: CancellationToken,
+) {
     let balancer = Balancer::new(backends, shutdown.clone());
     for index in 0..balancer.backends.len() {
         let (backends, shutdown) = (balancer.backends.clone(), shutdown.clone());
@@ -92,7 +97,8 @@ async fn forward_request(State(balancer): State<Balancer>, request: Request) -> 
 
 impl Balancer {
     fn new(backends: Vec<SocketAddr>, shutdown: CancellationToken) -> Self {
-        let backend = |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
+        let backend =
+            |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
         let backends = backends.into_iter().map(backend).collect();
         Self { backends, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
     }
@@ -200,8 +206,9 @@ mod tests {
         }
 
         async fn get(&self) -> (u16, String) {
-            let (status, body) =
-                fetch_response(Method::GET, &self.address, "/", Duration::from_secs(5)).await.expect("the balancer responds");
+            let (status, body) = fetch_response(Method::GET, &self.address, "/", Duration::from_secs(5))
+                .await
+                .expect("the balancer responds");
             (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
         }
 

@@ -54,7 +54,9 @@ impl DevCommand {
         let mut stop = StopSignals::new()?;
         let dashboards = (1..=self.nodes).map(|n| self.port + 100 + n);
         for port in iter::once(self.port).chain(dashboards).filter(|port| is_refused_by_browsers(*port)) {
-            print_stdout(&format!("Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"));
+            print_stdout(&format!(
+                "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
+            ));
         }
         let listener = bind_port(self.port).await?;
         for port in (1..=self.nodes).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {

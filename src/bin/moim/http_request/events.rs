@@ -21,7 +21,10 @@ pub struct ServerSentEvent {
 }
 
 /// Passes each event of a response to `on_event`, until the response ends.
-pub async fn read_event_stream(response: Response<Incoming>, mut on_event: impl FnMut(&ServerSentEvent)) -> Result<(), String> {
+pub async fn read_event_stream(
+    response: Response<Incoming>,
+    mut on_event: impl FnMut(&ServerSentEvent),
+) -> Result<(), String> {
     let (mut body, mut buffer) = (response.into_body(), Vec::new());
     loop {
         let frame = timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| "it has gone silent".to_owned())?;

@@ -5,7 +5,7 @@ use moim_raft::{
     state::{AppliedCommand, Session, replay::Replay},
 };
 
-use super::{AttachError, SessionAttachment, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, pid_hash};
+use super::{AttachError, FormerSession, RESUME_ATTEMPTS_MAX, ResumeOutcome, SessionAttachment, pid_hash};
 use crate::{
     chat::{Chat, connect::identity::IdentifiedClient},
     client::Transport,

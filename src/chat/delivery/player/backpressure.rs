@@ -52,7 +52,8 @@ impl WaitBudget {
     /// Refills the budget, and returns the timeout of a wait that begins now. The time since the last wait was spent on
     /// playing.
     fn next_timeout(&mut self, now: Instant) -> Duration {
-        self.balance = (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR).min(WAIT_BUDGET_MAX);
+        self.balance =
+            (self.balance + now.saturating_duration_since(self.since) / BUDGET_REFILL_DIVISOR).min(WAIT_BUDGET_MAX);
         self.since = now;
         WRITER_WAIT_TIMEOUT.min(self.balance)
     }

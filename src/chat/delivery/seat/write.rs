@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 use super::{LiveSocket, QueueChange, Seat, SeatGone, SeatPacket, SeatStage};
 use crate::{
     chat::wire::server_events::PlayedEvent,
-    socketio::{Ack, EncodedEvent, SocketOutlet, OutletError},
+    socketio::{Ack, EncodedEvent, OutletError, SocketOutlet},
     workarounds::{burst::BurstCache, flush_marker},
 };
 
@@ -141,7 +141,9 @@ impl Seat {
     }
 
     fn send_held(&self, live: &mut LiveSocket, last: &mut BurstCache) -> Result<(), SeatGone> {
-        live.outlet.send_events(&std::mem::take(&mut live.batched_events), last).map_err(|lost| self.handle_write_error(lost))
+        live.outlet
+            .send_events(&std::mem::take(&mut live.batched_events), last)
+            .map_err(|lost| self.handle_write_error(lost))
     }
 
     pub(super) fn send_packet(&self, outlet: &SocketOutlet, packet: SeatPacket) -> Result<(), SeatGone> {

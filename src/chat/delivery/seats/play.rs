@@ -9,8 +9,8 @@ use moim_raft::command::{
 use super::{FanoutWriter, Seats, tables::SeatRooms};
 use crate::chat::{
     delivery::{
-        seat::{Seat, SeatBounds},
         message_trace,
+        seat::{Seat, SeatBounds},
     },
     wire::server_events,
 };
@@ -51,7 +51,8 @@ impl Seats {
         let sid = epoch.sid.clone();
         // There is no pending attach if the session was not opened by a client of this node. Then the default rights
         // apply.
-        let rights = self.tables.lock().pending_attaches.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
+        let rights =
+            self.tables.lock().pending_attaches.get(&sid).map(|expected| expected.rights.clone()).unwrap_or_default();
         let [member_of, entered, silenced, granted] =
             [rooms, entered, silenced, granted].map(HashSet::<Room>::from_iter);
         let received = member_of.difference(&silenced).chain(&entered);
@@ -78,7 +79,9 @@ impl Seats {
             return;
         }
         let Some(record) = tables.remove(&epoch.sid) else { return };
-        if let Some(expected) = tables.pending_attaches.get_mut(&epoch.sid).filter(|_| why == UnseatReason::Disconnected) {
+        if let Some(expected) =
+            tables.pending_attaches.get_mut(&epoch.sid).filter(|_| why == UnseatReason::Disconnected)
+        {
             expected.disconnected = Some(record.seat.clone());
         }
         drop(tables);

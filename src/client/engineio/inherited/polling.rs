@@ -55,7 +55,8 @@ where
             .now_or_never();
         let bodies = [transport.take_backlog().unwrap_or_default(), queued.unwrap_or(Ok(Bytes::new())).ok()?];
         let body = polling_body::join(bodies.iter().map(|body| &body[..]));
-        let is_open = !transport.is_closed() && polling_body::packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
+        let is_open =
+            !transport.is_closed() && polling_body::packets(&body).all(|packet| packet != polling_body::CLOSE_PACKET);
         String::from_utf8(transport.edit_body(&body).unwrap_or(body)).ok().filter(|_| is_open)
     }
 
@@ -70,8 +71,12 @@ where
         address_slot: AddressSlot,
         on_registered: impl FnOnce(),
     ) -> io::Result<()> {
-        let transport =
-            self.transports.open(InitialTransport::Inherited, session.client, self.max_payload, self.close_session.clone());
+        let transport = self.transports.open(
+            InitialTransport::Inherited,
+            session.client,
+            self.max_payload,
+            self.close_session.clone(),
+        );
         transport.set_slot(Some(address_slot));
         let resumed = timeout(CONNECT_REPLY_TIMEOUT, self.restore_session(&transport, session, on_registered)).await;
         let resumed = resumed.unwrap_or_else(|late| Err(late.into()));

@@ -122,7 +122,11 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     let why = member_note(&view, 9).unwrap();
     assert!(why.contains("down for 600 s (now 300 s)") && why.contains("moim node replace n3"), "{why}");
     assert_eq!(plan_replacement(&view, 3, 9), Ok(Some(MembershipStep::Replace { old: 3, new: 9 })));
-    assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).unwrap_err().contains("moim node replace n3"));
+    assert!(
+        plan_membership_change(&view, &MembershipChange::Promote { node: 9 })
+            .unwrap_err()
+            .contains("moim node replace n3")
+    );
     view.set_down(3, REPLACE_DEAD_AFTER);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     assert_eq!(member_note(&view, 9).unwrap(), "it becomes a voter now");
@@ -221,7 +225,11 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
     view.removed.insert(9);
-    assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(3)), "the learner that would replace it is removed too");
+    assert_eq!(
+        next_membership_step(&view),
+        Some(MembershipStep::Remove(3)),
+        "the learner that would replace it is removed too"
+    );
     view.set_down(2, REPLACE_DEAD_AFTER);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)), "a learner can always go");
     view.add_member(10, "n10");

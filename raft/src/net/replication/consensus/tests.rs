@@ -41,7 +41,8 @@ fn snapshot_receiver(c: &StoreCluster, node: usize) -> impl Consensus {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unneeded_snapshot_is_deleted() {
     let (c, follower, vote, meta, path) = cluster_with_snapshot().await;
-    let result = snapshot_receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await.unwrap();
+    let result =
+        snapshot_receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await.unwrap();
     assert_eq!(result, vote);
     assert!(!path.exists());
 }

@@ -5,7 +5,7 @@ use moim_raft::{
     state::replay::Replay,
 };
 
-use super::{ScriptArguments, ScriptResult, StateScript, join_lines, test_ns, render};
+use super::{ScriptArguments, ScriptResult, StateScript, join_lines, render, test_ns};
 
 impl ScriptArguments<'_> {
     fn position(&mut self) -> ScriptResult<Position> {

@@ -176,7 +176,9 @@ mod tests {
     #[test]
     fn message_number_and_send_time_are_parsed() {
         assert_eq!(
-            parse_bench_message("[\"message\",{\"room\":\"bench-1-2\",\"text\":\"~812 1503~\"},\"m1.abcd.00000000007\"]"),
+            parse_bench_message(
+                "[\"message\",{\"room\":\"bench-1-2\",\"text\":\"~812 1503~\"},\"m1.abcd.00000000007\"]"
+            ),
             Some((812, 1503))
         );
         assert_eq!(parse_bench_message("[\"joined\",{\"user\":\"a\"}]"), None);

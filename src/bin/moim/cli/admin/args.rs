@@ -47,9 +47,11 @@ impl AdminArgs {
         trusted.into_iter().for_each(trusted_certs::set_tls_config);
         let from_environment = || variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN"));
         let named = match self.admin.is_empty() {
-            true => {
-                from_environment().unwrap_or_else(|| DEFAULT_ADMIN_ADDRESS.to_owned()).split(',').map(str::to_owned).collect()
-            }
+            true => from_environment()
+                .unwrap_or_else(|| DEFAULT_ADMIN_ADDRESS.to_owned())
+                .split(',')
+                .map(str::to_owned)
+                .collect(),
             false => self.admin,
         };
         let file = self.admin_token_file.or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
@@ -79,7 +81,8 @@ impl AdminArgs {
 /// Reads the token from the first line of a file. The second line may be the one for `admin-tokens-file`, as
 /// `moim token admin` writes them.
 fn read_token(file: &Path) -> Result<String, CliError> {
-    let problem = |why: String| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(file)));
+    let problem =
+        |why: String| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(file)));
     let text = user_file::read(file).and_then(|content| user_file::text(&content)).map_err(problem)?;
     let token = text.lines().map(user_file::secret_value).find(|line| !line.is_empty());
     token.map(str::to_owned).ok_or_else(|| problem("it is empty; \"moim token admin\" writes a token".to_owned()))
@@ -114,5 +117,7 @@ fn normalize_address(address: &str) -> Result<String, CliError> {
 }
 
 fn invalid_address_error(text: &str) -> CliError {
-    CliError::Usage(format!("the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADMIN_ADDRESS}; see --admin"))
+    CliError::Usage(format!(
+        "the admin address \"{text}\" is no HOST:PORT, such as {DEFAULT_ADMIN_ADDRESS}; see --admin"
+    ))
 }

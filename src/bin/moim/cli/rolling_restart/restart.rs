@@ -127,7 +127,10 @@ impl Restarter {
                 Err(failure) => failure.to_string(),
             };
             if Instant::now() >= deadline {
-                return Err(restart_stopped_error(name, &format!("it {not_yet} after {} s ({last})", self.timeout.as_secs())));
+                return Err(restart_stopped_error(
+                    name,
+                    &format!("it {not_yet} after {} s ({last})", self.timeout.as_secs()),
+                ));
             }
             sleep(POLL_INTERVAL).await;
         }
