@@ -12,6 +12,7 @@
 #                  systemd-container and debootstrap)
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
+#   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
@@ -34,17 +35,24 @@ peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && carg
 
 fuzz() { scripts/fuzz.sh 20; }
 
+api() {
+  export PATH="$PATH:$PWD/target/tools/bin"
+  command -v cargo-semver-checks >/dev/null ||
+    cargo install cargo-semver-checks --version 0.51.0 --locked --debug --root target/tools || return
+  cargo semver-checks -p moim -p moim-raft --default-features --baseline-rev 8ed09d9 --release-type minor
+}
+
 release() {
   cargo build --release --locked && npm ci --prefix tests/clients --no-audit --no-fund &&
     MOIM_BIN=$PWD/target/release/moim npm test --prefix tests/clients && scripts/bench-release.sh
 }
 
 parts=("$@")
-[ $# -gt 0 ] || parts=(store clients peer fuzz release)
+[ $# -gt 0 ] || parts=(store clients peer fuzz api release)
 for part in "${parts[@]}"; do
   case $part in
-    store | clients | peer | fuzz | release) ;;
-    *) echo "nightly.sh: there is no part $part: store, clients, peer, fuzz or release" >&2; exit 2 ;;
+    store | clients | peer | fuzz | api | release) ;;
+    *) echo "nightly.sh: there is no part $part: store, clients, peer, fuzz, api or release" >&2; exit 2 ;;
   esac
 done
 failed=()

@@ -155,6 +155,7 @@
 // Applications rely on `config`, `handlers` and `server`, and on the manuals of `admin`, `auth` and `chat`. Hidden items are public for
 // the program and the tests of this package.
 pub mod admin;
+mod aliases;
 pub mod auth;
 pub mod chat;
 #[doc(hidden)]
@@ -210,6 +211,9 @@ pub use self::{
     server::{Addresses, Builder, Error, Server, TestCluster},
     socketio::AckSender,
 };
+
+#[doc(hidden)]
+pub use crate::aliases::root::*;
 
 /// Types of handlers under the names of the first release. New applications take them from [`moim`](crate) itself.
 pub mod adapter {

@@ -13,6 +13,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::{Error, Result};
 
+#[doc(hidden)]
+pub use crate::aliases::codec::*;
+
 /// Format that this version writes. It reads no other.
 pub const FORMAT_VERSION: u8 = 1;
 /// Length of the header in front of each body.

@@ -10,6 +10,10 @@ pub use armed::{FAILPOINTS, arm};
 #[cfg(debug_assertions)]
 pub(crate) use armed::{io, point};
 
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub use crate::aliases::fail::*;
+
 /// Runs the action that a test has armed at this point, if any.
 #[cfg(not(debug_assertions))]
 #[inline(always)]

@@ -26,6 +26,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
+#[doc(hidden)]
+pub use crate::aliases::level::*;
+
 /// A version of the set of commands that can be replicated.
 pub type Level = u16;
 

@@ -73,6 +73,7 @@
 #[cfg(test)]
 extern crate self as moim_raft;
 
+mod aliases;
 pub mod backup;
 pub mod cluster;
 pub mod codec;
@@ -107,6 +108,9 @@ pub use observe::{Observation, Observer};
 pub use propose::Ticket;
 pub use raft::NodeId;
 pub use store::{Feeds, Store, StoreConfig, StoreGauges, StoreStatus};
+
+#[doc(hidden)]
+pub use crate::aliases::root::*;
 
 /// Directives for tracing's filter, to be put before those of an operator. openraft reports an absent peer ten times a
 /// second and a failed disk four times. This crate reports each of them once, in its own words.

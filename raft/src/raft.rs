@@ -9,6 +9,9 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::aliases::raft::*;
+
 /// Id of a node in Raft: random, made together with its data folder, never used again.
 pub type NodeId = u64;
 

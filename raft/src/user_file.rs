@@ -21,6 +21,9 @@ pub use self::{
     watcher::{FileContent, FileWatcher},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::user_file::*;
+
 /// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
 const USER_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Shortest text that [`redacted_path`] may hide.

@@ -51,3 +51,6 @@ pub use crate::auth::operators::{Operator, Operators, Role};
 
 // `serve` builds the router by this name.
 use self::routes::admin_router as routes;
+
+#[doc(hidden)]
+pub use crate::aliases::admin::*;

@@ -40,6 +40,9 @@ use crate::{
     },
 };
 
+#[doc(hidden)]
+pub use crate::aliases::auth_hook::*;
+
 /// Largest number of concurrent requests from one node to the backend. Further clients wait.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Largest size of a response, in bytes. All of it may be stored with a session.

@@ -21,6 +21,9 @@ use super::{
 };
 use crate::tls::certificate::Certificate;
 
+#[doc(hidden)]
+pub use crate::aliases::auth_key_file::*;
+
 const RSA_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const EC_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
 const P256_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");

@@ -10,7 +10,7 @@
 //!
 //! Log lines and errors never contain a secret, a private key or a token.
 
-mod claims;
+pub(crate) mod claims;
 #[doc(hidden)]
 pub mod hook;
 mod jwk;
@@ -20,7 +20,7 @@ pub mod key_file;
 mod keyring;
 #[doc(hidden)]
 pub mod operators;
-mod rights;
+pub(crate) mod rights;
 mod secret;
 #[doc(hidden)]
 pub mod token;
@@ -53,6 +53,9 @@ use crate::{
     config::{self, Auth, Config},
     limits::log_throttle::LogThrottle,
 };
+
+#[doc(hidden)]
+pub use crate::aliases::auth::*;
 
 /// Decides who the clients of a node are, and what they may do.
 #[doc(hidden)]

@@ -8,6 +8,9 @@ use serde_json::json;
 
 use super::{jwk, key::TokenKey};
 
+#[doc(hidden)]
+pub use crate::aliases::auth_token::*;
+
 /// Reason why a token is refused. Clients see it, so it contains nothing of the token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenRefusal {

@@ -66,6 +66,9 @@ use crate::{
     workarounds::connect_reply,
 };
 
+#[doc(hidden)]
+pub use crate::aliases::chat_connect::*;
+
 /// Timeout for a refused client to receive the reason, before its transport is closed.
 const REFUSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -49,7 +49,8 @@
 //! an event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
 
 pub(crate) mod app;
-pub(crate) mod connect;
+#[doc(hidden)]
+pub mod connect;
 pub(crate) mod delivery;
 pub(crate) mod external;
 pub(crate) mod request;
@@ -72,6 +73,9 @@ use self::{
     wire::server_events::EventEncoder,
 };
 use crate::{auth::Authenticator, client::Transports, config::Ability, observe::metrics::Metrics, socketio::Hub};
+
+#[doc(hidden)]
+pub use crate::aliases::chat::*;
 
 /// State that all handlers of the chat share. Cheap to clone.
 #[doc(hidden)]

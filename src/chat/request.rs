@@ -18,7 +18,7 @@ mod ack_writer;
 pub mod app_event;
 mod dispatch;
 pub mod history_quota;
-pub(super) mod inbox;
+pub(crate) mod inbox;
 mod profile;
 mod queries;
 pub mod read_marks;

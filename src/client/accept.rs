@@ -17,3 +17,6 @@ mod http_connection;
 mod idle_connections;
 pub mod listener;
 pub mod origins;
+
+#[doc(hidden)]
+pub use crate::aliases::client_accept::*;

@@ -45,3 +45,6 @@ pub use self::{
         table::{TransportCounts, Transports},
     },
 };
+
+#[doc(hidden)]
+pub use crate::aliases::client::*;

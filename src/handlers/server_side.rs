@@ -60,7 +60,7 @@ impl<A: DeserializeOwned> Answers<A> {
         let me = chat.store.node();
         let nodes = chat.store.read(|state| state.nodes());
         let request = PeerRequest::ServerSide { event: event.to_owned(), data };
-        let responses = chat.hub.ask_within(TargetNodes::All, request, RESPONSE_TIMEOUT).await;
+        let responses = chat.hub.ask_within(TargetNodes::Everywhere, request, RESPONSE_TIMEOUT).await;
         let mut responses: BTreeMap<NodeId, PeerResponse> = responses.into_iter().collect();
         let mut all = Self { answers: Vec::new(), missing: Vec::new() };
         for node in nodes.into_iter().filter(|node| node.live && node.id != me) {

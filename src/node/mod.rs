@@ -33,6 +33,9 @@ use crate::{
     observe::{health::Health, metrics::PortCertificate, timeline::ClusterTimeline},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::node::*;
+
 /// Parts that the tasks of a running node share.
 pub struct Node {
     pub config: Config,

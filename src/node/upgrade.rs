@@ -54,7 +54,7 @@ use crate::client::accept::listener::AcceptControl;
 pub struct UpgradeContext {
     pub program: Program,
     /// Everything that the predecessor has left open. `None` after an ordinary start.
-    pub inheritance: Option<InheritedState>,
+    pub legacy: Option<InheritedState>,
 }
 
 /// Reason why the process was not replaced. The node continues as before.

@@ -56,7 +56,7 @@ impl Node {
         // A lost connection may stay unnoticed for the time of a ping, and its session lives on after that.
         let (app, keep) = (handlers.app().clone(), config.ping.interval + config.ping.timeout + config.session.ttl);
         let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
-        let hub = Hub::new(store.clone(), QueueLimit { queue_bytes_max, slow_clients: slow }, namespaces, keeps_events);
+        let hub = Hub::new(store.clone(), QueueLimit { queue_bytes_max, slow }, namespaces, keeps_events);
         let observing = metrics.clone();
         store.set_observer(Box::new(move |observation| observing.observe(observation)));
         let settings = chat::ChatSettings {

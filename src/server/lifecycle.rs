@@ -94,7 +94,7 @@ pub async fn run_in_place(
     in_place: Option<UpgradeContext>,
 ) -> Result<Ended> {
     let loaded = LoadedSettings::new(&config, &handlers).map_err(Error::refused)?;
-    let (program, inheritance) = in_place.map(|UpgradeContext { program, inheritance }| (program, inheritance)).unzip();
+    let (program, inheritance) = in_place.map(|UpgradeContext { program, legacy }| (program, legacy)).unzip();
     let from_predecessor = inheritance.flatten();
     let ports =
         Ports::open(&config, from_predecessor.as_ref().and_then(|inheritance| inheritance.listener(config.client)))?;

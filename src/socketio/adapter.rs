@@ -47,6 +47,9 @@ use crate::{
     workarounds::public_ids::PublicIds,
 };
 
+#[doc(hidden)]
+pub use crate::aliases::socketio_adapter::*;
+
 /// Timeout of a request to another node. A node that takes longer is left out, so its sockets are missing from the
 /// result. The timeout is long so that a busy node is not mistaken for a dead one: a request to a killed node fails at
 /// once, and a node that hangs is declared down after about the same time.
@@ -121,7 +124,7 @@ impl CoreAdapter<Emitter> for PeerAdapter {
         let timeout = timeout.unwrap_or(self.local.ack_timeout());
         let targets = self.target_nodes(&opts);
         let gather = match targets {
-            TargetNodes::Local => None,
+            TargetNodes::Here => None,
             _ => Some(PeerRequest::Gather {
                 ns: self.ns(),
                 to: self.remote_selection(&opts),

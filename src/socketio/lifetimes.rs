@@ -21,6 +21,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::socket_state::SavedSocket;
 use crate::client::Transport;
 
+#[doc(hidden)]
+pub use crate::aliases::socketio_lifetimes::*;
+
 /// Disconnects a socket permanently. Use this function instead of socketioxide's, so that [`end_reason`] is correct.
 pub fn disconnect<A: Adapter>(socket: SocketRef<A>) -> Result<(), SocketError> {
     SavedSocket::of(&socket).inspect(|saved| saved.mark_disconnected());

@@ -31,3 +31,6 @@ pub use self::{
     server_side::ServerSideHandlers,
     socket_state::{SavedSocket, SocketData},
 };
+
+#[doc(hidden)]
+pub use crate::aliases::socketio::*;

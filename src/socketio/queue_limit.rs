@@ -26,7 +26,7 @@ pub struct QueueLimit {
     /// Largest number of queued bytes.
     pub queue_bytes_max: usize,
     /// Counts the transports that were cut.
-    pub slow_clients: IntCounter,
+    pub slow: IntCounter,
 }
 
 impl QueueLimit {
@@ -35,7 +35,7 @@ impl QueueLimit {
         let bytes = wire_bytes(packet);
         for transport in transports.iter().filter(|transport| !transport.is_closed()) {
             if !transport.has_capacity(bytes, self.queue_bytes_max, extra_capacity(bytes)) {
-                self.slow_clients.inc();
+                self.slow.inc();
                 transport.cut();
             } else {
                 transport.add_queued(bytes);

@@ -27,6 +27,9 @@ use rustls::{
     sign::CertifiedKey,
 };
 
+#[doc(hidden)]
+pub use crate::aliases::tls::*;
+
 /// Interval at which the files are polled.
 const CERT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between two warnings about a certificate that has expired or is about to.

@@ -30,3 +30,6 @@ pub use self::{
     recover::{OtherNode, RecoveredCluster, SurvivingNode},
     restore::{RestoredBackup, restore},
 };
+
+#[doc(hidden)]
+pub use crate::aliases::backup::*;

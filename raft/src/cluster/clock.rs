@@ -30,6 +30,9 @@ use crate::{
     raft::Peer,
 };
 
+#[doc(hidden)]
+pub use crate::aliases::cluster_clock::*;
+
 /// Largest skew of a right clock from the median of the voters, in milliseconds.
 pub const SKEW_MAX_MS: i64 = 5000;
 /// Interval between two comparisons until one has a result; later it is [`CLOCK_CHECK_INTERVAL`].

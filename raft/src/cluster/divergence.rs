@@ -24,6 +24,9 @@ use crate::{
     net::{CallRequest, CallResponse, Peers},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::cluster_divergence::*;
+
 /// Interval between two comparisons. The second constant applies while no comparison is possible.
 const HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 const FIRST_HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(1);

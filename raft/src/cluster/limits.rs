@@ -25,6 +25,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::aliases::cluster_limits::*;
+
 /// Interval between two heartbeats of a leader.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Base timeout of elections. A leader's lease lasts twice this time. A node then waits between once and twice this

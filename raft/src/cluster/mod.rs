@@ -32,6 +32,9 @@ pub(crate) mod members;
 pub(crate) mod retention;
 pub(crate) mod timers;
 
+#[doc(hidden)]
+pub use crate::aliases::cluster::*;
+
 /// Smallest number that is more than half of `nodes`.
 pub const fn majority(nodes: usize) -> usize {
     nodes / 2 + 1

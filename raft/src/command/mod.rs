@@ -26,6 +26,9 @@ pub use self::{
 use crate::level::{self, Level, Levels};
 pub use crate::raft::NodeId;
 
+#[doc(hidden)]
+pub use crate::aliases::command::*;
+
 /// Number of one start of a node. It grows with every start, and also when a running node plays a `Down` about itself.
 pub type Incarnation = u64;
 

@@ -58,6 +58,9 @@ use sled_directory::SledDirectory;
 use watchdog::SledCallHeartbeat;
 use writer::{CheckpointJob, CheckpointWriter};
 
+#[doc(hidden)]
+pub use crate::aliases::disk_checkpoint::*;
+
 /// A point of the log at which a checkpoint or snapshot was taken, and the checksum of its pairs. The value is stored,
 /// so fields may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

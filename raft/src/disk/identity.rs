@@ -30,6 +30,9 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::disk_identity::*;
+
 /// Name of the file in the data folder.
 pub const IDENTITY_FILE: &str = "identity";
 

@@ -31,6 +31,9 @@ pub use scan::{KeyRange, Scan};
 
 use super::checkpoint::{CheckpointReader, SledBytes};
 
+#[doc(hidden)]
+pub use crate::aliases::disk_kv::*;
+
 /// Approximate memory overhead of one change, in addition to its bytes.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
 

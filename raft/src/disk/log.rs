@@ -46,6 +46,9 @@ use crate::{
     wire::{WireEntry, WireLogId, WireVote},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::disk_log::*;
+
 /// Largest size of one read for replication or apply, which then request the rest. A longer entry is read alone.
 pub const READ_BYTES_MAX: u64 = 4 << 20;
 

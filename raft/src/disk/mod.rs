@@ -27,3 +27,6 @@ pub mod wal;
 pub(crate) use file_helpers::{
     DiskCapacity, check_free_space, io_error, retry_while_locked, sync_parent, write_atomically,
 };
+
+#[doc(hidden)]
+pub use crate::aliases::disk::*;

@@ -25,6 +25,9 @@ use self::file::{snapshot_write_error, write_snapshot_file};
 use super::checkpoint::AppliedPoint;
 use crate::{disk, error::Result, fail};
 
+#[doc(hidden)]
+pub use crate::aliases::disk_snapshot::*;
+
 /// Number of files that are kept: the newest, and the one before it in case the newest is damaged. The log reaches back
 /// to that one (see `retention`).
 const SNAPSHOTS_KEPT: usize = 2;

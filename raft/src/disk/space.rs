@@ -29,6 +29,9 @@ use crate::{
     error::{Error, Result},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::disk_space::*;
+
 /// Size of the file that is deleted when a node starts on a full disk.
 pub const RESERVE_BYTES: u64 = 4 << 20;
 

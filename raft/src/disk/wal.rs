@@ -73,6 +73,9 @@ use self::{
 };
 use crate::error::{Error, Result};
 
+#[doc(hidden)]
+pub use crate::aliases::disk_wal::*;
+
 /// Bytes that may be queued for the disk. Beyond that, [`Wal::reserve_queue`] waits: backpressure on the writer.
 pub const WAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A group is closed once it has this many bytes. The remaining jobs form the next group.

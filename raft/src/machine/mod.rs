@@ -40,6 +40,9 @@ use crate::{
     wire::WireSnapshotMeta,
 };
 
+#[doc(hidden)]
+pub use crate::aliases::machine::*;
+
 /// Longest interval between two checkpoints, roughly. A start applies the entries after the last one again.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(4);
 /// Bytes of changes in memory after which a checkpoint is written at once. Few large checkpoints are cheaper than many

@@ -75,3 +75,6 @@ pub use transport::{
         pump,
     },
 };
+
+#[doc(hidden)]
+pub use crate::aliases::net::*;

@@ -40,6 +40,9 @@ use crate::{
     state::{BatchOutcome, SkipReason},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::propose::*;
+
 /// Timeout after which a proposer gets `unavailable`.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 

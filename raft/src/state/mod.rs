@@ -93,6 +93,9 @@ use crate::{
     level::{self, Level},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::state::*;
+
 /// Distance by which a stamp must lie below the clock to set it back at level 3. It shows that an earlier leader's clock was
 /// ahead: leaders whose clocks are right differ by less.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;

@@ -18,6 +18,9 @@ use crate::{
     keys::Table,
 };
 
+#[doc(hidden)]
+pub use crate::aliases::state_replay::*;
+
 /// Bounds of one replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayLimit {

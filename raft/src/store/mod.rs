@@ -58,6 +58,9 @@ use crate::{
     state::{AppliedCommand, State},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::store::*;
+
 /// Timeout of a linearizable read.
 const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the last checkpoint when the store closes.

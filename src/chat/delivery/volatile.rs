@@ -37,7 +37,7 @@ impl Chat {
     ) -> Result<(), ChatRefusal> {
         let event =
             RoomEvent { ns: ns.clone(), room: room.clone(), name: name.to_owned(), body: body.get().to_owned() };
-        self.hub.tell(TargetNodes::All, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
+        self.hub.tell(TargetNodes::Everywhere, &PeerNotice::Volatile(event)).map_err(|_| RELAYED_TOO_LARGE)?;
         self.seats.send_volatile(ns, room, Some(from), &EncodedEvent::new(name, &[body]));
         Ok(())
     }

@@ -51,7 +51,7 @@ impl AccessComparison {
             *sent_at = Some(Instant::now());
             // An error means that the lists are too long for a message. Then they are not compared.
             let notice = PeerNotice::Access { node: config.name.clone(), settings: access_settings(config, auth) };
-            hub.tell(TargetNodes::All, &notice).ok();
+            hub.tell(TargetNodes::Everywhere, &notice).ok();
         }
     }
 

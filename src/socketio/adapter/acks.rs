@@ -162,7 +162,7 @@ pub fn remote_acks(hub: Hub, node: NodeId, id: u64, sids: Vec<String>) -> BoxAck
 
 impl AckPoller {
     async fn fetch_batch(&mut self) {
-        let responses = self.hub.request(TargetNodes::Node(self.node), PeerRequest::Acks { id: self.id }).await;
+        let responses = self.hub.request(TargetNodes::On(self.node), PeerRequest::Acks { id: self.id }).await;
         if let Some((_, PeerResponse::Acks { acks, more })) = responses.into_iter().next() {
             for (sid, acked) in acks {
                 let sid = sid.parse().unwrap_or(Sid::ZERO);

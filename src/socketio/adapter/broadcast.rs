@@ -70,9 +70,9 @@ impl PeerAdapter {
 
     fn send_to_peers(&self, store: &Store, packet: &Packet, opts: &BroadcastOptions) -> Result<(), PeerSendError> {
         let to = match self.target_nodes(opts) {
-            TargetNodes::Local => return Ok(()),
-            TargetNodes::Node(node) => Some(node),
-            TargetNodes::All => None,
+            TargetNodes::Here => return Ok(()),
+            TargetNodes::On(node) => Some(node),
+            TargetNodes::Everywhere => None,
         };
         let (mut event, volatile) = (PeerEvent::from_packet(packet)?, opts.has_flag(BroadcastFlags::Volatile));
         if !store.supports(level::OFFSET_RESTORE) {

@@ -95,7 +95,7 @@ impl Hub {
     /// the request, may serve it, so it counts too.
     pub async fn is_served_elsewhere(&self, ns: &str) -> bool {
         let others = self.others().len();
-        let responses = self.request(TargetNodes::All, PeerRequest::Serves { ns: ns.to_owned() }).await;
+        let responses = self.request(TargetNodes::Everywhere, PeerRequest::Serves { ns: ns.to_owned() }).await;
         responses.len() < others || responses.iter().any(|(_, response)| *response != PeerResponse::Serves(false))
     }
 
@@ -123,9 +123,9 @@ impl Hub {
         let Some(store) = &self.0.store else { return Ok(()) };
         let bytes = peer::encode(notice)?;
         let sent = match targets {
-            TargetNodes::Local => Ok(()),
-            TargetNodes::Node(node) => store.bus_send_to(node, &bytes),
-            TargetNodes::All => store.bus_send(&bytes),
+            TargetNodes::Here => Ok(()),
+            TargetNodes::On(node) => store.bus_send_to(node, &bytes),
+            TargetNodes::Everywhere => store.bus_send(&bytes),
         };
         sent.map_err(|e| PeerSendError(e.to_string()))
     }
@@ -144,9 +144,9 @@ impl Hub {
         timeout: Duration,
     ) -> Vec<(NodeId, PeerResponse)> {
         let nodes = match targets {
-            TargetNodes::Local => Vec::new(),
-            TargetNodes::Node(node) => vec![node],
-            TargetNodes::All => self.others(),
+            TargetNodes::Here => Vec::new(),
+            TargetNodes::On(node) => vec![node],
+            TargetNodes::Everywhere => self.others(),
         };
         let (Some(store), false) = (&self.0.store, nodes.is_empty()) else { return Vec::new() };
         let request = &request;
@@ -162,7 +162,7 @@ impl Hub {
     /// If a node runs a version that does not know the request.
     pub async fn describe(&self, ns: &str, sids: Vec<String>) -> Result<Vec<SocketDescription>, PeerSendError> {
         let mut all = self.adapter(ns).map(|adapter| adapter.describe_sockets(&sids)).unwrap_or_default();
-        let targets = if all.len() == sids.len() { TargetNodes::Local } else { TargetNodes::All };
+        let targets = if all.len() == sids.len() { TargetNodes::Here } else { TargetNodes::Everywhere };
         for (_, response) in self.request(targets, PeerRequest::Describe { ns: ns.to_owned(), sids }).await {
             match response {
                 PeerResponse::Described(theirs) => all.extend(theirs),
@@ -203,7 +203,7 @@ impl Hub {
 
     /// Waits for the end of the earlier sockets of a session: those of this node, and those of the node that had it last.
     pub async fn ended_before(&self, epoch: &command::SessionEpoch, last: Option<NodeId>) {
-        let targets = last.filter(|node| self.others().contains(node)).map_or(TargetNodes::Local, TargetNodes::Node);
+        let targets = last.filter(|node| self.others().contains(node)).map_or(TargetNodes::Here, TargetNodes::On);
         tokio::join!(
             self.lifetimes().wait_for_earlier(epoch, PEER_TIMEOUT),
             self.request(targets, PeerRequest::EndedBefore(epoch.clone()))

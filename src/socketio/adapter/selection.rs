@@ -12,9 +12,9 @@ use crate::{peer::SocketSelection, socketio::PeerAdapter};
 /// Nodes on which the sockets of a selection can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetNodes {
-    Local,
-    Node(NodeId),
-    All,
+    Here,
+    On(NodeId),
+    Everywhere,
 }
 
 /// Converts a node's id to socketioxide's server id.
@@ -34,20 +34,20 @@ fn single_socket(opts: &BroadcastOptions) -> Option<Sid> {
 impl PeerAdapter {
     pub(super) fn target_nodes(&self, opts: &BroadcastOptions) -> TargetNodes {
         if opts.has_flag(BroadcastFlags::Local) {
-            return TargetNodes::Local;
+            return TargetNodes::Here;
         }
         match (single_socket(opts), opts.server_id) {
             // The selection is the handler's own socket.
-            (Some(_), None) => TargetNodes::Local,
+            (Some(_), None) => TargetNodes::Here,
             (Some(sid), Some(server)) => match self.ids.socket_id(sid) {
-                Some(_) => TargetNodes::Local,
+                Some(_) => TargetNodes::Here,
                 // The client may have moved to another node since the socket was fetched.
                 None => match self.hub.session_node(sid).or(to_node_id(server)) {
-                    Some(node) if node != self.hub.local_node() => TargetNodes::Node(node),
-                    _ => TargetNodes::Local,
+                    Some(node) if node != self.hub.local_node() => TargetNodes::On(node),
+                    _ => TargetNodes::Here,
                 },
             },
-            (None, _) => TargetNodes::All,
+            (None, _) => TargetNodes::Everywhere,
         }
     }
 

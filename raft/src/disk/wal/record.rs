@@ -13,6 +13,9 @@ use std::{borrow::Cow, fmt};
 
 use crate::error::{Error, Result};
 
+#[doc(hidden)]
+pub use crate::aliases::disk_wal_record::*;
+
 /// Length of the header in front of each body.
 pub const HEADER_BYTES: usize = 13;
 /// Longest body that is written or accepted: enough for a body of [`crate::codec`] and an index.

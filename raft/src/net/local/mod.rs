@@ -47,6 +47,9 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
+#[doc(hidden)]
+pub use crate::aliases::net_local::*;
+
 /// The applied state of the cluster, as far as this node's connections need it.
 pub trait ClusterView: Send + Sync + 'static {
     fn level(&self) -> Option<Level>;

@@ -77,8 +77,7 @@ impl ServeCommand {
             None => std::mem::take(&mut self.settings).node_config().map_err(mark_transient)?,
         };
         *format = config.log.format;
-        let in_place =
-            UpgradeContext { program: Program::of_this_process().map_err(CliError::failed)?, inheritance: legacy };
+        let in_place = UpgradeContext { program: Program::of_this_process().map_err(CliError::failed)?, legacy };
         let Signals { stop, hurry } = catch_signals(self.parent_stdin)
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
         *log = Some(log::start_logging(&config.log)?);

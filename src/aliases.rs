@@ -1,0 +1,469 @@
+//! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
+//!
+//! Each module here is re-exported, hidden, by the module of the same path: `auth_hook` by `auth::hook`, `root` by the crate`. Code of this
+//! package uses today's names. `scripts/nightly.sh api` checks that no name is missing.
+
+use crate::{
+    Ability, Event,
+    adapter::PeerAdapter,
+    admin::{Operator, Operators},
+    auth::{
+        Authenticator, ClaimRules, GlobPatterns, Identity, Rights, ShortFingerprint, TokenKey, TokenRefusal,
+        claims::SignedClaims, rights::ClaimedRights,
+    },
+    chat::{
+        Chat, SharedState,
+        app::{
+            AppHandlers, NamespaceHandlers,
+            middleware::Middleware,
+            socket_handlers::{ConnectPhase, OnEvent, SocketHandlers},
+        },
+        delivery::{
+            lost_sessions::LostSessions,
+            seat::{AckSlot, QueueChange, Seat, SeatGone},
+            seats::{PendingAttachGuard, Seats},
+        },
+        external::{commit_change::ChangeError, emit::EmitRequest, post_message::ExternalMessage},
+        request::{
+            app_event::{AppEvent, SocketEnd},
+            history_quota::HistoryQuota,
+            inbox::ClientEvent,
+            read_marks::PendingReadMarks,
+        },
+        wire::{
+            refusal::ChatRefusal,
+            server_events::{EventEncoder, PlayedEvent},
+        },
+    },
+    client::{Transport, TrustedProxies},
+    node::upgrade::PendingExec,
+    protocol::EventKind,
+    socketio::{Ack, EncodedEvent, SocketOutlet},
+    workarounds::burst::BurstCache,
+};
+use http::HeaderMap;
+use moim_raft::{
+    Store,
+    command::{
+        Broadcast, Command, MessageChange, Namespace, Position, Room, RoomEntry, SessionEpoch, Sid, Stamp, User,
+    },
+    state::AppliedCommand,
+};
+use serde_json::value::RawValue;
+use socketioxide::socket::{DisconnectReason, Socket};
+use std::{
+    fmt::Display,
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::sync::OwnedSemaphorePermit;
+
+pub mod root {
+    pub use crate::{
+        chat::{player, seat, seats},
+        node::drain,
+        observe::{events, health, metrics, session_report as report},
+    };
+    pub mod handover {
+        pub use crate::node::upgrade::{PendingExec as Leaving, UpgradeContext as InPlace};
+    }
+}
+
+pub mod admin {
+    pub use crate::admin::{record_timeline as watch_clients, respond_to_peer as answer_peer};
+    pub mod description {
+        pub use crate::admin::status_types::{
+            ClusterStatus, DivergedStatus, DrainHolder, ListedNode, NodeList, NodeStatus,
+        };
+    }
+}
+
+pub mod auth {
+    pub use crate::auth::{
+        AuthBackend as Hook, AuthBackend as Backend, AuthMode as Mode, ClaimRules as Rules, GlobPatterns as Patterns,
+        ShortFingerprint as KeyPrint, TokenKey as Key, TokenRefusal as Refusal, TokenVerifier as Tokens,
+    };
+}
+
+pub mod auth_hook {
+    pub use crate::auth::{
+        AuthBackend as Backend,
+        hook::{AdmittedClient as Admitted, HookDenial as Denied, HookRequest as HookQuestion},
+    };
+}
+
+pub mod auth_key_file {
+    pub use crate::auth::key_file::is_pem_or_json as is_public_form;
+}
+
+pub mod auth_token {
+    pub use crate::auth::token::{verify as open, verify_with_signer as open_with};
+}
+
+pub mod chat {
+    pub use crate::{
+        chat::{
+            SharedState as Shared,
+            external::{
+                commit_change::ChangeError as NotDone,
+                post_message::{ExternalMessage as Posted, command_from_json as said},
+            },
+            wire::refusal::ChatRefusal as Refused,
+        },
+        socketio::invalid_name_message as name_rule,
+    };
+    pub mod emit {
+        pub use crate::chat::external::emit::{EmitRequest as Emit, EmitResponse as Emitted};
+    }
+    pub mod event {
+        pub use crate::chat::wire::server_events::{
+            ERROR_EVENT as ERROR, EmojiCounts as Counts, EventEncoder as Encoder, Message,
+            ReactionAck as ReactionCounts, ReadyPayload as Ready, change_event as change, drain_notice as drain, error,
+            error_body as refusal, member_count as members, message_json as message,
+            message_with_reactions as message_with, missed_event as missed, ok_ack as ok, presence, ready,
+            refusal_ack as refused, relayed_body as relayed, to_raw_json as raw, typing_body,
+        };
+    }
+    pub mod growth {
+        pub use crate::chat::request::history_quota::HistoryQuota as HistoryGrowth;
+    }
+    pub mod loss {
+        pub use crate::chat::delivery::lost_sessions::LostSessions as Losses;
+    }
+    pub mod marks {
+        pub use crate::chat::request::read_marks::PendingReadMarks as Marks;
+    }
+    pub mod player {
+        pub use crate::chat::delivery::player::{PlayObservers as Records, play};
+    }
+    pub mod seat {
+        pub use crate::chat::{
+            delivery::seat::{AckSlot as CommandTurn, QueueChange as Fill, Seat, SeatBounds, SeatGone as Gone},
+            wire::server_events::PlayedEvent as Played,
+        };
+    }
+    pub mod seats {
+        pub use crate::chat::delivery::seats::{FanoutWriter as Touched, PendingAttachGuard as Expected, Seats};
+    }
+    pub mod team {
+        pub use crate::chat::app::{
+            AppHandlers as Team, HandlerFuture as Run, NamespaceHandlers as Of, OnConnect,
+            socket_handlers::SocketHandlers as Own, start_handler as begin,
+        };
+        pub mod arguments {
+            pub use crate::workarounds::arguments::read;
+        }
+        pub mod call {
+            pub use crate::chat::request::app_event::{AppEvent as Call, SocketEnd};
+        }
+        pub mod ended {
+            pub use crate::{SessionEnd, chat::app::session_end::OnSessionEnd as OnEnd, handlers::EndReason};
+        }
+        pub mod handshake {
+            pub use crate::{
+                Handshake, Refusal,
+                chat::app::handshake::{AdmissionCheck as Admit, AdmittedData, HandshakeAuth},
+            };
+        }
+        pub mod middleware {
+            pub use crate::{Event, chat::app::middleware::Middleware};
+        }
+        pub mod own {
+            pub use crate::chat::app::socket_handlers::{
+                ConnectPhase as Connecting, HandlerJobs, OnDisconnect, OnEvent, RegisteredHandlers as Registered,
+                SocketHandlers as Own,
+            };
+        }
+        pub mod states {
+            pub use crate::chat::app::state_map::AppStateMap as States;
+        }
+    }
+    pub mod trace {
+        pub use crate::chat::delivery::message_trace::{log_acknowledged as acknowledged, log_sent as sent};
+    }
+    pub mod volatile {}
+}
+
+pub mod chat_connect {
+
+    pub fn register(chat: &crate::chat::Chat, io: &crate::socketio::SocketIo, ns: &str) -> Result<(), String> {
+        crate::chat::connect::register_namespace(chat, io, ns, &Default::default())
+    }
+
+    pub use crate::chat::{
+        connect::register_unserved_fallback as register_unserved, wire::connect_error::ConnectRefusal as Final,
+    };
+}
+
+pub mod client {
+    pub use crate::{
+        client::{
+            TrustedProxies as Proxies,
+            accept::{admission as gate, balancer_probes as balancers, listener, origins},
+            engineio as engine, polling_id as tag, proxy as relay, rate_limit as pace,
+            transport::{connection, stream, table as transports},
+        },
+        packet::{frame, polling_body as rewrite},
+        workarounds::event_name,
+    };
+    pub mod session {
+        pub mod transport {
+            pub use crate::client::Transport;
+        }
+    }
+    pub mod work {
+        pub use crate::client::job_tracker::JobTracker as Work;
+    }
+}
+
+pub mod client_accept {
+    pub mod address {
+        pub use crate::client::TrustedProxies as Proxies;
+    }
+}
+
+pub mod node {
+    pub use crate::server::{Ended, ExitReason, REMOVED, run, run_in_place};
+    pub mod handover {
+        pub use crate::node::upgrade::{PendingExec as Leaving, UpgradeContext as InPlace};
+    }
+}
+
+pub mod socketio {
+    pub use crate::socketio::{QueueLimit as Bound, ServerSideHandlers as ServerSide, TargetNodes as Reach};
+    pub mod wire {
+        pub use crate::peer::{
+            PeerEvent, PeerNotice as News, PeerRequest as PeerQuestion, PeerResponse as PeerAnswer, SocketDescription,
+            SocketSelection as Selection,
+        };
+    }
+}
+
+pub mod socketio_adapter {
+    pub use crate::peer::PeerSendError as Unsendable;
+}
+
+pub mod socketio_lifetimes {
+    pub use crate::socketio::lifetimes::SocketLifetimes as Lifetimes;
+}
+
+pub mod tls {
+    pub use crate::tls::PortTls as Tls;
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Operators {
+    pub fn are_named(&self) -> bool { self.is_token_required() }
+    pub fn have(&self, operator: &Operator) -> bool { self.contains(operator) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Authenticator {
+    pub async fn lost_key(&self) { self.key_removed().await }
+    pub fn without_token(&self, user: User) -> Identity { self.tokenless_identity(user) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl ClaimRules {
+    pub fn check_by_two(&self, signed: &SignedClaims, value: [Duration; 2]) -> Result<Identity, TokenRefusal> { self.check_with_two_clocks(signed, value) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl GlobPatterns {
+    pub fn cover(&self, name: &str) -> bool { self.matches(name) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Rights {
+    pub fn claimed(self: &Arc<Self>, value: ClaimedRights<'_>) -> Result<Arc<Self>, &'static str> { self.with_claims(value) }
+    pub fn may_begin_with(&self, user: &str) -> bool { self.may_start_direct(user) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl TokenKey {
+    pub fn named(self, id: Option<String>) -> Self { self.with_id(id) }
+    pub fn print(&self) -> ShortFingerprint { self.short_fingerprint() }
+    pub fn takes(&self, algorithm: &str) -> bool { self.accepts_algorithm(algorithm) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl TokenRefusal {
+    pub fn is_passing(&self) -> bool { self.is_transient() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Chat {
+    pub async fn change(&self, command: Command) -> Result<AppliedCommand, ChangeError> { self.commit_change(command).await }
+    pub fn end_left(&self) { self.end_orphaned_sessions() }
+    pub fn give_up(&self, seat: &Seat) { self.release_seat(seat) }
+    pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ChangeError> { self.post_message(command, by).await }
+    pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> { self.send_typing(ns, room, user, from) }
+    pub async fn watch_keys(&self) { self.watch_removed_keys().await }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl SharedState {
+    pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.resolve_room(ns, room) }
+    pub fn time(&self) -> Duration { self.cluster_time() }
+    pub fn user_meant(&self, user: User) -> User { self.resolve_user(user) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl AppHandlers {
+    pub fn of(&self, ns: &str) -> Option<Arc<NamespaceHandlers>> { self.for_namespace(ns) }
+    pub fn served<'a>(&'a self, configured: &'a [String]) -> impl Iterator<Item = &'a str> { self.served_namespaces(configured) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Middleware {
+    pub async fn judge(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.check_event(socket, event).await }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl SocketHandlers {
+    pub fn connecting(self: Arc<Self>) -> Option<ConnectPhase> { self.begin_connect_phase() }
+    pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) { self.notify_disconnect(socket, reason) }
+    pub fn hand_over(&self) { self.clear_for_upgrade() }
+    pub async fn handlers(&self, event: &str) -> Vec<OnEvent> { self.event_handlers(event).await }
+    pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.run_middleware(socket, event).await }
+    pub fn leave(&self, socket: &Socket<PeerAdapter>) { self.save_final_rooms(socket) }
+    pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<socketioxide_core::adapter::Room>> { self.final_rooms(socket) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl LostSessions {
+    pub async fn settled(&self) { self.wait_until_committed().await }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Seat {
+    pub fn ack(&self, ack: Ack, body: Box<RawValue>) -> Result<QueueChange, SeatGone> { self.write_ack(ack, body) }
+    pub fn answer(&self, slot: AckSlot, ack: Ack, body: Box<RawValue>) { self.ack_command(slot, ack, body) }
+    pub async fn eased(&self) { self.wait_for_capacity().await }
+    pub fn event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.write_event(event) }
+    pub fn event_soon(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.batch_event(event) }
+    pub fn flush_like(&self, last: &mut BurstCache) -> Result<QueueChange, SeatGone> { self.flush_sharing_burst(last) }
+    pub fn form_of<'a>(&self, event: &'a PlayedEvent) -> &'a EncodedEvent { self.encoding_of(event) }
+    pub fn is_cut_off(&self) -> bool { self.is_transport_closed() }
+    pub fn is_free(&self) -> bool { self.is_unclaimed() }
+    pub fn is_left(&self) -> bool { self.has_left_namespace() }
+    pub fn is_proved(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) { self.set_credentials(expires, key) }
+    pub fn key(&self) -> Option<ShortFingerprint> { self.signing_key() }
+    pub fn let_go(&self) { self.evict() }
+    pub fn live(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.write_unlogged(event) }
+    pub fn live_soon(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.batch_unlogged(event) }
+    pub fn notice(&self, event: &EncodedEvent) { self.write_notice(event) }
+    pub fn page(&self, ack: Ack, body: &RawValue) -> Result<(), SeatGone> { self.write_page(ack, body) }
+    pub async fn quiet(&self) -> OwnedSemaphorePermit { self.quiesce().await }
+    pub fn reserve(&self, transport: &Transport, recovery: bool) { self.bind_transport(transport, recovery) }
+    pub async fn settled(&self) { self.replay_finished().await }
+    pub async fn take(&self, outlet: SocketOutlet, ready: Option<&EncodedEvent>, replay: Vec<PlayedEvent>) -> Result<(), SeatGone> { self.attach_socket(outlet, ready, replay).await }
+    pub fn volatile(&self, event: &EncodedEvent) { self.write_volatile(event) }
+    pub async fn written(&self) -> Result<(), SeatGone> { self.wait_until_written().await }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Seats {
+    pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> { self.expect_attach(sid, rights) }
+    pub fn let_all_go(&self) { self.evict_all() }
+    pub fn limit(&self, epoch: &SessionEpoch, rights: Arc<Rights>) { self.set_rights(epoch, rights) }
+    pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> { self.matching(ns, rooms, users, sids) }
+    pub fn on(&self, transport: &Transport) -> Vec<Arc<Seat>> { self.on_transport(transport) }
+    pub fn readable(&self, epoch: &SessionEpoch) -> Vec<Room> { self.readable_rooms(epoch) }
+    pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) { self.send_volatile(ns, room, except, event) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl EmitRequest {
+    pub fn here(self, chat: &Chat) -> usize { self.send_locally(chat) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl ExternalMessage<'_> {
+    pub fn command(self, bytes_max: usize) -> Result<Command, ChatRefusal> { self.into_command(bytes_max) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl AppEvent {
+    pub fn event(self) -> ClientEvent { self.into_client_event() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl SocketEnd {
+    pub fn tell(self) { self.notify_handlers() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl HistoryQuota {
+    pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool { self.try_charge(user, bytes, now, grows) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl PendingReadMarks {
+    pub async fn flush_of(&self, store: &Store, ns: &Namespace, user: &User) { self.flush_user(store, ns, user).await }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl ChatRefusal {
+    pub fn arguments(event: &str, wrong: impl Display) -> Self { Self::bad_arguments(event, wrong) }
+    pub fn auth(wrong: impl Display) -> Self { Self::bad_auth(wrong) }
+    pub fn by_program(why: String) -> Self { Self::by_app(why) }
+    pub fn room_name(name: &str) -> Self { Self::bad_room_name(name) }
+    pub fn switched_off(ability: Ability) -> Self { Self::ability_disabled(ability) }
+    pub fn token(why: impl Display) -> Self { Self::bad_token(why) }
+    pub fn wrong(wrong: impl Into<String>) -> Self { Self::invalid_request(wrong) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl EventEncoder {
+    pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> PlayedEvent { self.encode_broadcast(position, broadcast) }
+    pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> PlayedEvent { self.encode_change(room, position, made, with_mine) }
+    pub fn marked(&self, room: &Room, position: Position, message: Position) -> PlayedEvent { self.encode_read_mark(room, position, message) }
+    pub fn name(&self, cluster: &str) { self.set_cluster_id(cluster) }
+    pub fn played(&self, room: &Room, entry: &RoomEntry) -> PlayedEvent { self.encode_entry(room, entry) }
+    pub fn skipped(&self, position: Position) -> PlayedEvent { self.encode_offset_only(position) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl TrustedProxies {
+    pub fn client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr { self.client_address(peer, headers) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl PendingExec {
+    pub fn replace(self) -> io::Error { self.exec_successor() }
+}
+
+#[doc(hidden)]
+impl Rights {
+    pub fn may_send(&self, event: &str, room: &str) -> bool {
+        self.allows(EventKind::named(event).unwrap_or(EventKind::Relayed).spec().right, room)
+    }
+}
