@@ -1,7 +1,7 @@
 //! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
 //!
 //! Each module here is re-exported, hidden, by the module of the same path: `auth_hook` by `auth::hook`, `root` by the crate`. Code of this
-//! package uses today's names. `scripts/nightly.sh api` checks that no name is missing.
+//! package uses today's names. `scripts/nightly.sh api` compares the crate with the last release.
 
 use crate::{
     Ability, Event,
@@ -253,216 +253,191 @@ pub mod tls {
     pub use crate::tls::PortTls as Tls;
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Operators {
-    pub fn are_named(&self) -> bool { self.is_token_required() }
-    pub fn have(&self, operator: &Operator) -> bool { self.contains(operator) }
+    #[doc(hidden)] pub fn are_named(&self) -> bool { self.is_token_required() }
+    #[doc(hidden)] pub fn have(&self, operator: &Operator) -> bool { self.contains(operator) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Authenticator {
-    pub async fn lost_key(&self) { self.key_removed().await }
-    pub fn without_token(&self, user: User) -> Identity { self.tokenless_identity(user) }
+    #[doc(hidden)] pub async fn lost_key(&self) { self.key_removed().await }
+    #[doc(hidden)] pub fn without_token(&self, user: User) -> Identity { self.tokenless_identity(user) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl ClaimRules {
-    pub fn check_by_two(&self, signed: &SignedClaims, value: [Duration; 2]) -> Result<Identity, TokenRefusal> { self.check_with_two_clocks(signed, value) }
+    #[doc(hidden)] pub fn check_by_two(&self, signed: &SignedClaims, value: [Duration; 2]) -> Result<Identity, TokenRefusal> { self.check_with_two_clocks(signed, value) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl GlobPatterns {
-    pub fn cover(&self, name: &str) -> bool { self.matches(name) }
+    #[doc(hidden)] pub fn cover(&self, name: &str) -> bool { self.matches(name) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Rights {
-    pub fn claimed(self: &Arc<Self>, value: ClaimedRights<'_>) -> Result<Arc<Self>, &'static str> { self.with_claims(value) }
-    pub fn may_begin_with(&self, user: &str) -> bool { self.may_start_direct(user) }
+    #[doc(hidden)] pub fn claimed(self: &Arc<Self>, value: ClaimedRights<'_>) -> Result<Arc<Self>, &'static str> { self.with_claims(value) }
+    #[doc(hidden)] pub fn may_begin_with(&self, user: &str) -> bool { self.may_start_direct(user) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl TokenKey {
-    pub fn named(self, id: Option<String>) -> Self { self.with_id(id) }
-    pub fn print(&self) -> ShortFingerprint { self.short_fingerprint() }
-    pub fn takes(&self, algorithm: &str) -> bool { self.accepts_algorithm(algorithm) }
+    #[doc(hidden)] pub fn named(self, id: Option<String>) -> Self { self.with_id(id) }
+    #[doc(hidden)] pub fn print(&self) -> ShortFingerprint { self.short_fingerprint() }
+    #[doc(hidden)] pub fn takes(&self, algorithm: &str) -> bool { self.accepts_algorithm(algorithm) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl TokenRefusal {
-    pub fn is_passing(&self) -> bool { self.is_transient() }
+    #[doc(hidden)] pub fn is_passing(&self) -> bool { self.is_transient() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Chat {
-    pub async fn change(&self, command: Command) -> Result<AppliedCommand, ChangeError> { self.commit_change(command).await }
-    pub fn end_left(&self) { self.end_orphaned_sessions() }
-    pub fn give_up(&self, seat: &Seat) { self.release_seat(seat) }
-    pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ChangeError> { self.post_message(command, by).await }
-    pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> { self.send_typing(ns, room, user, from) }
-    pub async fn watch_keys(&self) { self.watch_removed_keys().await }
+    #[doc(hidden)] pub async fn change(&self, command: Command) -> Result<AppliedCommand, ChangeError> { self.commit_change(command).await }
+    #[doc(hidden)] pub fn end_left(&self) { self.end_orphaned_sessions() }
+    #[doc(hidden)] pub fn give_up(&self, seat: &Seat) { self.release_seat(seat) }
+    #[doc(hidden)] pub async fn post(&self, command: Command, by: &str) -> Result<(Position, Stamp), ChangeError> { self.post_message(command, by).await }
+    #[doc(hidden)] pub fn typing(&self, ns: &Namespace, room: &Room, user: &User, from: &Sid) -> Result<(), ChatRefusal> { self.send_typing(ns, room, user, from) }
+    #[doc(hidden)] pub async fn watch_keys(&self) { self.watch_removed_keys().await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl SharedState {
-    pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.resolve_room(ns, room) }
-    pub fn time(&self) -> Duration { self.cluster_time() }
-    pub fn user_meant(&self, user: User) -> User { self.resolve_user(user) }
+    #[doc(hidden)] pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.resolve_room(ns, room) }
+    #[doc(hidden)] pub fn time(&self) -> Duration { self.cluster_time() }
+    #[doc(hidden)] pub fn user_meant(&self, user: User) -> User { self.resolve_user(user) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl AppHandlers {
-    pub fn of(&self, ns: &str) -> Option<Arc<NamespaceHandlers>> { self.for_namespace(ns) }
-    pub fn served<'a>(&'a self, configured: &'a [String]) -> impl Iterator<Item = &'a str> { self.served_namespaces(configured) }
+    #[doc(hidden)] pub fn of(&self, ns: &str) -> Option<Arc<NamespaceHandlers>> { self.for_namespace(ns) }
+    #[doc(hidden)] pub fn served<'a>(&'a self, configured: &'a [String]) -> impl Iterator<Item = &'a str> { self.served_namespaces(configured) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Middleware {
-    pub async fn judge(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.check_event(socket, event).await }
+    #[doc(hidden)] pub async fn judge(&self, socket: Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.check_event(socket, event).await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl SocketHandlers {
-    pub fn connecting(self: Arc<Self>) -> Option<ConnectPhase> { self.begin_connect_phase() }
-    pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) { self.notify_disconnect(socket, reason) }
-    pub fn hand_over(&self) { self.clear_for_upgrade() }
-    pub async fn handlers(&self, event: &str) -> Vec<OnEvent> { self.event_handlers(event).await }
-    pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.run_middleware(socket, event).await }
-    pub fn leave(&self, socket: &Socket<PeerAdapter>) { self.save_final_rooms(socket) }
-    pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<socketioxide_core::adapter::Room>> { self.final_rooms(socket) }
+    #[doc(hidden)] pub fn connecting(self: Arc<Self>) -> Option<ConnectPhase> { self.begin_connect_phase() }
+    #[doc(hidden)] pub fn disconnected(&self, socket: Arc<Socket<PeerAdapter>>, reason: DisconnectReason) { self.notify_disconnect(socket, reason) }
+    #[doc(hidden)] pub fn hand_over(&self) { self.clear_for_upgrade() }
+    #[doc(hidden)] pub async fn handlers(&self, event: &str) -> Vec<OnEvent> { self.event_handlers(event).await }
+    #[doc(hidden)] pub async fn judge(&self, socket: &Arc<Socket<PeerAdapter>>, event: Event) -> Result<(), String> { self.run_middleware(socket, event).await }
+    #[doc(hidden)] pub fn leave(&self, socket: &Socket<PeerAdapter>) { self.save_final_rooms(socket) }
+    #[doc(hidden)] pub fn left(&self, socket: &Socket<PeerAdapter>) -> Option<Vec<socketioxide_core::adapter::Room>> { self.final_rooms(socket) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl LostSessions {
-    pub async fn settled(&self) { self.wait_until_committed().await }
+    #[doc(hidden)] pub async fn settled(&self) { self.wait_until_committed().await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Seat {
-    pub fn ack(&self, ack: Ack, body: Box<RawValue>) -> Result<QueueChange, SeatGone> { self.write_ack(ack, body) }
-    pub fn answer(&self, slot: AckSlot, ack: Ack, body: Box<RawValue>) { self.ack_command(slot, ack, body) }
-    pub async fn eased(&self) { self.wait_for_capacity().await }
-    pub fn event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.write_event(event) }
-    pub fn event_soon(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.batch_event(event) }
-    pub fn flush_like(&self, last: &mut BurstCache) -> Result<QueueChange, SeatGone> { self.flush_sharing_burst(last) }
-    pub fn form_of<'a>(&self, event: &'a PlayedEvent) -> &'a EncodedEvent { self.encoding_of(event) }
-    pub fn is_cut_off(&self) -> bool { self.is_transport_closed() }
-    pub fn is_free(&self) -> bool { self.is_unclaimed() }
-    pub fn is_left(&self) -> bool { self.has_left_namespace() }
-    pub fn is_proved(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) { self.set_credentials(expires, key) }
-    pub fn key(&self) -> Option<ShortFingerprint> { self.signing_key() }
-    pub fn let_go(&self) { self.evict() }
-    pub fn live(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.write_unlogged(event) }
-    pub fn live_soon(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.batch_unlogged(event) }
-    pub fn notice(&self, event: &EncodedEvent) { self.write_notice(event) }
-    pub fn page(&self, ack: Ack, body: &RawValue) -> Result<(), SeatGone> { self.write_page(ack, body) }
-    pub async fn quiet(&self) -> OwnedSemaphorePermit { self.quiesce().await }
-    pub fn reserve(&self, transport: &Transport, recovery: bool) { self.bind_transport(transport, recovery) }
-    pub async fn settled(&self) { self.replay_finished().await }
-    pub async fn take(&self, outlet: SocketOutlet, ready: Option<&EncodedEvent>, replay: Vec<PlayedEvent>) -> Result<(), SeatGone> { self.attach_socket(outlet, ready, replay).await }
-    pub fn volatile(&self, event: &EncodedEvent) { self.write_volatile(event) }
-    pub async fn written(&self) -> Result<(), SeatGone> { self.wait_until_written().await }
+    #[doc(hidden)] pub fn ack(&self, ack: Ack, body: Box<RawValue>) -> Result<QueueChange, SeatGone> { self.write_ack(ack, body) }
+    #[doc(hidden)] pub fn answer(&self, slot: AckSlot, ack: Ack, body: Box<RawValue>) { self.ack_command(slot, ack, body) }
+    #[doc(hidden)] pub async fn eased(&self) { self.wait_for_capacity().await }
+    #[doc(hidden)] pub fn event(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.write_event(event) }
+    #[doc(hidden)] pub fn event_soon(&self, event: &PlayedEvent) -> Result<QueueChange, SeatGone> { self.batch_event(event) }
+    #[doc(hidden)] pub fn flush_like(&self, last: &mut BurstCache) -> Result<QueueChange, SeatGone> { self.flush_sharing_burst(last) }
+    #[doc(hidden)] pub fn form_of<'a>(&self, event: &'a PlayedEvent) -> &'a EncodedEvent { self.encoding_of(event) }
+    #[doc(hidden)] pub fn is_cut_off(&self) -> bool { self.is_transport_closed() }
+    #[doc(hidden)] pub fn is_free(&self) -> bool { self.is_unclaimed() }
+    #[doc(hidden)] pub fn is_left(&self) -> bool { self.has_left_namespace() }
+    #[doc(hidden)] pub fn is_proved(&self, expires: Option<Duration>, key: Option<ShortFingerprint>) { self.set_credentials(expires, key) }
+    #[doc(hidden)] pub fn key(&self) -> Option<ShortFingerprint> { self.signing_key() }
+    #[doc(hidden)] pub fn let_go(&self) { self.evict() }
+    #[doc(hidden)] pub fn live(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.write_unlogged(event) }
+    #[doc(hidden)] pub fn live_soon(&self, event: &EncodedEvent) -> Result<QueueChange, SeatGone> { self.batch_unlogged(event) }
+    #[doc(hidden)] pub fn notice(&self, event: &EncodedEvent) { self.write_notice(event) }
+    #[doc(hidden)] pub fn page(&self, ack: Ack, body: &RawValue) -> Result<(), SeatGone> { self.write_page(ack, body) }
+    #[doc(hidden)] pub async fn quiet(&self) -> OwnedSemaphorePermit { self.quiesce().await }
+    #[doc(hidden)] pub fn reserve(&self, transport: &Transport, recovery: bool) { self.bind_transport(transport, recovery) }
+    #[doc(hidden)] pub async fn settled(&self) { self.replay_finished().await }
+    #[doc(hidden)] pub async fn take(&self, outlet: SocketOutlet, ready: Option<&EncodedEvent>, replay: Vec<PlayedEvent>) -> Result<(), SeatGone> { self.attach_socket(outlet, ready, replay).await }
+    #[doc(hidden)] pub fn volatile(&self, event: &EncodedEvent) { self.write_volatile(event) }
+    #[doc(hidden)] pub async fn written(&self) -> Result<(), SeatGone> { self.wait_until_written().await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Seats {
-    pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> { self.expect_attach(sid, rights) }
-    pub fn let_all_go(&self) { self.evict_all() }
-    pub fn limit(&self, epoch: &SessionEpoch, rights: Arc<Rights>) { self.set_rights(epoch, rights) }
-    pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> { self.matching(ns, rooms, users, sids) }
-    pub fn on(&self, transport: &Transport) -> Vec<Arc<Seat>> { self.on_transport(transport) }
-    pub fn readable(&self, epoch: &SessionEpoch) -> Vec<Room> { self.readable_rooms(epoch) }
-    pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) { self.send_volatile(ns, room, except, event) }
+    #[doc(hidden)] pub fn expect(&self, sid: &Sid, rights: &Arc<Rights>) -> PendingAttachGuard<'_> { self.expect_attach(sid, rights) }
+    #[doc(hidden)] pub fn let_all_go(&self) { self.evict_all() }
+    #[doc(hidden)] pub fn limit(&self, epoch: &SessionEpoch, rights: Arc<Rights>) { self.set_rights(epoch, rights) }
+    #[doc(hidden)] pub fn named(&self, ns: &Namespace, rooms: &[Room], users: &[User], sids: &[Sid]) -> Vec<Arc<Seat>> { self.matching(ns, rooms, users, sids) }
+    #[doc(hidden)] pub fn on(&self, transport: &Transport) -> Vec<Arc<Seat>> { self.on_transport(transport) }
+    #[doc(hidden)] pub fn readable(&self, epoch: &SessionEpoch) -> Vec<Room> { self.readable_rooms(epoch) }
+    #[doc(hidden)] pub fn volatile(&self, ns: &Namespace, room: &Room, except: Option<&Sid>, event: &EncodedEvent) { self.send_volatile(ns, room, except, event) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl EmitRequest {
-    pub fn here(self, chat: &Chat) -> usize { self.send_locally(chat) }
+    #[doc(hidden)] pub fn here(self, chat: &Chat) -> usize { self.send_locally(chat) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl ExternalMessage<'_> {
-    pub fn command(self, bytes_max: usize) -> Result<Command, ChatRefusal> { self.into_command(bytes_max) }
+    #[doc(hidden)] pub fn command(self, bytes_max: usize) -> Result<Command, ChatRefusal> { self.into_command(bytes_max) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl AppEvent {
-    pub fn event(self) -> ClientEvent { self.into_client_event() }
+    #[doc(hidden)] pub fn event(self) -> ClientEvent { self.into_client_event() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl SocketEnd {
-    pub fn tell(self) { self.notify_handlers() }
+    #[doc(hidden)] pub fn tell(self) { self.notify_handlers() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl HistoryQuota {
-    pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool { self.try_charge(user, bytes, now, grows) }
+    #[doc(hidden)] pub fn take(&self, user: &User, bytes: usize, now: Instant, grows: impl FnOnce() -> bool) -> bool { self.try_charge(user, bytes, now, grows) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl PendingReadMarks {
-    pub async fn flush_of(&self, store: &Store, ns: &Namespace, user: &User) { self.flush_user(store, ns, user).await }
+    #[doc(hidden)] pub async fn flush_of(&self, store: &Store, ns: &Namespace, user: &User) { self.flush_user(store, ns, user).await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl ChatRefusal {
-    pub fn arguments(event: &str, wrong: impl Display) -> Self { Self::bad_arguments(event, wrong) }
-    pub fn auth(wrong: impl Display) -> Self { Self::bad_auth(wrong) }
-    pub fn by_program(why: String) -> Self { Self::by_app(why) }
-    pub fn room_name(name: &str) -> Self { Self::bad_room_name(name) }
-    pub fn switched_off(ability: Ability) -> Self { Self::ability_disabled(ability) }
-    pub fn token(why: impl Display) -> Self { Self::bad_token(why) }
-    pub fn wrong(wrong: impl Into<String>) -> Self { Self::invalid_request(wrong) }
+    #[doc(hidden)] pub fn arguments(event: &str, wrong: impl Display) -> Self { Self::bad_arguments(event, wrong) }
+    #[doc(hidden)] pub fn auth(wrong: impl Display) -> Self { Self::bad_auth(wrong) }
+    #[doc(hidden)] pub fn by_program(why: String) -> Self { Self::by_app(why) }
+    #[doc(hidden)] pub fn room_name(name: &str) -> Self { Self::bad_room_name(name) }
+    #[doc(hidden)] pub fn switched_off(ability: Ability) -> Self { Self::ability_disabled(ability) }
+    #[doc(hidden)] pub fn token(why: impl Display) -> Self { Self::bad_token(why) }
+    #[doc(hidden)] pub fn wrong(wrong: impl Into<String>) -> Self { Self::invalid_request(wrong) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl EventEncoder {
-    pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> PlayedEvent { self.encode_broadcast(position, broadcast) }
-    pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> PlayedEvent { self.encode_change(room, position, made, with_mine) }
-    pub fn marked(&self, room: &Room, position: Position, message: Position) -> PlayedEvent { self.encode_read_mark(room, position, message) }
-    pub fn name(&self, cluster: &str) { self.set_cluster_id(cluster) }
-    pub fn played(&self, room: &Room, entry: &RoomEntry) -> PlayedEvent { self.encode_entry(room, entry) }
-    pub fn skipped(&self, position: Position) -> PlayedEvent { self.encode_offset_only(position) }
+    #[doc(hidden)] pub fn broadcast(&self, position: Position, broadcast: &Broadcast) -> PlayedEvent { self.encode_broadcast(position, broadcast) }
+    #[doc(hidden)] pub fn changed(&self, room: &Room, position: Position, made: &MessageChange, with_mine: bool) -> PlayedEvent { self.encode_change(room, position, made, with_mine) }
+    #[doc(hidden)] pub fn marked(&self, room: &Room, position: Position, message: Position) -> PlayedEvent { self.encode_read_mark(room, position, message) }
+    #[doc(hidden)] pub fn name(&self, cluster: &str) { self.set_cluster_id(cluster) }
+    #[doc(hidden)] pub fn played(&self, room: &Room, entry: &RoomEntry) -> PlayedEvent { self.encode_entry(room, entry) }
+    #[doc(hidden)] pub fn skipped(&self, position: Position) -> PlayedEvent { self.encode_offset_only(position) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl TrustedProxies {
-    pub fn client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr { self.client_address(peer, headers) }
+    #[doc(hidden)] pub fn client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr { self.client_address(peer, headers) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl PendingExec {
-    pub fn replace(self) -> io::Error { self.exec_successor() }
+    #[doc(hidden)] pub fn replace(self) -> io::Error { self.exec_successor() }
 }
 
-#[doc(hidden)]
 impl Rights {
+    #[doc(hidden)]
     pub fn may_send(&self, event: &str, room: &str) -> bool {
         self.allows(EventKind::named(event).unwrap_or(EventKind::Relayed).spec().right, room)
     }

@@ -175,8 +175,7 @@ pub mod observe;
 #[doc(hidden)]
 pub mod packet;
 mod peer;
-#[doc(hidden)]
-pub mod protocol;
+mod protocol;
 pub mod server;
 #[doc(hidden)]
 pub mod socketio;

@@ -1,7 +1,7 @@
 //! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
 //!
 //! Each module here is re-exported, hidden, by the module of the same path: `disk_wal` by `disk::wal`, `root` by the crate`. Code of this
-//! package uses today's names. `scripts/nightly.sh api` checks that no name is missing.
+//! package uses today's names. `scripts/nightly.sh api` compares the crate with the last release.
 
 use crate::{
     Error, Liveness, MembershipChange, NodeId, Observer, Result, Store, StoreGauges, Ticket,
@@ -288,241 +288,213 @@ pub mod user_file {
     pub use crate::user_file::{BYTE_ORDER_MARK as MARK, redacted_path as shown, secret_value as value};
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl MembershipChange {
-    pub fn takes_out(&self, node: NodeId) -> bool { self.removes(node) }
+    #[doc(hidden)] pub fn takes_out(&self, node: NodeId) -> bool { self.removes(node) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Store {
-    pub fn ask(&self, node: NodeId, payload: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> { self.request(node, payload, within) }
-    pub async fn call(&self, command: Command) -> Result<AppliedCommand> { self.execute(command).await }
-    pub fn change<'a>(&'a self, change: &'a MembershipChange) -> BoxFuture<'a, Result<()>> { self.change_members(change) }
-    pub fn fatal(&self) -> BoxFuture<'_, Error> { self.wait_for_fatal() }
-    pub fn hand_over(&self) -> BoxFuture<'_, ()> { self.transfer_leadership() }
-    pub fn hand_over_to(&self, to: NodeId) -> BoxFuture<'_, ()> { self.transfer_leadership_to(to) }
-    pub fn is_replaced(&self, node: NodeId) -> bool { self.is_upgrading(node) }
-    pub fn may_lead(&self, node: NodeId) -> Result<()> { self.check_may_lead(node) }
-    pub fn measures(&self) -> StoreGauges { self.gauges() }
-    pub fn on_ask(&self, handler: CallHandler) { self.set_request_handler(handler) }
-    pub fn on_observation(&self, observer: Observer) { self.set_observer(observer) }
-    pub fn proposes_level(&self) -> Level { self.proposal_level() }
-    pub fn signs(&self, of: NodeId) -> Liveness { self.liveness(of) }
-    pub fn undrain(&self, incarnation: Incarnation) -> Command { self.undrain_command(incarnation) }
+    #[doc(hidden)] pub fn ask(&self, node: NodeId, payload: Bytes, within: Duration) -> BoxFuture<'_, Result<Bytes>> { self.request(node, payload, within) }
+    #[doc(hidden)] pub async fn call(&self, command: Command) -> Result<AppliedCommand> { self.execute(command).await }
+    #[doc(hidden)] pub fn change<'a>(&'a self, change: &'a MembershipChange) -> BoxFuture<'a, Result<()>> { self.change_members(change) }
+    #[doc(hidden)] pub fn fatal(&self) -> BoxFuture<'_, Error> { self.wait_for_fatal() }
+    #[doc(hidden)] pub fn hand_over(&self) -> BoxFuture<'_, ()> { self.transfer_leadership() }
+    #[doc(hidden)] pub fn hand_over_to(&self, to: NodeId) -> BoxFuture<'_, ()> { self.transfer_leadership_to(to) }
+    #[doc(hidden)] pub fn is_replaced(&self, node: NodeId) -> bool { self.is_upgrading(node) }
+    #[doc(hidden)] pub fn may_lead(&self, node: NodeId) -> Result<()> { self.check_may_lead(node) }
+    #[doc(hidden)] pub fn measures(&self) -> StoreGauges { self.gauges() }
+    #[doc(hidden)] pub fn on_ask(&self, handler: CallHandler) { self.set_request_handler(handler) }
+    #[doc(hidden)] pub fn on_observation(&self, observer: Observer) { self.set_observer(observer) }
+    #[doc(hidden)] pub fn proposes_level(&self) -> Level { self.proposal_level() }
+    #[doc(hidden)] pub fn signs(&self, of: NodeId) -> Liveness { self.liveness(of) }
+    #[doc(hidden)] pub fn undrain(&self, incarnation: Incarnation) -> Command { self.undrain_command(incarnation) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Ticket {
-    pub fn answer(self, result: Result<&AppliedCommand, Error>) { self.resolve(result) }
-    pub fn nobody() -> Self { Self::detached() }
+    #[doc(hidden)] pub fn answer(self, result: Result<&AppliedCommand, Error>) { self.resolve(result) }
+    #[doc(hidden)] pub fn nobody() -> Self { Self::detached() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl SurvivingNode {
-    pub fn answering(&self) -> LocalBoxFuture<'_, Vec<OtherNode>> { self.reachable_nodes() }
+    #[doc(hidden)] pub fn answering(&self) -> LocalBoxFuture<'_, Vec<OtherNode>> { self.reachable_nodes() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Formation {
-    pub async fn answer(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> { self.respond(from, request).await }
-    pub fn elsewhere(&self) -> watch::Receiver<ForeignCluster> { self.foreign_cluster() }
-    pub async fn look_elsewhere(self: Arc<Self>, join: Vec<String>, local_cluster: impl Fn() -> LocalCluster) { self.watch_foreign_cluster(join, local_cluster).await }
+    #[doc(hidden)] pub async fn answer(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> { self.respond(from, request).await }
+    #[doc(hidden)] pub fn elsewhere(&self) -> watch::Receiver<ForeignCluster> { self.foreign_cluster() }
+    #[doc(hidden)] pub async fn look_elsewhere(self: Arc<Self>, join: Vec<String>, local_cluster: impl Fn() -> LocalCluster) { self.watch_foreign_cluster(join, local_cluster).await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl EntryBody {
-    pub fn edited(&self) -> Option<Stamp> { self.edited_at() }
+    #[doc(hidden)] pub fn edited(&self) -> Option<Stamp> { self.edited_at() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Checkpoints {
-    pub async fn idle(&self) -> Result<()> { self.wait_idle().await }
-    pub fn open_watched(dir: &Path, snapshots: &Snapshots, timeouts: SledTimeouts) -> Result<(Self, LoadedState)> { Self::open_with_timeouts(dir, snapshots, timeouts) }
+    #[doc(hidden)] pub async fn idle(&self) -> Result<()> { self.wait_idle().await }
+    #[doc(hidden)] pub fn open_watched(dir: &Path, snapshots: &Snapshots, timeouts: SledTimeouts) -> Result<(Self, LoadedState)> { Self::open_with_timeouts(dir, snapshots, timeouts) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl FolderMarker {
-    pub fn applied(&self, node: NodeId, applied: u64) -> Result<()> { self.record_applied(node, applied) }
-    pub fn settle(&self, cluster: &str) -> Result<()> { self.set_cluster(cluster) }
-    pub fn started(&self, node: NodeId, incarnation: u64) -> Result<()> { self.record_start(node, incarnation) }
+    #[doc(hidden)] pub fn applied(&self, node: NodeId, applied: u64) -> Result<()> { self.record_applied(node, applied) }
+    #[doc(hidden)] pub fn settle(&self, cluster: &str) -> Result<()> { self.set_cluster(cluster) }
+    #[doc(hidden)] pub fn started(&self, node: NodeId, incarnation: u64) -> Result<()> { self.record_start(node, incarnation) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Identity {
-    pub fn belongs(&self) -> &ClusterBinding { self.binding() }
-    pub fn may_form(&self) -> Result<()> { self.check_may_form() }
-    pub fn set_belongs(&mut self, belongs: ClusterBinding) -> Result<()> { self.set_binding(belongs) }
+    #[doc(hidden)] pub fn belongs(&self) -> &ClusterBinding { self.binding() }
+    #[doc(hidden)] pub fn may_form(&self) -> Result<()> { self.check_may_form() }
+    #[doc(hidden)] pub fn set_belongs(&mut self, belongs: ClusterBinding) -> Result<()> { self.set_binding(belongs) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Kv {
-    pub fn changed<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> { self.changed_value(key) }
-    pub fn in_passing<T>(&self, read: impl FnOnce() -> T) -> T { self.without_caching(read) }
-    pub fn on(checkpoint: CheckpointReader, sum: KvChecksum) -> Self { Self::on_checkpoint(checkpoint, sum) }
-    pub fn thaw(&mut self) -> Option<Arc<Overlay>> { self.pop_frozen() }
+    #[doc(hidden)] pub fn changed<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> { self.changed_value(key) }
+    #[doc(hidden)] pub fn in_passing<T>(&self, read: impl FnOnce() -> T) -> T { self.without_caching(read) }
+    #[doc(hidden)] pub fn on(checkpoint: CheckpointReader, sum: KvChecksum) -> Self { Self::on_checkpoint(checkpoint, sum) }
+    #[doc(hidden)] pub fn thaw(&mut self) -> Option<Arc<Overlay>> { self.pop_frozen() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Log {
-    pub fn bytes_in_all(&self) -> u64 { self.entry_bytes() }
-    pub async fn fatal(&self) -> Error { self.wait_for_failure().await }
-    pub fn reach_back(&self, last: u64, bytes: u64) -> u64 { self.first_index_within(last, bytes) }
+    #[doc(hidden)] pub fn bytes_in_all(&self) -> u64 { self.entry_bytes() }
+    #[doc(hidden)] pub async fn fatal(&self) -> Error { self.wait_for_failure().await }
+    #[doc(hidden)] pub fn reach_back(&self, last: u64, bytes: u64) -> u64 { self.first_index_within(last, bytes) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Snapshots {
-    pub fn adopt(&self, received: &Path, point: &AppliedPoint) -> Result<PathBuf> { self.add_received(received, point) }
-    pub fn fill(&self, point: &AppliedPoint, fill: impl FnOnce(&mut dyn PairSink) -> Result<()>) -> Result<PathBuf> { self.write_with(point, fill) }
-    pub fn set_aside(&self, damaged: &Path) -> Result<()> { self.quarantine(damaged) }
+    #[doc(hidden)] pub fn adopt(&self, received: &Path, point: &AppliedPoint) -> Result<PathBuf> { self.add_received(received, point) }
+    #[doc(hidden)] pub fn fill(&self, point: &AppliedPoint, fill: impl FnOnce(&mut dyn PairSink) -> Result<()>) -> Result<PathBuf> { self.write_with(point, fill) }
+    #[doc(hidden)] pub fn set_aside(&self, damaged: &Path) -> Result<()> { self.quarantine(damaged) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Wal {
-    pub async fn hint(&self, index: u64, committed: WalRecord<'static>) { self.hint_committed(index, committed).await }
-    pub async fn room(&self, bytes: usize) -> QueuePermit { self.reserve_queue(bytes).await }
+    #[doc(hidden)] pub async fn hint(&self, index: u64, committed: WalRecord<'static>) { self.hint_committed(index, committed).await }
+    #[doc(hidden)] pub async fn room(&self, bytes: usize) -> QueuePermit { self.reserve_queue(bytes).await }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl<T> FromLeader<T> {
-    pub fn nobody() -> Self { Self::not_leader() }
+    #[doc(hidden)] pub fn nobody() -> Self { Self::not_leader() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl LocalNode {
-    pub fn refused(&self) -> Option<String> { self.last_refusal() }
-    pub fn see(&self, view: impl ClusterView) { self.set_view(view) }
-    pub fn signs(&self, node: NodeId) -> Liveness { self.liveness(node) }
+    #[doc(hidden)] pub fn refused(&self) -> Option<String> { self.last_refusal() }
+    #[doc(hidden)] pub fn see(&self, view: impl ClusterView) { self.set_view(view) }
+    #[doc(hidden)] pub fn signs(&self, node: NodeId) -> Liveness { self.liveness(node) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl OutgoingSnapshots {
-    pub fn oldest(&self, timeout: Duration) -> Option<u64> { self.oldest_index(timeout) }
-    pub async fn pace(&self, bytes: u64) { self.throttle(bytes).await }
-    pub fn take_doubted(&self) -> Option<u64> { self.take_suspect() }
+    #[doc(hidden)] pub fn oldest(&self, timeout: Duration) -> Option<u64> { self.oldest_index(timeout) }
+    #[doc(hidden)] pub async fn pace(&self, bytes: u64) { self.throttle(bytes).await }
+    #[doc(hidden)] pub fn take_doubted(&self) -> Option<u64> { self.take_suspect() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Peers {
-    pub fn has_moved(&self, node: NodeId, addr: &str) { self.set_address_hint(node, addr) }
+    #[doc(hidden)] pub fn has_moved(&self, node: NodeId, addr: &str) { self.set_address_hint(node, addr) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl RunningTransfer {
-    pub fn arrived(self) { self.mark_arrived() }
-    pub fn doubted(self) { self.mark_suspect() }
+    #[doc(hidden)] pub fn arrived(self) { self.mark_arrived() }
+    #[doc(hidden)] pub fn doubted(self) { self.mark_suspect() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Link {
-    pub fn tell(&self, body: Bytes) -> Result<bool> { self.try_notify(body) }
+    #[doc(hidden)] pub fn tell(&self, body: Bytes) -> Result<bool> { self.try_notify(body) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Proposals {
-    pub fn begin(&self, incarnation: Incarnation) { self.begin_incarnation(incarnation) }
-    pub fn fly(&self, node: u64, incarnation: Incarnation, sequence: u64, commands: Vec<Command>, tickets: Vec<Ticket>) -> Batch { self.start_batch(node, incarnation, sequence, commands, tickets) }
-    pub fn is_outlived_by(&self, incarnation: Incarnation) -> bool { self.is_superseded_by(incarnation) }
-    pub fn jump(&self, incarnation: Incarnation, sequence: u64, live: bool) { self.resume_from_snapshot(incarnation, sequence, live) }
-    pub fn land(&self, batch: &Batch, outcome: &BatchOutcome) -> Vec<Ticket> { self.complete_batch(batch, outcome) }
-    pub fn landed(&self) -> watch::Receiver<BatchProgress> { self.progress() }
-    pub fn taken(&self) { self.mark_committed() }
+    #[doc(hidden)] pub fn begin(&self, incarnation: Incarnation) { self.begin_incarnation(incarnation) }
+    #[doc(hidden)] pub fn fly(&self, node: u64, incarnation: Incarnation, sequence: u64, commands: Vec<Command>, tickets: Vec<Ticket>) -> Batch { self.start_batch(node, incarnation, sequence, commands, tickets) }
+    #[doc(hidden)] pub fn is_outlived_by(&self, incarnation: Incarnation) -> bool { self.is_superseded_by(incarnation) }
+    #[doc(hidden)] pub fn jump(&self, incarnation: Incarnation, sequence: u64, live: bool) { self.resume_from_snapshot(incarnation, sequence, live) }
+    #[doc(hidden)] pub fn land(&self, batch: &Batch, outcome: &BatchOutcome) -> Vec<Ticket> { self.complete_batch(batch, outcome) }
+    #[doc(hidden)] pub fn landed(&self) -> watch::Receiver<BatchProgress> { self.progress() }
+    #[doc(hidden)] pub fn taken(&self) { self.mark_committed() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Conversation {
-    pub fn has(&self, user: &User) -> bool { self.has_user(user) }
-    pub fn may_be(room: &Room) -> bool { Self::has_prefix(room) }
-    pub fn name(random: [u8; 16]) -> Room { Self::random_name(random) }
-    pub fn other(&self, user: &User) -> Option<&User> { self.other_user(user) }
+    #[doc(hidden)] pub fn has(&self, user: &User) -> bool { self.has_user(user) }
+    #[doc(hidden)] pub fn may_be(room: &Room) -> bool { Self::has_prefix(room) }
+    #[doc(hidden)] pub fn name(random: [u8; 16]) -> Room { Self::random_name(random) }
+    #[doc(hidden)] pub fn other(&self, user: &User) -> Option<&User> { self.other_user(user) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Deploy {
-    pub fn away(&self) -> u64 { self.away_sessions() }
+    #[doc(hidden)] pub fn away(&self) -> u64 { self.away_sessions() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Session {
-    pub fn holder(&self) -> SessionEpoch { self.epoch() }
+    #[doc(hidden)] pub fn holder(&self) -> SessionEpoch { self.epoch() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl State {
-    pub fn away(&self, lost: &[SessionEpoch]) -> Vec<AwayUser> { self.away_users(lost) }
-    pub fn ban_of(&self, user: &User) -> Option<Ban> { self.active_ban(user) }
-    pub fn blocks_of(&self, ns: &Namespace, user: &User) -> NameSet { self.blocked_users(ns, user) }
-    pub fn count_silent_sids(&self, ns: &Namespace, room: &Room, after: Option<&str>, limit: usize) -> (usize, Option<String>) { self.count_silenced_sids(ns, room, after, limit) }
-    pub fn deploy(&self) -> Option<Deploy> { self.last_deploy() }
-    pub fn drain(&self) -> Option<DrainToken> { self.drain_token() }
-    pub fn ends_after(&self, after: Option<&Sid>) -> impl Iterator<Item = EndedSession> { self.session_ends_after(after) }
-    pub fn entries_of(&self, user: &User, after: Option<&EntryCursor>, limit: usize) -> (Vec<(RoomName, RoomEntry)>, Option<EntryCursor>) { self.scan_user_entries(user, after, limit) }
-    pub fn grows(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool { self.has_history_capacity(ns, room, bytes) }
-    pub fn holds(&self, ban: &Ban, now: Stamp) -> bool { self.is_ban_active(ban, now) }
-    pub fn is_left_out(&self, position: Position) -> bool { self.is_skipped_position(position) }
-    pub fn is_silent(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool { self.is_silenced(ns, room, sid) }
-    pub fn is_small(&self, ns: &Namespace, max: usize) -> bool { self.is_namespace_small(ns, max) }
-    pub fn is_still(&self, away: &AwayUser) -> bool { self.is_still_away(away) }
-    pub fn is_stopped(&self, ns: &Namespace, room: &Room) -> bool { self.is_room_blocked(ns, room) }
-    pub fn is_taken(&self, end: &EndedSession) -> bool { self.is_end_claimed(end) }
-    pub fn knows(&self, user: &User) -> bool { self.is_known_user(user) }
-    pub fn mark_of(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> { self.read_mark(ns, user, room) }
-    pub fn note_of(&self, sid: &Sid) -> Option<Vec<u8>> { self.session_note(sid) }
-    pub fn on(kv: Kv) -> Self { Self::from_kv(kv) }
-    pub fn online(&self) -> BTreeSet<(Namespace, User)> { self.online_users() }
-    pub fn reactions_of(&self, user: &User, after: Option<&EntryCursor>, limit: usize) -> (Vec<(RoomName, Position)>, Option<EntryCursor>) { self.scan_user_reactions(user, after, limit) }
-    pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.resolve_room(ns, room) }
-    pub fn rooms_told_of(&self, ns: &Namespace, user: &User) -> Vec<Room> { self.presence_rooms(ns, user) }
-    pub fn since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> ChangesPage { self.changes_since(ns, room, since, limit) }
-    pub fn spans(&self, ns: &Namespace, user: &User, room: &Room) -> Option<MembershipSpans> { self.membership_spans(ns, user, room) }
-    pub fn time_of(&self, clock: Stamp) -> Stamp { self.time_of_day_at(clock) }
-    pub fn unread(&self, ns: &Namespace, user: &User, room: &Room) -> usize { self.unread_count(ns, user, room) }
-    pub fn user_meant(&self, user: User) -> User { self.resolve_user(user) }
+    #[doc(hidden)] pub fn away(&self, lost: &[SessionEpoch]) -> Vec<AwayUser> { self.away_users(lost) }
+    #[doc(hidden)] pub fn ban_of(&self, user: &User) -> Option<Ban> { self.active_ban(user) }
+    #[doc(hidden)] pub fn blocks_of(&self, ns: &Namespace, user: &User) -> NameSet { self.blocked_users(ns, user) }
+    #[doc(hidden)] pub fn count_silent_sids(&self, ns: &Namespace, room: &Room, after: Option<&str>, limit: usize) -> (usize, Option<String>) { self.count_silenced_sids(ns, room, after, limit) }
+    #[doc(hidden)] pub fn deploy(&self) -> Option<Deploy> { self.last_deploy() }
+    #[doc(hidden)] pub fn drain(&self) -> Option<DrainToken> { self.drain_token() }
+    #[doc(hidden)] pub fn ends_after(&self, after: Option<&Sid>) -> impl Iterator<Item = EndedSession> { self.session_ends_after(after) }
+    #[doc(hidden)] pub fn entries_of(&self, user: &User, after: Option<&EntryCursor>, limit: usize) -> (Vec<(RoomName, RoomEntry)>, Option<EntryCursor>) { self.scan_user_entries(user, after, limit) }
+    #[doc(hidden)] pub fn grows(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool { self.has_history_capacity(ns, room, bytes) }
+    #[doc(hidden)] pub fn holds(&self, ban: &Ban, now: Stamp) -> bool { self.is_ban_active(ban, now) }
+    #[doc(hidden)] pub fn is_left_out(&self, position: Position) -> bool { self.is_skipped_position(position) }
+    #[doc(hidden)] pub fn is_silent(&self, ns: &Namespace, room: &Room, sid: &Sid) -> bool { self.is_silenced(ns, room, sid) }
+    #[doc(hidden)] pub fn is_small(&self, ns: &Namespace, max: usize) -> bool { self.is_namespace_small(ns, max) }
+    #[doc(hidden)] pub fn is_still(&self, away: &AwayUser) -> bool { self.is_still_away(away) }
+    #[doc(hidden)] pub fn is_stopped(&self, ns: &Namespace, room: &Room) -> bool { self.is_room_blocked(ns, room) }
+    #[doc(hidden)] pub fn is_taken(&self, end: &EndedSession) -> bool { self.is_end_claimed(end) }
+    #[doc(hidden)] pub fn knows(&self, user: &User) -> bool { self.is_known_user(user) }
+    #[doc(hidden)] pub fn mark_of(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> { self.read_mark(ns, user, room) }
+    #[doc(hidden)] pub fn note_of(&self, sid: &Sid) -> Option<Vec<u8>> { self.session_note(sid) }
+    #[doc(hidden)] pub fn on(kv: Kv) -> Self { Self::from_kv(kv) }
+    #[doc(hidden)] pub fn online(&self) -> BTreeSet<(Namespace, User)> { self.online_users() }
+    #[doc(hidden)] pub fn reactions_of(&self, user: &User, after: Option<&EntryCursor>, limit: usize) -> (Vec<(RoomName, Position)>, Option<EntryCursor>) { self.scan_user_reactions(user, after, limit) }
+    #[doc(hidden)] pub fn room_meant(&self, ns: &Namespace, room: Room) -> Room { self.resolve_room(ns, room) }
+    #[doc(hidden)] pub fn rooms_told_of(&self, ns: &Namespace, user: &User) -> Vec<Room> { self.presence_rooms(ns, user) }
+    #[doc(hidden)] pub fn since(&self, ns: &Namespace, room: &Room, since: Position, limit: usize) -> ChangesPage { self.changes_since(ns, room, since, limit) }
+    #[doc(hidden)] pub fn spans(&self, ns: &Namespace, user: &User, room: &Room) -> Option<MembershipSpans> { self.membership_spans(ns, user, room) }
+    #[doc(hidden)] pub fn time_of(&self, clock: Stamp) -> Stamp { self.time_of_day_at(clock) }
+    #[doc(hidden)] pub fn unread(&self, ns: &Namespace, user: &User, room: &Room) -> usize { self.unread_count(ns, user, room) }
+    #[doc(hidden)] pub fn user_meant(&self, user: User) -> User { self.resolve_user(user) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl Der {
-    pub fn of(content: &[u8]) -> Option<Self> { Self::detect(content) }
+    #[doc(hidden)] pub fn of(content: &[u8]) -> Option<Self> { Self::detect(content) }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl crate::command::Namespace {
-    pub fn usual(&self) -> Option<Self> { self.normalized() }
+    #[doc(hidden)] pub fn usual(&self) -> Option<Self> { self.normalized() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl crate::command::Room {
-    pub fn usual(&self) -> Option<Self> { self.normalized() }
+    #[doc(hidden)] pub fn usual(&self) -> Option<Self> { self.normalized() }
 }
 
-#[doc(hidden)]
 #[rustfmt::skip]
 impl crate::command::User {
-    pub fn usual(&self) -> Option<Self> { self.normalized() }
+    #[doc(hidden)] pub fn usual(&self) -> Option<Self> { self.normalized() }
 }

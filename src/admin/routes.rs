@@ -1,5 +1,5 @@
 //! Table of the admin routes. The router, the checks of roles and query keys, and the OpenAPI document
-//! ([`super::serve_openapi`]) are generated from it.
+//! ([`super::openapi`]) are generated from it.
 
 use std::sync::Arc;
 

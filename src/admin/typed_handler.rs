@@ -1,5 +1,5 @@
 //! Typed handlers: the handler of each route, with the types of its request and response. The OpenAPI document
-//! ([`super::serve_openapi`]) is generated from these types, so it always agrees with the code.
+//! ([`super::openapi`]) is generated from these types, so it always agrees with the code.
 
 use std::sync::Arc;
 

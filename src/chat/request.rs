@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `inbox` | queues the events of one socket for its worker |
 //! | `app_event` | dispatches an event to the application's handler, if there is one |
-//! | this one | checks an event against its row in the [table of events](crate::protocol::ClusterEventKind) |
+//! | this one | checks an event against its row in the [table of events](crate::protocol::EventKind) |
 //! | `dispatch` | the action for each kind of event |
 //! | `queries`, `read_marks`, `token`, `profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 
 use moim_raft::level::{self, Level};
 
-/// Makes [`ClusterEventKind`] from the rows of the table, so that there is no kind without a row.
+/// Makes [`EventKind`] from the rows of the table, so that there is no kind without a row.
 macro_rules! client_events {
     ($($(#[$doc:meta])* $kind:ident => $spec:expr,)*) => {
         /// Kind of a client's event.

@@ -75,7 +75,7 @@ impl EncodedEvent {
         Ok(Self::new(name, &[&RawValue::from_string(json)?]))
     }
 
-    /// The event with a `null` as its last argument, if it ends in a string: see [`offsets`].
+    /// The event with a `null` as its last argument, if it ends in a string: see `workarounds::offsets`.
     pub fn with_null(&self) -> Option<Self> {
         offsets::append_null(&self.0).map(|json| Self(json.into(), self.1.clone()))
     }

@@ -34,7 +34,7 @@ pub struct Burst {
 
 impl Burst {
     /// Frames these events, each `["name",…]`, behind the `head` of their packets. `None` if one of them cannot be in a
-    /// burst: it is too long, or it has to be followed by the client's own offset (see [`offsets`]).
+    /// burst: it is too long, or it has to be followed by the client's own offset (see `offsets`).
     pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let bytes = events.clone().map(|json| frame::frame_bytes(head.len() + json.len())).sum();
         let (mut frames, mut last_offset) = (Vec::with_capacity(bytes), None);

@@ -113,7 +113,7 @@ fn each_workaround_has_a_row_in_the_table() {
     let table = fs::read_to_string("src/workarounds/mod.rs").unwrap();
     for entry in fs::read_dir("src/workarounds").unwrap() {
         let module = entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned();
-        assert!(module == "mod" || table.contains(&format!("//! | [`{module}`] |")), "{module}");
+        assert!(module == "mod" || table.contains(&format!("//! | `{module}` |")), "{module}");
     }
 }
 
