@@ -14,7 +14,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: The moim node {{ $labels.instance }} does not answer
+          summary: The moim node {{ $labels.instance }} does not respond
           description: One of three nodes may be missing. Bring it back or replace it before another one fails.
       - alert: MoimNodeNotReady
         expr: moim_ready == 0
@@ -64,13 +64,13 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The backend that says who a client is (hook.url) fails
-          description: New clients wait until it answers. Those that it has let in before stay.
+          description: New clients wait until it responds. Those that it has admitted before stay.
       - alert: MoimFull
         expr: sum by (job, instance, limit) (increase(moim_limits_reached_total{limit=~"connections|files"}[5m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: The moim node {{ $labels.instance }} turns clients away
-          description: It has no room for more connections. Its log says whether limits.connections or the system's limit of files ends it.
+          summary: The moim node {{ $labels.instance }} refuses clients
+          description: It has no capacity for more connections. Its log says whether limits.connections or the system's limit of files ends it.
       - alert: MoimNodeRestarts
         expr: increase(moim_starts_total[15m]) > 3
         labels: { severity: warning }
